@@ -1,4 +1,4 @@
-//! Benchmarks the start time, memory, keystroke latency and output throughput of the shim. A runner is a command that the cluster
+//! Benchmarks the start time, memory, keystroke latency and output throughput of the shim. A runner is a program that the cluster
 //! runs, and its shim is the process that owns its terminal.
 //!
 //! Run `shim_latency [path of stratavore-agent]`. It prints one `name value unit` per line. The `stratavore-agent` executable

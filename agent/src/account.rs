@@ -1,6 +1,6 @@
 //! Creates a Unix account on this host for each *person* (a user of the cluster), so that the person's runners can run under it
-//! (`--isolation user`). A *runner* is a command that the cluster runs, such as a coding agent. A *session* is one conversation
-//! of a coding agent, with its files.
+//! (`--isolation user`). A *runner* is a program that the cluster runs, such as a coding agent. A *session* is one conversation
+//! of a coding agent, with its files. A session can be stopped and resumed, so it can have several *runs*.
 //!
 //! The host agent (this daemon) keeps the accounts in the directory `agent.accounts_dir`, shown here as ACCOUNTS:
 //!
@@ -9,7 +9,7 @@
 //!          HOST_ID/PERSON/              owned by root, and open to that person's group only
 //!                         home/         owned by the account
 //!                         sessions/ID/  owned by the account; see `sessions::session_dir`
-//!                         stays/ID/     owned by root; holds files for each start ("stay") of session ID
+//!                         stays/ID/     owned by root; holds the settings and progress messages of each run of session ID
 //! ```
 //!
 //! If several host agents run on one machine, they share `uids/`. The host agent never opens a path inside a directory that an
@@ -137,8 +137,8 @@ impl Accounts {
         check_path_permissions(&accounts_dir.canonicalize()?)?;
         [&uids_dir, &host_dir].into_iter().try_for_each(|dir| create_owned_dir(dir, (0, 0), 0o755))?;
         let dir = host_dir.join(name);
-        // An existing account keeps its uid, even if the configured range has changed. Root owns `dir`, so its owner does not
-        // identify the account. Its group does, because an account's gid equals its uid.
+        // An existing account keeps its uid, even if the configured range has changed. The uid is read from the group of `dir`,
+        // because the owner of `dir` is root and an account's gid equals its uid.
         let uid = match dir.metadata().map(|metadata| metadata.gid()) {
             Ok(uid @ UID_MIN..) => uid,
             _ => reserve_uid(
@@ -175,7 +175,7 @@ impl Account {
     }
 
     /// The directory `stays/ID`, in which the host agent publishes files for a session's runners, such as the settings for each
-    /// start of the session. Despite the function's name, it holds no chat messages. The account can only read the directory.
+    /// run of the session. The account can only read the directory.
     pub(crate) fn published_files_dir(&self, session: &str) -> PathBuf {
         self.dir.join("stays").join(session)
     }
@@ -248,8 +248,8 @@ fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
     }
 }
 
-/// Checks that every user can reach `accounts_dir`, and that only root can write to it or replace a directory above it. Any other
-/// user with that right could redirect the host agent's writes.
+/// Checks that every user can reach `accounts_dir`, and that only root can write to it or replace a directory above it. Otherwise
+/// another user could redirect the host agent's writes.
 fn check_path_permissions(accounts_dir: &Path) -> io::Result<()> {
     for dir in accounts_dir.ancestors() {
         let metadata = dir.metadata()?;
@@ -294,7 +294,7 @@ pub(crate) fn create_owned_dir(dir: &Path, (user, group): (u32, u32), mode: u32)
     fs::set_permissions(dir, Permissions::from_mode(mode))
 }
 
-/// Makes `uid` the owner of a terminal or of pipes, so that its programs can open `/dev/stdout` and the like.
+/// Makes `uid` the owner of a terminal or of pipes, so that programs running as `uid` can open `/dev/stdout` and the like.
 pub(crate) fn chown_stdio(fds: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result<()> {
     fds.iter().try_for_each(|fd| rustix::fs::fchown(fd, Some(Uid::from_raw(uid)), None))
 }

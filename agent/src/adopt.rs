@@ -1,7 +1,7 @@
 //! Lets the host agent (the daemon on each host) *adopt* runners: it reads each runner's state from disk and connects to its
 //! shim. This happens when the agent starts, and whenever a shim stops responding.
 //!
-//! A *runner* is a command that the cluster runs. A *shim* is the process that owns one runner's terminal and outlives the agent.
+//! A *runner* is a program that the cluster runs. A *shim* is the process that owns one runner's terminal and outlives the agent.
 //! An *epoch* is one start of a runner. Each epoch has its own directory, and is identified by a `RunnerKey`.
 
 use std::io;
@@ -18,7 +18,7 @@ use crate::ledger::read_unstarted_exit;
 use crate::registry::Registry;
 use crate::runner::{Adoption, Client, Launcher};
 use crate::supervisor::Inventory;
-use crate::watermarks::Watermarks;
+use crate::watermarks::DurableCounters;
 
 /// How many directories are checked concurrently. A check might have to wait for an unresponsive shim, so checking a thousand
 /// directories one by one could take minutes.
@@ -76,13 +76,13 @@ pub(crate) struct Adopted {
 pub(crate) async fn adopt_all(
     launcher: &Launcher,
     registry: &Arc<Registry>,
-    watermarks: Watermarks,
+    watermarks: DurableCounters,
 ) -> io::Result<Adopted> {
-    // A shim's directory has a file that identifies the shim's process. A running shim without that file is *stray*. Recreate
-    // the missing files first, so that those shims are adopted too.
+    // A shim's directory normally has a file that identifies the shim's process. A running shim without that file is *stray*.
+    // Recreate the missing files first, so that stray shims are adopted too.
     launcher.recover_stray_shims(&registry.data_dir().runners());
-    // Each request to start a runner has a position in the Raft log. `seen` tells this agent process up to which position the
-    // previous process had seen and applied those requests. The previous process saved that position in `watermarks`.
+    // Each request to start a runner has a position in the Raft log. The previous agent process saved in `watermarks` the
+    // position up to which it had applied those requests. This process takes that position over as `seen`.
     let mut inventory = Inventory { seen: watermarks.applied_position, ..Inventory::default() };
     let mut unacknowledged = Vec::new();
     for key in list_epochs(registry.data_dir())? {

@@ -32,7 +32,7 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  \
         stratavore-agent stop --data-dir /var/lib/stratavore-agent --runners")]
     Stop(Stop),
-    /// Tell this host where its cluster is, if it cannot find it after the cluster was restored or changed addresses
+    /// Tell this host where its cluster is; use this if the host cannot connect after a restore or a change of node addresses
     #[command(after_help = "Example:\n  \
         stratavore-agent trust --data-dir /var/lib/stratavore-agent --node node-1.example")]
     Trust(Trust),

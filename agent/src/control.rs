@@ -12,8 +12,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-// `shell` is the task that supervises the runners, not a Unix shell. An `Input` is a message to that task.
-use crate::shell::Input;
+use crate::event_loop::Input;
 use crate::shim::listeners::short_socket_path;
 use crate::supervisor::HaltCause;
 
@@ -120,7 +119,7 @@ async fn serve_connection(stream: UnixStream, inputs: mpsc::Sender<Input>, exit:
         }
         Ok(Request::StopRunners) => {
             info!("told to stop every runner");
-            let _ignored = inputs.send(Input::Halt(HaltCause::HostStopped)).await;
+            let _ignored = inputs.send(Input::Halt(HaltCause::StopCommand)).await;
         }
         Ok(Request::Shutdown) => {
             info!("the machine is shutting down; stopping every runner");

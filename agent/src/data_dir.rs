@@ -1,6 +1,6 @@
 //! The host agent's data directory: the paths in it, and the lock that keeps two agents from using it at once.
 //!
-//! A *runner* is a command that the cluster runs on this host. An *epoch* is one start of a runner, and is identified by a
+//! A *runner* is a program that the cluster runs on this host. An *epoch* is one run of a runner, and is identified by a
 //! `RunnerKey`. Each epoch has a subdirectory, in which the runner's *shim* writes its files. The shim is the process that owns
 //! the runner's terminal, and it outlives the agent.
 
@@ -65,7 +65,7 @@ impl DataDir {
     }
 
     /// `sockets`: a file that holds the path of the directory with this host's Unix sockets. That path depends on environment
-    /// variables. `stratavore-agent stop` reads it from this file, because its environment might differ from the agent's.
+    /// variables. The command `stratavore-agent stop` might have other variables than the running agent, so it reads the path here.
     #[must_use]
     pub(crate) fn socket_dir_path_file(&self) -> PathBuf {
         self.root.join("sockets")
@@ -89,7 +89,7 @@ impl DataDir {
         self.root.join("sessions")
     }
 
-    /// `stock/`: a pool of spare directories for epochs, created in advance and moved to `runners/` when needed.
+    /// `stock/`: a pool of spare directories, created in advance. When an epoch needs a directory, one is moved to `runners/`.
     #[must_use]
     pub(crate) fn dir_pool(&self) -> PathBuf {
         self.root.join("stock")
@@ -117,8 +117,9 @@ impl DataDir {
     }
 }
 
-/// Locks this host's socket directory, so that no second agent can run on a copy of the data directory. A copy has a lock file of
-/// its own, but uses the same socket directory. The second agent would wrongly consider the first agent's shims dead.
+/// Locks this host's socket directory, so that no second agent can run on a copy of the data directory. Such an agent would wrongly
+/// consider the first agent's shims dead. [`DataDir::lock`] does not keep it out, because the copy has its own lock file. Both
+/// agents use the same socket directory, however.
 ///
 /// # Errors
 /// [`LockError::SocketDirHeld`] when another process holds the lock.

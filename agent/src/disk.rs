@@ -1,6 +1,7 @@
-//! Watches the free space under the data directory of the host agent, the daemon that starts *runners* (the commands that the
-//! cluster runs). When space is low, the disk counts as *full* and no new runner starts. Logs call this state "disk pressure". A
-//! *reserve* file occupies some space in advance. The file is deleted when an essential write fails for lack of space.
+//! Watches the free space under the data directory of the host agent, the daemon that starts *runners* (the programs that the
+//! cluster runs). When space is low, the disk counts as *full* and no new runner starts. Log messages call this state "disk
+//! pressure". A *reserve* file occupies some space in advance. When an essential write fails for lack of space, the reserve is
+//! deleted to make room.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,8 +22,8 @@ const THRESHOLD_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// On a small file system, the threshold is limited to the file system's size divided by this.
 const THRESHOLD_DIVISOR: u64 = 20;
 
-/// A full disk counts as full until the free space reaches this percentage of the threshold, so that the state does not flap near
-/// the threshold.
+/// A full disk *recovers* (stops counting as full) only when the free space reaches this percentage of the threshold. The margin
+/// keeps the state from flapping.
 const RECOVERY_PERCENT: u64 = 150;
 
 /// Watches one file system.
@@ -150,8 +151,8 @@ const fn recovery_threshold(threshold: u64) -> u64 {
 fn shortfall(space: Space, reserved_bytes: u64) -> u64 {
     let (usable, threshold) = (usable_bytes(space, reserved_bytes), threshold(space));
     if usable < threshold {
-        // On a tiny file system, the recovery threshold can round down to less than the usable space. The extra byte ensures that
-        // this branch still returns at least 1.
+        // For a threshold under 200 bytes, the integer division in `recovery_threshold` can give a result below `usable`. The
+        // extra byte ensures that this branch still returns at least 1.
         recovery_threshold(threshold).saturating_sub(usable).saturating_add(1)
     } else {
         0

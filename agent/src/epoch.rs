@@ -1,6 +1,7 @@
-//! Types that identify one start of a runner. A *runner* is a command that the cluster runs on a host, and each start of it is
+//! Types that identify one start of a runner. A *runner* is a program that the cluster runs on a host, and each start of it is
 //! called an *epoch*. An epoch is identified by the position of the Raft log entry that assigned the runner to the host (rule P2
-//! in docs/protocol.md). Directories, sockets and messages all refer to a start by the pair of runner id and epoch.
+//! in docs/protocol.md). A *position* is the entry's index together with the cluster's incarnation; see [`Epoch`]. Directories,
+//! sockets and messages all refer to a start by the pair of runner id and epoch.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,13 +14,16 @@ pub const RUNNER_ID_CHARS: usize = 10;
 /// Alphabet of runner ids (Crockford base32, lower case).
 const ID_ALPHABET: &str = "0123456789abcdefghjkmnpqrstvwxyz";
 
-/// A position in the Raft log. It usually identifies an epoch. Despite its name, the type is also used for other positions, for
-/// example to say how recent a copy of the cluster's state is.
+/// The version of a copy of the cluster's state: the position of the last Raft log entry that was applied to that copy. It shares
+/// the type [`Epoch`] because both are log positions.
+pub type StatePosition = Epoch;
+
+/// Identifies one start of a runner, by the position of the Raft log entry that assigned the runner to its host.
 ///
-/// Positions are compared by `incarnation` first (rule P1).
+/// Epochs are compared by `incarnation` first (rule P1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch {
-    /// A number that each restore or forced recovery of the cluster raises.
+    /// Increases whenever the cluster is restored from a backup or goes through a forced recovery.
     pub incarnation: u64,
     /// The index of the log entry.
     pub index: u64,

@@ -16,7 +16,7 @@ pub(crate) fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-/// Collects the facts that the scheduler uses to choose a host for a *runner* (a command that the cluster runs).
+/// Collects the facts that the scheduler uses to choose a host for a *runner* (a program that the cluster runs).
 ///
 /// - `slots` is how many runners are allowed to run here at once.
 /// - `features` names the optional capabilities that the host agent has found on this host.

@@ -19,8 +19,8 @@ const BYTES_PER_PERCENT_MAX: u64 = 200 << 20;
 
 /// The score of the host agent and of its shims, the processes that own the runners' terminals.
 const HOST_AGENT_SCORE: i32 = -900;
-/// The score of a runner of priority 0 that runs a plain command. It is above 200, the score that systemd gives a host agent that
-/// runs as a user service. So the runner is killed first even if that host agent cannot lower its own score.
+/// The score of a runner of priority 0 that runs a plain command. A host agent that runs as a systemd user service starts with a
+/// score of 200, and may lack the capability to lower it. This score is higher, so that the runner is still killed first.
 pub(crate) const COMMAND_SCORE: i32 = 300;
 /// The score of a coding agent's session of priority 0.
 const SESSION_SCORE: i32 = 500;

@@ -107,8 +107,8 @@ fn describe_role_with_advice(role: Role) -> &'static str {
     }
 }
 
-/// Returns the id that this host already has, so that `--again` can rejoin with it. Rejoining is needed when the cluster was
-/// restored from a backup that is older than this host's first join, and so no longer knows the host.
+/// Returns the id that this host already has, for `join --again`. A cluster that is restored from a backup forgets the hosts
+/// that joined after the backup was made. Such a host must join again, under its old id.
 fn existing_host_id(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
     let membership = Membership::load(dir).map_err(|error| {
         Failure::from_error(
@@ -158,7 +158,7 @@ fn refusal_failure(kind: Kind, reason: &str, message: &str, node_advice: &str) -
         }
         "token_foreign" => (Code::Permission, "check --server: the token was made by another cluster"),
         "token_role" => (Code::Permission, "create a host token with `stratavore token create --role host`"),
-        // This happens only with `--again`: for a new host the node chooses the id itself, and chooses again if the id is taken.
+        // `id_taken` occurs only with `--again`. For a new host, the node chooses the id, and picks another if that id is taken.
         "id_taken" => (
             Code::Conflict,
             "the cluster knows this host already, so no join is needed: run `stratavore-agent run`",

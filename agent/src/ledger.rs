@@ -1,17 +1,17 @@
-//! The *ledger* writes the host agent's on-disk records about *runners*, the commands that the cluster runs. The *supervisor*,
+//! The *ledger* writes the host agent's on-disk records about *runners*, the programs that the cluster runs. The *supervisor*,
 //! the part of the agent that decides what to start and stop, requests these writes. The ledger performs them in order and in
 //! batches.
 //!
-//! An *epoch* is one start of a runner, and a [`RunnerKey`] names a runner and one of its epochs. Before an epoch starts, the
-//! ledger records a *start intent*: it creates a directory for that epoch. It then saves the *watermark*, the Raft log position
-//! up to which it has created a directory for every requested start. The directories ensure that no start is forgotten if the
-//! agent is killed.
+//! An *epoch* is one start of a runner. It is identified by the position of the Raft log entry that requested the start. A
+//! [`RunnerKey`] names a runner and one of its epochs.
 //!
-//! The watermark is synced to disk, but the directories are not, so a power cut can lose them. If a start at or below the
-//! watermark has no directory, the directory might have been lost after the command ran. The agent refuses such a start, so that
-//! nothing runs twice.
+//! Before an epoch starts, the ledger records a *start intent*: it creates a directory for that epoch. It then saves the
+//! *watermark*, the Raft log position up to which it has created a directory for every requested start. The directories ensure
+//! that no start is forgotten if the agent is killed.
 //!
-//! An epoch is identified by a position in the Raft log, so the type [`Epoch`] is also used for the watermark.
+//! The watermark is synced to disk, but the directories are not, so a power cut can lose them. If a start's log position is at or
+//! below the watermark and the start has no directory, the directory might have been lost after the command ran. The agent
+//! refuses such a start, so that nothing runs twice.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -26,18 +26,18 @@ use crate::clock;
 use crate::data_dir::DataDir;
 use crate::dir_pool::DirPool;
 use crate::disk::{Disk, is_no_space};
-use crate::epoch::{Epoch, RunnerKey};
+use crate::epoch::{RunnerKey, StatePosition};
 use crate::missing_intents::MissingIntents;
 use crate::retention;
 use crate::runner;
 use crate::supervisor::{RunnerEvent, blank_report};
-use crate::watermarks::{WatermarkFile, Watermarks};
+use crate::watermarks::{CounterFile, DurableCounters};
 
 /// The file that records the end of an epoch whose command never started. It is the only file in that epoch's directory.
 const UNSTARTED_FILE: &str = "unstarted.json";
 
-/// The revision number of the report that tells the cluster that such an epoch has ended. A report replaces those with lower
-/// revisions, and the agent uses revision 0 while a start is pending.
+/// When an epoch ends without having started, the agent reports the end to the cluster with this revision number. A report
+/// replaces those with lower revisions, and the agent uses revision 0 while a start is pending.
 const UNSTARTED_REV: u64 = 1;
 
 /// One write, or other blocking operation.
@@ -45,7 +45,7 @@ const UNSTARTED_REV: u64 = 1;
 pub(crate) enum Op {
     /// Create the directories of `keys`, and raise the watermark towards `received_until`. The agent has received all start
     /// requests up to that position.
-    RecordIntents { keys: Vec<RunnerKey>, received_until: Epoch },
+    RecordIntents { keys: Vec<RunnerKey>, received_until: StatePosition },
     /// Record that an epoch ended without having started.
     EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
     /// Record that the cluster has acknowledged the end of an epoch.
@@ -53,8 +53,8 @@ pub(crate) enum Op {
     /// Remove the directory of a cancelled start.
     Discard { key: RunnerKey },
     /// Choose the number of the agent's next connection to the cluster, and sync that number to disk (rule P14 in
-    /// docs/protocol.md). It is greater than the previous number, and than `above`, the highest number that the cluster is known
-    /// to have seen.
+    /// docs/protocol.md). The new number exceeds both the previous number and `above`, which is the highest number that the
+    /// cluster is known to have seen.
     NextConnection { above: u64 },
     /// Check whether the disk is full.
     CheckDisk,
@@ -81,9 +81,8 @@ pub(crate) struct BatchResult {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     dir: DataDir,
-    /// Stores two counters, which together are called [`Watermarks`]: `applied_position` is the watermark of the module comment,
-    /// and `connection` is the number of the agent's latest connection attempt.
-    watermarks: WatermarkFile,
+    /// Stores the watermark (`applied_position`) and the number of the agent's latest connection attempt (`connection`).
+    watermarks: CounterFile,
     disk: Disk,
     /// Spare directories, prepared in advance so that a start is fast.
     dir_pool: DirPool,
@@ -103,9 +102,9 @@ impl Ledger {
     /// Opens the files of `dir`, whose lock the caller holds.
     ///
     /// # Errors
-    /// When [`WatermarkFile::open`] fails.
+    /// When [`CounterFile::open`] fails.
     pub(crate) fn open(dir: DataDir) -> io::Result<Self> {
-        let watermarks = WatermarkFile::open(dir.root())?;
+        let watermarks = CounterFile::open(dir.root())?;
         let mut disk = Disk::new(dir.root());
         disk.check_if_full();
         let dir_pool = DirPool::open(dir.dir_pool());
@@ -113,7 +112,7 @@ impl Ledger {
     }
 
     /// The two counters as they are on disk: the watermark (`applied_position`) and the latest connection number.
-    pub(crate) fn saved_watermarks(&self) -> Watermarks {
+    pub(crate) fn saved_counters(&self) -> DurableCounters {
         self.watermarks.value()
     }
 
@@ -149,7 +148,7 @@ impl Ledger {
     fn next_connection(&mut self, above: u64) -> io::Result<u64> {
         let current = self.watermarks.value();
         let connection = current.connection.max(above).saturating_add(1);
-        self.watermarks.save(Watermarks { connection, ..current })?;
+        self.watermarks.save(DurableCounters { connection, ..current })?;
         Ok(connection)
     }
 
@@ -175,11 +174,16 @@ impl Ledger {
 
     /// Raises the watermark as far towards `received_until` as is safe. `created` lists the starts whose directories this batch
     /// has created. For each of them, adds an event that says whether the start can go ahead.
-    fn save_watermark(&mut self, received_until: Epoch, created: Vec<RunnerKey>, result: &mut BatchResult) {
+    fn save_watermark(
+        &mut self,
+        received_until: StatePosition,
+        created: Vec<RunnerKey>,
+        result: &mut BatchResult,
+    ) {
         let safe_watermark = self.missing_intents.safe_watermark(received_until);
         let current = self.watermarks.value();
         let saved = if safe_watermark > current.applied_position {
-            self.watermarks.save(Watermarks { applied_position: safe_watermark, ..current })
+            self.watermarks.save(DurableCounters { applied_position: safe_watermark, ..current })
         } else {
             Ok(())
         };
@@ -257,7 +261,7 @@ impl Ledger {
 }
 
 /// Reads an epoch's [`UNSTARTED_FILE`], and returns it as a report for the cluster. Returns `None` if the file is missing or only
-/// partly written. The agent then handles the cluster's request for this epoch again.
+/// partly written. After a `None`, the agent handles the cluster's request for this epoch again.
 pub(crate) fn read_unstarted_exit(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     let bytes = std::fs::read(dir.epoch_dir(key).join(UNSTARTED_FILE)).ok()?;
     let record: Unstarted = serde_json::from_slice(&bytes).ok()?;
@@ -305,6 +309,7 @@ fn describe_failure(error: &io::Error, what: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::epoch::Epoch;
 
     fn key(index: u64) -> RunnerKey {
         RunnerKey::new("0000000001", Epoch::new(1, index)).unwrap()
@@ -320,14 +325,11 @@ mod tests {
     #[test]
     fn recording_an_intent_creates_the_directory_and_saves_the_watermark() {
         let (_temp, mut ledger) = ledger();
-        let result =
-            ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: Epoch::new(1, 7) }]);
+        let result = ledger
+            .run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: StatePosition::new(1, 7) }]);
         assert_eq!(result.events, vec![(key(5), RunnerEvent::IntentRecorded)]);
         assert!(ledger.dir.epoch_dir(&key(5)).is_dir());
-        assert_eq!(
-            WatermarkFile::open(ledger.dir.root()).unwrap().value().applied_position,
-            Epoch::new(1, 7)
-        );
+        assert_eq!(CounterFile::open(ledger.dir.root()).unwrap().value().applied_position, Epoch::new(1, 7));
     }
 
     #[test]
@@ -336,18 +338,18 @@ mod tests {
         // Removing the parent directory simulates a failing file system.
         let runners = ledger.dir.runners();
         std::fs::remove_dir(&runners).unwrap();
-        let result =
-            ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: Epoch::new(1, 7) }]);
+        let result = ledger
+            .run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: StatePosition::new(1, 7) }]);
         assert!(matches!(result.events[..], [(_, RunnerEvent::IntentFailed { .. })]));
-        ledger.run(vec![Op::RecordIntents { keys: vec![], received_until: Epoch::new(1, 9) }]);
-        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 4));
+        ledger.run(vec![Op::RecordIntents { keys: vec![], received_until: StatePosition::new(1, 9) }]);
+        assert_eq!(ledger.saved_counters().applied_position, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
-        ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: Epoch::new(1, 9) }]);
-        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 9));
+        ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], received_until: StatePosition::new(1, 9) }]);
+        assert_eq!(ledger.saved_counters().applied_position, Epoch::new(1, 9));
     }
 
-    /// Rule P14 also says that a runner is `lost` if its host has seen the start request but does not list the runner. So the
-    /// watermark must not pass a request that has left no record on disk.
+    /// Under rule P14, a runner is `lost` if its host has seen the start request but does not report the runner. A request at
+    /// or below the watermark counts as seen. So the watermark must not pass a request that has left no record on disk.
     #[test]
     fn p14_the_watermark_stays_below_an_end_that_is_not_recorded() {
         let (_temp, mut ledger) = ledger();
@@ -355,14 +357,15 @@ mod tests {
         std::fs::remove_dir(&runners).unwrap();
         let end_unstarted =
             Op::EndUnstarted { key: key(5), state: v1::RunnerState::Terminated, reason: "stopped".into() };
-        let received_until = |index| Op::RecordIntents { keys: vec![], received_until: Epoch::new(1, index) };
+        let received_until =
+            |index| Op::RecordIntents { keys: vec![], received_until: StatePosition::new(1, index) };
         let result = ledger.run(vec![end_unstarted, received_until(7)]);
         // The watermark stays below epoch 5, so an agent that restarts now treats the request for that epoch as new.
-        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 4));
+        assert_eq!(ledger.saved_counters().applied_position, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
         ledger.run(result.retries);
         ledger.run(vec![received_until(9)]);
-        assert_eq!(ledger.saved_watermarks().applied_position, Epoch::new(1, 9));
+        assert_eq!(ledger.saved_counters().applied_position, Epoch::new(1, 9));
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The host agent, `stratavore-agent`. This daemon runs on each host, where it starts and stops runners at the cluster's request.
-//! A *runner* is a command that the cluster runs, such as a shell or a coding agent (Claude Code and its like). This crate
+//! A *runner* is a program that the cluster runs, such as a shell or a coding agent (Claude Code and its like). This crate
 //! depends on the wire protocol (`stratavore_proto`), but knows nothing of the cluster's replicated state.
 //!
 //! The crate has three main modules:
@@ -22,6 +22,7 @@ mod dir_pool;
 mod disk;
 mod dismiss;
 pub mod epoch;
+mod event_loop;
 mod failure;
 mod host;
 mod host_memory;
@@ -38,7 +39,6 @@ mod run;
 pub mod runner;
 pub mod sans_io;
 pub mod sessions;
-mod shell;
 pub mod shim;
 mod sockets;
 mod stop;

@@ -30,8 +30,8 @@ fn open_or_create(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Opens the lock file on a read-only file system. If the file does not exist, it cannot be created, and no process holds a lock
-/// on it. The parent directory is then opened instead, so that the caller has something to lock.
+/// Opens the lock file on a read-only file system. A missing file cannot be created there, so the parent directory is opened
+/// instead, to give the caller something to lock. (If the file is missing, no process holds its lock.)
 fn open_read_only(path: &Path) -> io::Result<File> {
     match (File::open(path), path.parent()) {
         (Err(error), Some(dir)) if error.kind() == io::ErrorKind::NotFound => File::open(dir),

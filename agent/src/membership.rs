@@ -1,5 +1,5 @@
-//! The files that say which cluster this host belongs to (`agent.json`) and which nodes it is allowed to connect to
-//! (`trust.json`, the *trust bundle*).
+//! Reads and writes two files. `agent.json` says which cluster this host belongs to. `trust.json`, the *trust bundle*, says which
+//! nodes the host is allowed to connect to.
 //!
 //! The host agent is the daemon on this host, and the nodes are the cluster's servers. A *gateway* is a node that accepts
 //! connections from host agents, and a *welcome* is the message with which it accepts a connection. The cluster's *incarnation*
@@ -24,7 +24,7 @@ pub(crate) struct Membership {
     pub(crate) name: String,
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
-    /// The host's capacity for runners, the commands that the cluster runs. By default each runner takes one slot.
+    /// The host's capacity for runners, the programs that the cluster runs. By default each runner takes one slot.
     pub(crate) slots: u32,
     pub(crate) labels: BTreeMap<String, String>,
     /// The gateways that the cluster named when the host joined.
@@ -48,7 +48,7 @@ pub(crate) struct TrustBundle {
     pub(crate) nodes: Vec<Gateway>,
     /// The hashes of the public keys of the cluster's nodes, in base32.
     pub(crate) trusted: Vec<String>,
-    /// The incarnation that this host last connected to; 0 before the first connection (rule P1).
+    /// The cluster's incarnation when this host last connected; 0 before the first connection (rule P1).
     #[serde(default)]
     pub(crate) incarnation: u64,
     /// The random bytes that identify that incarnation, in hex; empty before the first connection.
@@ -76,7 +76,7 @@ pub(crate) enum MembershipError {
 }
 
 impl Gateway {
-    /// Returns the gateways among `nodes`, which are the nodes with a QUIC address.
+    /// Returns the gateways among `nodes`. A node is a gateway if it has a QUIC address.
     pub(crate) fn from_nodes(nodes: &[v1::NodeAddress]) -> Vec<Self> {
         let serving = nodes.iter().filter(|node| !node.quic.is_empty());
         serving.map(|node| Self { id: node.id, quic: node.quic.clone() }).collect()
@@ -119,7 +119,7 @@ impl TrustBundle {
         Self { nodes: rendezvous_order(&membership.host_id, &membership.nodes), ..Self::default() }
     }
 
-    /// Returns a copy with the nodes and keys that a gateway has sent. If either list is empty, the copy keeps the previous list.
+    /// Returns a copy with the nodes and keys that a gateway has sent. An empty list does not replace the previous one.
     pub(crate) fn with_nodes_and_keys(&self, nodes: &[v1::NodeAddress], trusted: &[v1::TrustedNode]) -> Self {
         let nodes = Gateway::from_nodes(nodes);
         let trusted: Vec<String> = trusted
@@ -144,8 +144,8 @@ impl TrustBundle {
         }
     }
 
-    /// Checks that the welcome does not come from a twin of this host's cluster. Restoring the same backup twice creates two
-    /// clusters with the same incarnation number but different nonces (rule P1).
+    /// Restoring the same backup twice creates two clusters with the same incarnation number but different nonces (rule P1). If
+    /// this host belongs to one of them, this function detects a welcome from the other.
     ///
     /// # Errors
     /// Returns a message for the operator if the node belongs to the other cluster.

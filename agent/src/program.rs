@@ -24,8 +24,8 @@ const BLOCKING_THREADS_MAX: usize = 16;
 /// The fewest threads that the agent needs: the worker threads, one thread for logging and one for file I/O.
 const THREADS_MIN: usize = WORKER_THREADS + 2;
 
-/// The file in the data directory that holds the host's identity. If root runs a subcommand on another user's data directory,
-/// `owner::with_ownership_preserved` makes the owner of `agent.json` the owner of the new files too.
+/// The name of the file that holds the host's identity, in the data directory. If root runs a subcommand on another user's data
+/// directory, the new files belong to root. `owner::with_ownership_preserved` then gives them to the user who owns this file.
 const IDENTITY_FILE: &str = "agent.json";
 
 /// Runs the program with the process's arguments. The same binary also runs helper processes, such as [`crate::shim`], which

@@ -1,4 +1,4 @@
-//! The host agent's connections to all reachable shims. A *runner* is a command that the cluster runs. Its *shim* is the process
+//! The host agent's connections to all reachable shims. A *runner* is a program that the cluster runs. Its *shim* is the process
 //! that owns the runner's terminal and outlives the host agent.
 //!
 //! The tasks that supervise runners add and remove connections; the tasks that serve users' requests look them up.

@@ -1,4 +1,4 @@
-//! Cleans up the directories of ended runners on this host. A *runner* is one command that the cluster runs. Each start of a
+//! Cleans up the directories of ended runners on this host. A *runner* is one program that the cluster runs. Each start of a
 //! runner has its own directory, which holds the output log. Once the cluster has acknowledged that a runner has ended, the
 //! directory gets a *marker* file, which records the time. Only directories with a marker are removed. This module limits their
 //! age, number and total size, and also removes the oldest directories when the disk is nearly full.
@@ -16,9 +16,9 @@ use crate::config::AgentSection;
 use crate::data_dir::DataDir;
 use crate::disk::Disk;
 use crate::epoch::RunnerKey;
+use crate::event_loop::Input;
 use crate::host::boot_id;
 use crate::runner;
-use crate::shell::Input;
 
 /// The time between two cleanup passes. The first pass is also delayed by this time, because right after startup the host agent
 /// (the daemon on this host) is busy reading the runners' directories.
@@ -30,9 +30,9 @@ const DISK_CHECK_PERIOD: Duration = Duration::from_secs(5);
 /// A marker's modification time is corrected if it is wrong by at least this much. See [`read_acknowledgement_time`].
 const CLOCK_ERROR_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// The most that one pass advances the *age cutoff*, the time before which a directory counts as too old. At six passes per hour,
-/// the cutoff advances by at most one day per hour. This keeps a clock that jumps ahead from deleting everything at once (rule P4
-/// in docs/protocol.md).
+/// A directory is too old if its marker dates from before the *age cutoff*. If the clock jumps ahead, all directories could become
+/// too old at once (rule P4 in docs/protocol.md). So one pass advances the cutoff by at most this step. At six passes per hour,
+/// that makes one day per hour.
 const CUTOFF_STEP_MAX: Duration = Duration::from_secs(4 * 3600);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -183,7 +183,8 @@ fn plan_removals(
     // previous cutoff, the step starts at `oldest`.
     let latest_allowed = cutoff.max(oldest).map(|from| from + CUTOFF_STEP_MAX);
     let cutoff = cutoff_by_age.min(latest_allowed);
-    // To free `shortfall` bytes, lower the size limit. The loop goes from newest to oldest, so the oldest are removed.
+    // To free `shortfall` bytes, lower the size limit. The loop below adds up the sizes from the newest directory to the oldest, so
+    // it is the oldest that exceed the limit.
     let total = ended.iter().map(|runner| runner.bytes).fold(0, u64::saturating_add);
     let bytes_max =
         if shortfall == 0 { limits.bytes_max } else { limits.bytes_max.min(total.saturating_sub(shortfall)) };

@@ -1,8 +1,9 @@
-//! The `run` command of the host agent, the daemon that runs the cluster's commands (*runners*) on this machine. `run` opens the
-//! data directory, adopts the runners that an earlier agent process left running, and starts the agent's tasks.
+//! The host agent's `run` command. The agent is the daemon that runs programs on this machine for the cluster. Each such program
+//! is a *runner*. `run` opens the data directory, adopts the runners that an earlier agent process left running, and starts the
+//! agent's tasks.
 //!
-//! There are two main tasks. The [`Link`] keeps a connection to a node of the cluster. The [`Shell`] (not a command shell) is the
-//! I/O layer around the [`Core`]: the core decides which runners to start and stop, and the shell carries that out.
+//! There are two main tasks. The [`Link`] keeps a connection to a node of the cluster. The [`EventLoop`] is the
+//! I/O layer around the [`Core`]: the core decides which runners to start and stop, and the event loop carries that out.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::adopt::adopt_all;
 use crate::config::AgentConfig;
 use crate::control::ControlServer;
 use crate::data_dir::{DataDir, lock_socket_dir};
+use crate::event_loop::{self, Ending, EventLoop};
 use crate::failure::{Code, Failure};
 use crate::host_memory::{MemoryGauge, protect_agent_from_oom_killer};
 use crate::ledger::Ledger;
@@ -28,7 +30,6 @@ use crate::membership::{JOIN_ADVICE, Membership, TrustBundle};
 use crate::registry::Registry;
 use crate::runner::HostCapabilities;
 use crate::sessions::{self, Sessions};
-use crate::shell::{self, Ending, Shell};
 use crate::sockets::{build_launcher, socket_dir};
 use crate::supervisor::{Core, FailoverRequest, HaltCause, Identity};
 use crate::{host, retention, systemd};
@@ -37,7 +38,7 @@ use crate::{host, retention, systemd};
 /// attached to the runners' terminals. The usual soft limit of 1024 would allow only about 1000 runners.
 const OPEN_FILES_LIMIT: u64 = 65_536;
 
-/// The capacity of the queue through which the shell asks the link to switch to another node. While one request is waiting,
+/// The capacity of the queue through which the event loop asks the link to switch to another node. While one request is waiting,
 /// further requests would add nothing, and are dropped.
 const FAILOVER_REQUESTS_MAX: usize = 1;
 
@@ -64,7 +65,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         Failure::from_error(Code::Generic, &error, format!("check {}", sockets_path.display()))
     })?;
     let (failover_requests, failover_receiver) = mpsc::channel(FAILOVER_REQUESTS_MAX);
-    let parts = build_shell_parts(&dir, &membership, &config, sockets_path, failover_requests).await?;
+    let parts = build_event_loop_parts(&dir, &membership, &config, sockets_path, failover_requests).await?;
     let sessions = Arc::clone(&parts.sessions);
     // The trust bundle lists the addresses and keys of the nodes that this agent is willing to connect to.
     let trust = TrustBundle::load(&dir, &membership).unwrap_or_else(|error| {
@@ -74,32 +75,32 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         );
         TrustBundle::initial(&membership)
     });
-    let (shell, shell_inputs, shell_receiver) = Shell::new(parts);
+    let (event_loop, event_loop_inputs, event_loop_receiver) = EventLoop::new(parts);
     let link = Link::new(link::LinkParts {
         dir: dir.clone(),
         credentials: Arc::new(credentials),
         trust,
         // Whether the UDP socket uses generic segmentation offload.
         gso: config.agent.udp_gso,
-        inputs: shell_inputs.clone(),
+        inputs: event_loop_inputs.clone(),
         sessions: Arc::clone(&sessions),
         failover_requests: failover_receiver,
     });
-    control.spawn_tasks(&shell_inputs, &exit);
+    control.spawn_tasks(&event_loop_inputs, &exit);
     // This task removes the old directories and logs of ended runners.
     tokio::spawn(retention::run(
         dir.clone(),
         retention::Limits::from_config(&config.agent),
-        shell_inputs.clone(),
+        event_loop_inputs.clone(),
     ));
     let stop_link = CancellationToken::new();
     let link_task = tokio::spawn(link.run(stop_link.clone()));
     info!(host = membership.name, cluster = membership.cluster_id, dir = %dir.root().display(), "agent is up");
 
-    let ending = shell.run(shell_receiver, exit).await;
-    if matches!(ending, Ending::RunnersStopped(HaltCause::HostStopped | HaltCause::HostShutdown)) {
-        // The sessions (conversations of coding agents) upload their last data through the link, so wait for that before stopping
-        // the link. The wait has a time limit.
+    let ending = event_loop.run(event_loop_receiver, exit).await;
+    if matches!(ending, Ending::RunnersStopped(HaltCause::StopCommand | HaltCause::HostShutdown)) {
+        // Sessions (conversations of coding agents) upload their last data through the link. Before stopping the link, wait a
+        // limited time for those uploads.
         sessions.wait_for_uploads().await;
     }
     stop_link.cancel();
@@ -113,7 +114,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
 fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     match ending {
         Ending::RunnersKept => info!("exiting; runners keep running and are adopted at the next start"),
-        Ending::RunnersStopped(HaltCause::HostStopped | HaltCause::HostShutdown) => {
+        Ending::RunnersStopped(HaltCause::StopCommand | HaltCause::HostShutdown) => {
             info!("every runner is stopped; exiting")
         }
         Ending::RunnersStopped(HaltCause::Removed) => {
@@ -121,7 +122,7 @@ fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
                 "host {} was removed from cluster {}; its runners are stopped",
                 membership.name, membership.cluster_id
             );
-            let advice = "to use this machine again, join with a new token and another --data-dir";
+            let advice = "to use this machine again, join with a new token and an empty --data-dir";
             return Err(Failure::new(
                 Code::Removed,
                 "this host no longer belongs to the cluster",
@@ -135,7 +136,7 @@ fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
 
 /// Loads the host's key and certificate, and checks that they belong to the host that `membership` names.
 fn load_credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Failure> {
-    let advice = "restore the files in pki/, or join again with a new token and another --data-dir";
+    let advice = "restore the files in pki/, or join again with a new token and an empty --data-dir";
     let credentials = Credentials::load(&dir.pki(), "host")
         .map_err(|error| Failure::from_error(Code::Generic, &error, advice))?;
     let expected =
@@ -149,15 +150,15 @@ fn load_credentials(dir: &DataDir, membership: &Membership) -> Result<Credential
     }
 }
 
-/// Adopts the runners that are recorded in the data directory, and builds the [`Core`] and everything else that the shell needs.
+/// Adopts the runners that are recorded in the data directory, and builds the [`Core`] and everything else that the event loop needs.
 /// This happens before the agent connects to any node.
-async fn build_shell_parts(
+async fn build_event_loop_parts(
     dir: &DataDir,
     membership: &Membership,
     config: &AgentConfig,
     sockets_path: PathBuf,
     failover_requests: mpsc::Sender<FailoverRequest>,
-) -> Result<shell::ShellParts, Failure> {
+) -> Result<event_loop::EventLoopParts, Failure> {
     let data_dir_failure = |error: std::io::Error| {
         Failure::from_error(
             Code::Generic,
@@ -194,10 +195,9 @@ async fn build_shell_parts(
     );
     // The registry holds the agent's connections to the running runners.
     let registry = Arc::new(Registry::new(dir.clone()));
-    // The watermarks say how far the previous agent process got. For example, they hold the position in the Raft log up to which
-    // it has recorded the cluster's requests to start runners.
-    let adopted =
-        adopt_all(&launcher, &registry, ledger.saved_watermarks()).await.map_err(data_dir_failure)?;
+    // The watermarks are values that the previous agent process saved. One is the position in the Raft log up to which that process
+    // had applied the cluster's requests to start runners.
+    let adopted = adopt_all(&launcher, &registry, ledger.saved_counters()).await.map_err(data_dir_failure)?;
     // A random id of this agent process.
     let mut instance = [0_u8; 16];
     getrandom::fill(&mut instance)
@@ -210,8 +210,8 @@ async fn build_shell_parts(
         facts,
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    Ok(shell::ShellParts {
-        // These are the runners that could not be adopted yet. The shell keeps checking them.
+    Ok(event_loop::EventLoopParts {
+        // These are the runners that could not be adopted yet. The event loop keeps checking them.
         unresolved: adopted.unresolved,
         sessions: Sessions::start(
             Arc::clone(&registry),

@@ -5,13 +5,15 @@
 // Reconnecting to the cluster's nodes, and deciding when to switch to a restored copy of the cluster (a later *incarnation*).
 pub use crate::link::REDIAL_INTERVAL_MAX;
 pub use crate::link::followed::{may_switch_incarnation, proves_quorum};
-// Before the host agent starts a command, it records its *intent* on disk. This tracks the intents that could not be recorded.
+// Before the host agent starts a command, it records on disk its *intent* to do so. `MissingIntents` tracks the intents that
+// could not be recorded yet.
 pub use crate::missing_intents::MissingIntents;
 // A *shim* is the process that owns a running command's terminal.
 pub use crate::runner::DeadShim;
-// `shell` is the host agent's I/O layer. A command's *deadline* is when it must be dead unless the host hears from the cluster.
-pub use crate::shell::connection_numbers::highest_used_connection;
-pub use crate::shell::deadlines::{Deadlines, QueuedDeadline};
+// `event_loop` is the host agent's I/O layer, but these items from it do no I/O.
+pub use crate::event_loop::connection_numbers::highest_used_connection;
+// A command's *deadline* is the time by which it must be dead, unless the host hears from the cluster first.
+pub use crate::event_loop::deadlines::{Deadlines, QueuedDeadline};
 pub use crate::shim::countdown::Countdown;
 pub use crate::shim::ended::ProcessExit;
 pub use crate::shim::state::{Outcome, RunnerReport as ShimState};

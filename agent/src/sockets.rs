@@ -1,6 +1,6 @@
 //! Chooses the directory for the Unix sockets of the host agent and of its *shims*. A shim is a process that owns the terminal of
-//! one command that the cluster runs on this host. The choice is recorded in the data directory, so that `stratavore-agent stop`
-//! looks in the directory that `stratavore-agent run` has used.
+//! one command that the cluster runs on this host. `stratavore-agent run` records the chosen path in a file in the host agent's
+//! data directory, so that `stratavore-agent stop` can find the sockets.
 
 use std::path::PathBuf;
 

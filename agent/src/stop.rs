@@ -25,7 +25,7 @@ use crate::registry::Registry;
 use crate::runner::{Client, ClientError, Launcher};
 use crate::sockets::{build_launcher, default_socket_dir, recorded_socket_dir};
 use crate::supervisor::HaltCause;
-use crate::watermarks::Watermarks;
+use crate::watermarks::DurableCounters;
 
 /// How often to check whether an exiting agent has released a lock.
 const LOCK_POLL: Duration = Duration::from_millis(20);
@@ -51,19 +51,19 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     let socket_dir = recorded_socket_dir(&dir)
         .filter(|path| path.is_dir())
         .map_or_else(|| default_socket_dir(&membership), Ok)?;
-    // `--shutdown` says that the machine is shutting down, so runners that are allowed to move restart on other hosts.
-    // `halt_cause` gives the reason that is recorded for each stopped runner.
+    // `--shutdown` says that the machine is shutting down. The cluster then restarts this host's runners on other hosts, if they
+    // are allowed to move. `halt_cause` gives the reason that is recorded for each stopped runner.
     let (request, halt_cause) = match (args.runners, args.shutdown) {
-        (false, _) => (Request::Exit, HaltCause::HostStopped),
-        (true, false) => (Request::StopRunners, HaltCause::HostStopped),
+        (false, _) => (Request::Exit, HaltCause::StopCommand),
+        (true, false) => (Request::StopRunners, HaltCause::StopCommand),
         (true, true) => (Request::Shutdown, HaltCause::HostShutdown),
     };
     // The functions that wait for a lock return `Err(None)` for a timeout. This closure turns that `None` into a `Failure`.
     let failure_or_timeout = |failure: Option<Failure>| failure.unwrap_or_else(|| timeout_failure(&args));
     let agent_exit = timeout_at(deadline, end_agent(&dir, &socket_dir, request));
     let _data_dir_lock = agent_exit.await.map_err(|_| timeout_failure(&args))?.map_err(failure_or_timeout)?;
-    // Lock the socket directory too. An agent that runs on a copy of the data directory would not hold the first lock, but it
-    // would use the same socket directory.
+    // Lock the socket directory too. An agent that was started with a copy of the data directory locks only the copy, but uses
+    // the same socket directory.
     let _socket_dir_lock =
         wait_for_lock(deadline, || lock_socket_dir(&socket_dir)).await.map_err(failure_or_timeout)?;
     if !args.runners {
@@ -144,9 +144,9 @@ async fn stop_remaining_runners(
     let launcher = build_launcher(membership, socket_dir);
     let registry = Arc::new(Registry::new(dir.clone()));
     // `adopt_all` connects to the running shims and puts the connections in the registry. It lists a runner as `unresolved` if
-    // the shim is unresponsive or the runner's state is unknown. The watermarks say how far the last agent process had followed
-    // the cluster's instructions, which does not matter here.
-    let adopted = adopt_all(&launcher, &registry, Watermarks::default())
+    // the shim is unresponsive or the runner's state is unknown. `DurableCounters` records how far the previous agent process had
+    // followed the cluster's instructions. Stopping runners does not depend on that, so the default value is enough.
+    let adopted = adopt_all(&launcher, &registry, DurableCounters::default())
         .await
         .map_err(|error| Failure::from_error(Code::Generic, &error, "check the data directory"))?;
     let mut tasks = JoinSet::new();

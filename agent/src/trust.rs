@@ -1,11 +1,13 @@
 //! The `trust` command, with which this host's operator tells the host agent (the daemon on this host) where to find the
 //! cluster's servers, called nodes. The command is needed when the cluster was restored at another address, or from a backup so
-//! old that this host knows none of the nodes in it.
+//! old that this host knows none of the backup's nodes.
 //!
-//! On its next connection, the host agent accepts any node at the given addresses that has a certificate from the cluster's
-//! certificate authority (CA). If the cluster replaced its CA after the backup was taken, the restored nodes use an earlier CA.
-//! This host's own certificate may come from that earlier CA too, because a host keeps its certificate until renewal is due. So
-//! the command also makes the host agent trust the CA that issued that certificate, instead of the newest CA.
+//! On its next connection, the host agent accepts any node at the given addresses, provided that the node has a certificate from
+//! the cluster's certificate authority (CA).
+//!
+//! If the cluster replaced its CA after the backup was taken, the host agent trusts the new CA, but the restored nodes use the old
+//! one. This host's own certificate may still come from the old CA, because a host keeps its certificate until renewal is due. So
+//! the command also makes the host agent trust the issuer of the host's own certificate, instead of the newest CA.
 
 use stratavore_certs::Credentials;
 

@@ -1,10 +1,10 @@
 //! Stores the two *watermarks*, counters that must survive a crash of the host agent: how far it has applied the cluster's
-//! requests to start runners, and how many connections it has attempted (rule P14 in docs/protocol.md). A runner is a command
+//! requests to start runners, and how many connections it has attempted (rule P14 in docs/protocol.md). A runner is a program
 //! that the cluster runs.
 //!
-//! The file holds two *slots*: lines of fixed size, each with a checksum, that are overwritten alternately. A torn write
-//! therefore leaves the other slot intact. Since the file never grows, one fdatasync makes a value durable, and writing works on
-//! a full disk.
+//! The watermarks are stored in a file with two *slots*. Each slot is a line of fixed size that holds both watermarks and a
+//! checksum. Writes alternate between the slots, so a torn write leaves the other slot intact. Since the file never grows, one
+//! fdatasync makes a value durable, and writing works on a full disk.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,7 +13,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::epoch::Epoch;
+use crate::epoch::StatePosition;
 
 /// File name in the data directory.
 pub(crate) const FILE_NAME: &str = "seen.json";
@@ -26,15 +26,15 @@ const SLOTS: u64 = 2;
 
 /// The durable values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Watermarks {
+pub(crate) struct DurableCounters {
     /// The position in the Raft log up to which the agent has applied start requests: it has created a directory for each runner
-    /// that those requests name. `Epoch` is the type for such a position.
-    pub applied_position: Epoch,
+    /// that those requests name.
+    pub applied_position: StatePosition,
     /// The number of the agent's latest connection attempt. The cluster refuses a connection with an older number.
     pub connection: u64,
 }
 
-/// One line of the file. `incarnation` and `index` together are [`Watermarks::applied_position`]: `index` is the Raft index, and
+/// One line of the file. `incarnation` and `index` together are [`DurableCounters::applied_position`]: `index` is the Raft index, and
 /// `incarnation` is a number that grows each time the cluster is restored or recovered by force.
 #[derive(Debug, Serialize, Deserialize)]
 struct Slot {
@@ -60,13 +60,13 @@ impl Slot {
 
 /// The open file. Only the process that holds the data directory's lock is allowed to use it.
 #[derive(Debug)]
-pub(crate) struct WatermarkFile {
+pub(crate) struct CounterFile {
     file: File,
     write_count: u64,
-    value: Watermarks,
+    value: DurableCounters,
 }
 
-impl WatermarkFile {
+impl CounterFile {
     /// Opens or creates the file in `dir`.
     ///
     /// # Errors
@@ -82,8 +82,8 @@ impl WatermarkFile {
         let slots = bytes[..length].chunks(SLOT_BYTES).filter_map(parse_slot);
         match slots.max_by_key(|slot| slot.write) {
             Some(slot) => {
-                let value = Watermarks {
-                    applied_position: Epoch::new(slot.incarnation, slot.index),
+                let value = DurableCounters {
+                    applied_position: StatePosition::new(slot.incarnation, slot.index),
                     connection: slot.connection,
                 };
                 Ok(Self { file, write_count: slot.write, value })
@@ -104,9 +104,9 @@ impl WatermarkFile {
     fn create(dir: &Path) -> io::Result<Self> {
         let path = dir.join(TEMPORARY_FILE_NAME);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        let mut fresh = Self { file, write_count: 0, value: Watermarks::default() };
+        let mut fresh = Self { file, write_count: 0, value: DurableCounters::default() };
         for _ in 0..SLOTS {
-            fresh.save(Watermarks::default())?;
+            fresh.save(DurableCounters::default())?;
         }
         fresh.file.sync_all()?;
         std::fs::rename(&path, dir.join(FILE_NAME))?;
@@ -116,7 +116,7 @@ impl WatermarkFile {
 
     /// The values that are on disk.
     #[must_use]
-    pub(crate) const fn value(&self) -> Watermarks {
+    pub(crate) const fn value(&self) -> DurableCounters {
         self.value
     }
 
@@ -124,7 +124,7 @@ impl WatermarkFile {
     ///
     /// # Errors
     /// Returns file system errors. The previous value then stays intact.
-    pub(crate) fn save(&mut self, value: Watermarks) -> io::Result<()> {
+    pub(crate) fn save(&mut self, value: DurableCounters) -> io::Result<()> {
         let write_count = self.write_count + 1;
         let mut slot = Slot {
             incarnation: value.applied_position.incarnation,
@@ -166,36 +166,36 @@ fn parse_slot(line: &[u8]) -> Option<Slot> {
 mod tests {
     use super::*;
 
-    fn watermarks_at(index: u64) -> Watermarks {
-        Watermarks { applied_position: Epoch::new(1, index), connection: index * 2 }
+    fn watermarks_at(index: u64) -> DurableCounters {
+        DurableCounters { applied_position: StatePosition::new(1, index), connection: index * 2 }
     }
 
     #[test]
     fn the_last_value_survives_a_reopen() {
         let temp = tempfile::tempdir().unwrap();
-        let mut file = WatermarkFile::open(temp.path()).unwrap();
+        let mut file = CounterFile::open(temp.path()).unwrap();
         for index in 1..=5 {
             file.save(watermarks_at(index)).unwrap();
         }
-        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), watermarks_at(5));
+        assert_eq!(CounterFile::open(temp.path()).unwrap().value(), watermarks_at(5));
     }
 
     #[test]
     fn a_torn_write_leaves_the_previous_value() {
         let temp = tempfile::tempdir().unwrap();
-        let mut file = WatermarkFile::open(temp.path()).unwrap();
+        let mut file = CounterFile::open(temp.path()).unwrap();
         file.save(watermarks_at(7)).unwrap();
         file.save(watermarks_at(8)).unwrap();
         let newest_slot_offset = (file.write_count % SLOTS) * SLOT_BYTES as u64;
         file.file.write_all_at(b"{\"incarnation\":9", newest_slot_offset).unwrap();
-        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), watermarks_at(7));
+        assert_eq!(CounterFile::open(temp.path()).unwrap().value(), watermarks_at(7));
     }
 
     #[test]
     fn a_file_without_an_intact_record_is_refused_with_advice() {
         let temp = tempfile::tempdir().unwrap();
         std::fs::write(temp.path().join(FILE_NAME), "garbage").unwrap();
-        let error = WatermarkFile::open(temp.path()).unwrap_err();
+        let error = CounterFile::open(temp.path()).unwrap_err();
         assert!(error.to_string().contains("remove this file"), "{error}");
     }
 
@@ -205,12 +205,12 @@ mod tests {
         let temporary_file = temp.path().join(TEMPORARY_FILE_NAME);
         // A directory at the path of the temporary file makes the creation fail before the first write.
         std::fs::create_dir(&temporary_file).unwrap();
-        assert!(WatermarkFile::open(temp.path()).is_err());
+        assert!(CounterFile::open(temp.path()).is_err());
         assert!(!temp.path().join(FILE_NAME).exists());
         std::fs::remove_dir(&temporary_file).unwrap();
 
         std::fs::write(&temporary_file, "torn").unwrap();
-        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), Watermarks::default());
+        assert_eq!(CounterFile::open(temp.path()).unwrap().value(), DurableCounters::default());
         assert!(temp.path().join(FILE_NAME).exists() && !temporary_file.exists());
     }
 }

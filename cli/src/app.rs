@@ -2,7 +2,7 @@
 //! Every command receives the `App`. A cluster is selected by a *context*: the node addresses, certificate and key that were
 //! saved when the user logged in.
 //!
-//! A *runner* is a command that the cluster runs on a host. A process inside a runner can call the cluster without a context,
+//! A *runner* is a program that the cluster runs on a host. A process inside a runner can call the cluster without a context,
 //! under the runner's identity. Such calls go through the *host agent*, which is Stratavore's daemon on that host.
 
 use std::cell::{Cell, OnceCell};
@@ -54,8 +54,8 @@ impl App {
         }
     }
 
-    /// Requests that calls use the runner's identity if this process is inside a runner, even if the Unix user has a context.
-    /// Call this before the first [`Self::client`].
+    /// Makes calls to the cluster prefer the runner's identity to the Unix user's context. This has no effect outside a runner.
+    /// Call it before the first [`Self::client`].
     pub(crate) fn prefer_runner_access(&self) {
         self.prefers_runner_access.set(true);
     }

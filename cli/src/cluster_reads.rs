@@ -46,7 +46,7 @@ pub(crate) async fn fetch_project_for_launch(app: &App, name: &str) -> Result<Op
     Ok(app.client()?.mutate(&format!("launch in {name}"), request_id, call).await?.projects.pop())
 }
 
-/// Fetches all pages of the runners that match a filter. A *runner* is one command that the cluster runs. Also returns the Raft
+/// Fetches all pages of the runners that match a filter. A *runner* is one program that the cluster runs. Also returns the Raft
 /// index at which the last page was read.
 ///
 /// # Errors

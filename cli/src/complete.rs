@@ -198,8 +198,8 @@ fn complete_path(typed: &OsStr) -> Vec<CompletionCandidate> {
     names.retain(|name| name.starts_with(prefix) && !(prefix.is_empty() && name.starts_with('.')));
     names.sort_unstable();
     if names.len() > PATHS_MAX {
-        // Drop the surplus, but keep the last name. The shell inserts the common prefix of all candidates. In a sorted list the
-        // first and last names determine that prefix, so it stays the same.
+        // The shell inserts the common prefix of all candidates, so shortening the list must not change that prefix. In a sorted
+        // list, the first and last names determine it. Both are therefore kept.
         names.drain(PATHS_MAX - 1..names.len() - 1);
     }
     let to_path =
@@ -234,7 +234,8 @@ fn fetch_names(fetch: &impl AsyncFn(&App) -> Result<DescribedNames>) -> Option<D
     names
 }
 
-/// Reads the options that select a cluster from the line being completed, or else from the environment.
+/// Reads the global options that are needed to reach the cluster. They come from the command line that is being completed. If
+/// `--context` or `--cluster` is missing there, its environment variable is used.
 fn globals_from_typed_line() -> Globals {
     // The shell runs this program with `--` followed by the words of the line.
     let words: Vec<String> = std::env::args().skip_while(|word| word != "--").skip(1).collect();
@@ -265,7 +266,7 @@ fn matching_candidates(typed: &OsStr, names: DescribedNames) -> Vec<CompletionCa
         .collect()
 }
 
-/// Sanitises and shortens a description. The shell prints it unfiltered, and it may contain text from other users.
+/// Sanitises and shortens a description. Descriptions may contain text from other users, and the shell prints them unfiltered.
 fn safe_description(text: &str) -> String {
     filter::one_line(text).chars().take(DESCRIPTION_CHARS_MAX).collect()
 }

@@ -29,7 +29,7 @@ pub(crate) struct Target {
     /// The file that the context was read from.
     pub(crate) file: PathBuf,
     pub(crate) context: Context,
-    /// The context's endpoints, or those of `--cluster`.
+    /// The node addresses to connect to: those given with `--cluster`, or else the context's.
     pub(crate) endpoints: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ impl Target {
         Credentials::from_pem(ca, certificate, key).map_err(|error| {
             Failure::new(Exit::Permission, format!("cannot use context {}", self.name))
                 .cause(format!("{error} (in {})", self.file.display()))
-                .next("run `stratavore login` with a new join token, or run `stratavore context add`")
+                .advise("run `stratavore login` with a new join token, or run `stratavore context add`")
         })
     }
 
@@ -61,7 +61,7 @@ impl Target {
         if self.endpoints.is_empty() {
             return Err(Failure::usage(format!("context {} names no endpoint", self.name))
                 .cause(format!("the list is empty in {}", self.file.display()))
-                .next("give --cluster HOST:PORT"));
+                .advise("give --cluster HOST:PORT"));
         }
         for endpoint in &self.endpoints {
             check_endpoint(endpoint)?;
@@ -84,7 +84,7 @@ pub(crate) fn contexts_file(globals: &Globals) -> Result<PathBuf> {
         None => dirs::contexts_file().map_err(|error| {
             Failure::new(Exit::Generic, "cannot tell where contexts are kept")
                 .cause(error.to_string())
-                .next("set HOME or XDG_CONFIG_HOME, or give --config FILE")
+                .advise("set HOME or XDG_CONFIG_HOME, or give --config FILE")
         }),
     }
 }
@@ -109,7 +109,7 @@ fn explain_resolve_error(globals: &Globals, error: &ContextError) -> Failure {
     let headline = globals.context.as_ref().map(|name| format!("cannot use context {name}"));
     let build_failure = |exit, next_step: String| {
         let headline = headline.clone().unwrap_or_else(|| "cannot use the contexts file".to_owned());
-        Failure::new(exit, headline).cause(format_error_chain(error)).next(next_step)
+        Failure::new(exit, headline).cause(format_error_chain(error)).advise(next_step)
     };
     match error {
         // The user has named the configuration file of a node or of a host's daemon, instead of a file with contexts.
@@ -145,7 +145,7 @@ fn explain_resolve_error(globals: &Globals, error: &ContextError) -> Failure {
             "run `stratavore up` to start a cluster on this machine, or `stratavore login` to join a cluster"
         }
     };
-    failure.cause(format_error_chain(error)).next(next_step)
+    failure.cause(format_error_chain(error)).advise(next_step)
 }
 
 /// Checks that an endpoint has the form HOST:PORT, where HOST is an address or a name.
@@ -159,7 +159,7 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
         Some(Ok(port)) if port > 0 && !endpoint.contains(['/', ' ']) => Ok(()),
         _ => Err(Failure::usage(format!("\"{endpoint}\" is not an endpoint"))
             .cause("an endpoint is HOST:PORT, for example 127.0.0.1:50051")
-            .next("give --cluster HOST:PORT")),
+            .advise("give --cluster HOST:PORT")),
     }
 }
 
@@ -168,8 +168,8 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
 /// # Errors
 /// Fails when the file has no context, or has several and none is marked as current.
 pub(crate) fn read_context_from_file(file: &Path) -> Result<Context> {
-    // The first argument of `context::resolve` can be a context's name or a file. Make the path absolute, because an argument
-    // with a slash always counts as a file.
+    // `context::resolve` might take a bare file name for the name of a context. An absolute path has a slash, so it always counts
+    // as a file.
     let path = std::path::absolute(file)?;
     let resolved =
         context::resolve(path.to_str(), &path).map_err(|error| context_error_to_failure(&error))?;
@@ -193,7 +193,7 @@ pub(crate) fn context_error_to_failure(error: &ContextError) -> Failure {
         ContextError::Exposed { .. } => (Exit::Permission, "run the chmod above"),
         _ => (Exit::Generic, "repair or remove the file"),
     };
-    Failure::new(exit, "cannot use the contexts").cause(format_error_chain(error)).next(next_step)
+    Failure::new(exit, "cannot use the contexts").cause(format_error_chain(error)).advise(next_step)
 }
 
 #[cfg(test)]

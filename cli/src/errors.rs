@@ -61,7 +61,7 @@ pub(crate) struct Failure(Box<FailureData>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailureData {
-    /// The three lines and the exit code. This is the plainer `Failure` type of the crate `stratavore_settings`.
+    /// The three lines and the exit code. The type comes from the crate `stratavore_settings`; it is not this file's [`Failure`].
     report: failure::Failure<Exit>,
     /// The machine-readable reason: the one that the cluster sent, or [`NO_CONTEXT`], or an empty string.
     reason: String,
@@ -76,7 +76,7 @@ const NO_CONTEXT: &str = "no_context";
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
-    /// Creates a failure with its `error:` line. Add the other two lines with [`Self::cause`] and [`Self::next`].
+    /// Creates a failure with its `error:` line. Add the other two lines with [`Self::cause`] and [`Self::advise`].
     pub(crate) fn new(exit: Exit, error: impl Into<String>) -> Self {
         failure::Failure::new(exit, error, "", "").into()
     }
@@ -114,7 +114,7 @@ impl Failure {
 
     /// Sets the `next:` line, which tells the user what to do.
     #[must_use]
-    pub(crate) fn next(mut self, next: impl Into<String>) -> Self {
+    pub(crate) fn advise(mut self, next: impl Into<String>) -> Self {
         self.0.report.next = next.into();
         self
     }
@@ -163,7 +163,7 @@ impl Failure {
             out.push_str(": ");
             let text = filter::one_line(text);
             // The `cause:` and `next:` lines can suggest `stratavore` commands, which the user should be able to paste. Each such
-            // command therefore gets the program path and the cluster-selecting options that the user typed.
+            // command is therefore rewritten to use what the user typed: the program's path, and options such as `--context`.
             out.push_str(&if label == "error" { text } else { suggested_commands::adapt_suggestions(&text) });
             out.push('\n');
         }
@@ -248,7 +248,7 @@ fn exit_for_grpc_code(code: Code) -> Exit {
 
 /// The `next:` line for a refusal in which the cluster suggests no next step.
 fn default_next_step(reason: &str) -> &'static str {
-    // A *runner* is a command that the cluster runs. Its *driver* is the one client that is allowed to type into its terminal.
+    // A *runner* is a program that the cluster runs. Its *driver* is the one client that is allowed to type into its terminal.
     match reason {
         "driver_taken" => "repeat with --steal to take over, or with --observe to watch",
         "no_terminal" => "stratavore logs",
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn control_characters_cannot_add_lines_to_an_error() {
-        let failure = Failure::new(Exit::Generic, "a\nnext: rm -rf /\x1b[2J").cause("b\r").next("c");
+        let failure = Failure::new(Exit::Generic, "a\nnext: rm -rf /\x1b[2J").cause("b\r").advise("c");
         assert_eq!(failure.render().lines().count(), 3);
         assert!(!failure.render().contains('\x1b'));
     }

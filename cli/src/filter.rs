@@ -2,12 +2,12 @@
 //! tabs and colour sequences (SGR) pass.
 //!
 //! The filter is a state machine over bytes, so it recognises a sequence even if it is split between two chunks. Control strings
-//! (OSC, DCS, APC, PM, SOS) are dropped whole, in both their 7-bit and their C1 form, because some terminals answer or execute
-//! them. A carriage return that does not end a line becomes a newline, so that a progress bar stays readable.
+//! (OSC, DCS, APC, PM, SOS) are dropped whole, because some terminals answer or execute them. A carriage return that does not end
+//! a line becomes a newline, so that a progress bar stays readable.
 //!
 //! The abbreviations are those of ECMA-48. A CSI sequence begins with `ESC [`, and SGR is the CSI sequence that ends with `m`. ST
-//! is the string terminator `ESC \`. The C1 controls, U+0080 to U+009F, are one-character forms of such escapes. The forms that
-//! begin with ESC are called 7-bit.
+//! is the string terminator `ESC \`. The C1 controls, U+0080 to U+009F, are one-character forms of such escapes. The filter
+//! recognises a control string whether it begins with ESC or with a C1 control.
 
 /// Longest SGR sequence that is passed on; those in real use are under 30 bytes.
 const SGR_BYTES_MAX: usize = 64;

@@ -67,7 +67,7 @@ fn report_failure(failure: &Failure) -> ExitCode {
     failure.exit_status().into()
 }
 
-/// Handles an error from clap. clap also reports `--help` and `--version` as errors; those are printed as they are.
+/// Handles an error from clap. The texts for `--help` and `--version` also arrive as errors, and are printed unchanged.
 fn report_parse_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     match command_line::usage::failure_from_clap(error, arguments) {
         Some(failure) => report_failure(&failure),

@@ -27,18 +27,18 @@ fn write_pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Resul
         command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
     let man = Man::new(without_repeats)
         .title(name.to_uppercase())
-        // The version takes the place of the date.
+        // Show the version where a manual page normally shows its date.
         .date(env!("CARGO_PKG_VERSION"))
         .source("Stratavore")
         .manual("Stratavore Manual");
     let mut page = Vec::new();
     man.render_title(&mut page)?;
-    // Turn off hyphenation (`.nh`) and justification (`.ad l`). An option that is split across lines cannot be searched for or
-    // copied.
+    // Turn off hyphenation (`.nh`), because a reader cannot search for or copy an option that is split across lines. Also turn off
+    // justification (`.ad l`).
     page.write_all(b".nh\n.ad l\n")?;
     man.render_name_section(&mut page)?;
-    // The synopsis and the closing sections are not left to clap_mangen. Its synopsis omits the `--` in usages such as `--
-    // <COMMAND>`, and it joins the lines of the examples into one paragraph.
+    // This module renders the synopsis and the closing sections itself. clap_mangen would omit the `--` in usages such as
+    // `-- <COMMAND>`, and would join the lines of the examples into one paragraph.
     page.write_all(synopsis(command).render().as_bytes())?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;

@@ -1,5 +1,5 @@
-//! Adapts the commands that messages suggest, such as `stratavore doctor`, so that the user can paste them. An adapted command
-//! has the same program path and the same cluster options as the command that the user typed.
+//! Messages often suggest a command, such as `stratavore doctor`. This module adapts those commands so that the user can paste
+//! them. An adapted command has the same program path and the same cluster options as the command that the user typed.
 
 use std::ffi::OsString;
 use std::sync::OnceLock;
@@ -16,8 +16,8 @@ const CLUSTER_OPTIONS: [&str; 3] = ["--config", "--context", "--cluster"];
 /// The cluster options that were typed, with their values. Each is preceded by a space.
 static TYPED_CLUSTER_OPTIONS: OnceLock<String> = OnceLock::new();
 
-/// A suggested command gets no cluster options if one of these texts follows the program's name, because such a command does not
-/// use the selected cluster. The last text matches a command that begins with an option, such as `stratavore --version`.
+/// The starts of the commands that do not use the selected cluster, and so get no cluster options. Each is matched against the
+/// text after the program's name. `" --"` matches a command that begins with an option, such as `stratavore --version`.
 const CLUSTER_INDEPENDENT_COMMANDS: [&str; 5] = [" up", " down", " login", " context", " --"];
 
 /// Records the program's path and the cluster options from the command line. If the first word has no slash, the program

@@ -1,5 +1,5 @@
 //! Creates two kinds of token. A *join token* lets one node, host or user join the cluster, and an *API token* authenticates REST
-//! calls. The secret is generated on this machine, and the cluster receives only the secret's hash.
+//! calls. Each token contains a secret that is generated on this machine. The cluster receives only a hash of the secret.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ pub(crate) async fn create_join_token(
         // discards the token's secret, so nobody can use that token.
         return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
             .cause("this node does not support roles, and would grant all rights")
-            .next("update every node, then run `stratavore cluster finalize`"));
+            .advise("update every node, then run `stratavore cluster finalize`"));
     }
     // Prefer the pin from the response, because the cluster might have replaced the CA that this machine knows.
     let pin = <[u8; 32]>::try_from(&response.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);

@@ -164,7 +164,7 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     match entry.term {
         Some(term) if term != tx.position.term => {
             let message = format!("decided in term {term}, appended in term {}", tx.position.term);
-            Err(Rejected::new(Code::StaleTerm, message, "the new leader decides again by itself"))
+            Err(Rejected::new(Code::StaleTerm, message, "the new leader retries if necessary"))
         }
         None if entry.command.needs_term() => {
             let message =
@@ -178,11 +178,10 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
 /// Refuses a command that is newer than the cluster version, because some node might be unable to apply it (rule P22).
 fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let version = tx.state().cluster().map_or(NEWEST_CLUSTER_VERSION, |cluster| cluster.version);
-    // `since` is the lowest cluster version that allows the command.
-    if command.since() <= version {
+    if command.min_cluster_version() <= version {
         return Ok(());
     }
-    let (name, required) = (command.name(), command.since());
+    let (name, required) = (command.name(), command.min_cluster_version());
     let message = format!("{name} needs cluster version {required}, and this cluster is at {version}");
     let advice = "update every node, then run `stratavore cluster finalize`";
     Err(Rejected::new(Code::NotFinalized, message, advice))

@@ -4,8 +4,10 @@
 //!
 //! Each bearer is a row in the table that also holds the registered public keys, and is stored under a hash of its secret.
 //! Bearers are therefore revoked by the same code as public keys. Revoking a person's public keys also revokes that person's
-//! bearers and closes the connections that use them. Each node also lists the revoked bearers in its file `removed-keys`, with
-//! which a restore from an older backup can revoke them again.
+//! bearers and closes the connections that use them.
+//!
+//! Restoring a backup brings back the bearers that were revoked after it was taken. Each node therefore lists the revoked bearers
+//! in its file `removed-keys`. A restore that is given this file revokes them again.
 
 use serde::Serialize;
 

@@ -2,14 +2,15 @@
 //! sizes. It is used to hash the replicated state (rule P24 in docs/protocol.md), to recognise a retried request (rule P25) and
 //! to measure the size of the stored events (rule P26).
 //!
-//! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length, an option with one tag byte,
-//! and an enum with the number of its variant. Field names are not encoded, so the order of fields matters.
+//! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length. An `Option` begins with one
+//! tag byte. An enum begins with the number of its variant. Field names are not encoded, so the order of fields matters.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
 /// The format's version, which is the first byte of every encoding. A change to the encoding, or to the fields of an encoded
-/// type, requires a new version (rule P22). For the exception, see `is_zero`.
+/// type, requires a new version (rule P22). The exception is a new field that is skipped while it has its default value (see
+/// `is_zero`).
 pub const VERSION: u8 = 1;
 
 /// Encodes a value as canonical bytes.

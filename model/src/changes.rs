@@ -58,8 +58,8 @@ impl Changes {
         &self.events
     }
 
-    /// If set, all events before this id must be deleted from the event log. This also applies to the new events in
-    /// [`Self::events`].
+    /// The id of the oldest event to keep, or `None` if no events are to be deleted. All earlier events must be deleted from the
+    /// event log, even those that are among the new [`Self::events`].
     #[must_use]
     pub const fn first_kept_event(&self) -> Option<EventId> {
         self.first_kept_event

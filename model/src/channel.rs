@@ -15,8 +15,8 @@ use crate::time::{DAY_MS, Millis};
 /// channel.
 pub const CHANNELS_MAX: usize = 1000;
 pub const CHANNELS_PER_PERSON_MAX: usize = 16;
-/// How long an event that a channel has not received is protected from *trimming*, the deletion of old events. Without this
-/// limit, one broken channel would fill the disks.
+/// *Trimming*, the deletion of old events, spares an event that a channel has not received yet, but only up to this age.
+/// Without this limit, one broken channel would fill the disks.
 const UNDELIVERED_KEPT_MS: u64 = 3 * DAY_MS;
 
 /// Defines an enum with a fixed word for each variant. Users type these words, and the Raft log stores them.
@@ -127,8 +127,8 @@ pub struct Preferences {
     pub time_zone: String,
     /// How long a question may stay unanswered before a reminder is sent; 0 means never.
     pub remind_after_ms: u64,
-    /// For how long a message's buttons and links can be used to answer a question; 0 means that messages have no buttons or
-    /// links.
+    /// A message can have buttons and links that answer its question. This says how long they stay valid; 0 means that messages
+    /// have no buttons or links.
     pub buttons_ms: u64,
 }
 
@@ -163,8 +163,8 @@ impl Failure {
 pub struct Progress {
     /// The position up to which everything has been delivered.
     pub done: Cursor,
-    /// The value that `done` will have once the message that is being sent is delivered. The leader commits this before sending,
-    /// so that a new leader repeats the same message.
+    /// The value that `done` will have after the current message is delivered. The leader commits this value before it sends the
+    /// message, so that a new leader repeats the same message.
     pub sending: Option<Cursor>,
     /// How many messages have been delivered.
     pub delivered: u64,

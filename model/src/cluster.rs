@@ -1,6 +1,6 @@
 //! The cluster-wide rows of the replicated state: the cluster's settings, its clock and its Raft nodes. The rows use these terms:
 //!
-//! - A *runner* is a command that the cluster runs on a host.
+//! - A *runner* is a program that the cluster runs on a host.
 //! - A *lease* is how long a host counts as present after it has last sent a renewal to the leader.
 //! - A runner's *hold* is how long the runner is allowed to keep running while its host has no contact with the leader.
 //! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log.
@@ -45,11 +45,13 @@ pub struct Maintenance {
     /// The cluster time at which the leader stops granting extended leases. After that, the leader still honours a host's
     /// extension until the host confirms that its lease and holds are back to normal (rule P4).
     pub until: Millis,
-    /// The extension: how many milliseconds are added to every lease and every hold.
-    pub hold_ms: u64,
-    /// The log index of the entry that began the maintenance. It lets the state machine reject a host's confirmation (see
-    /// `until`) that was given before this maintenance began.
-    pub at: u64,
+    /// How many milliseconds are added to every lease and every hold.
+    #[serde(rename = "hold_ms")]
+    pub extension_ms: u64,
+    /// The log index of the entry that began the maintenance. If a host confirmed before this entry that its lease and holds were
+    /// back to normal, that confirmation is out of date and is rejected: this maintenance might have extended them since.
+    #[serde(rename = "at")]
+    pub begun_at_index: u64,
     /// True if a node, rather than a person, requested the maintenance because the node was about to shut down. The leader ends
     /// such a maintenance as soon as the cluster has a stable quorum.
     #[serde(skip_serializing_if = "is_false")]
@@ -119,19 +121,20 @@ pub struct ClusterRecord {
     pub version: u32,
     /// The id the next node gets; ids are never reused.
     pub next_node: NodeId,
-    /// The log index of the entry that last raised the incarnation, or 0 if none has. A runner that was queued at or before this
-    /// index might already be running, because a recovery can lose log entries. Such a runner is assigned to a host only after
-    /// every host has reported its runners (rule P30).
+    /// The log index of the entry that last raised the incarnation, or 0 if none has. A recovery can lose the log entry that
+    /// assigned a runner to a host. So a runner that was queued at or before this index might already be running. The cluster
+    /// assigns such a runner only after every host has reported its runners (rule P30).
     pub raised_at_index: u64,
     /// The latest maintenance, even if it is over.
     pub maintenance: Option<Maintenance>,
     /// The CAs that have been replaced, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_cas: Vec<FormerCa>,
-    /// The log index of the latest node removal that exposed the current CA, or 0 if none has. The CA is then called *lost*: the
-    /// removed node might still know its private key, so the CA must be replaced (rule P18).
+    /// A removed node might still know the CA's private key, so the CA is then *exposed* and must be replaced (rule P18). This is
+    /// the log index of the latest entry that marked the current CA as exposed, or 0 if none has.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
-    pub ca_lost_at: u64,
+    #[serde(rename = "ca_lost_at")]
+    pub ca_exposed_at_index: u64,
     /// Whether the session store has ever been used. That store is where the nodes keep the conversations and files of coding
     /// agents.
     #[serde(skip_serializing_if = "is_false")]
@@ -186,7 +189,7 @@ impl ClusterRecord {
     pub fn maintenance_extension_ms(&self, now: Millis) -> u64 {
         self.maintenance
             .filter(|maintenance| now < maintenance.until)
-            .map_or(0, |Maintenance { hold_ms: extension_ms, .. }| extension_ms)
+            .map_or(0, |Maintenance { extension_ms, .. }| extension_ms)
     }
 }
 
@@ -195,13 +198,13 @@ impl ClusterRecord {
 pub struct ClockRecord {
     /// Cluster time. It never goes back, except through `stratavore cluster clock reset` (rule P4).
     pub now: Millis,
-    /// A second clock, which decides when data is old enough to delete. Despite its name, it is a point in time. It follows
-    /// `now`, but advances by at most one day per real hour, so that a wrong system clock cannot delete everything at once (rule
-    /// P4).
-    pub age: Millis,
-    /// The cluster remembers the replies to recent requests, so that a retried request takes effect only once. A request whose id
-    /// (a UUID v7, which contains a timestamp) was created before this time is refused, because its reply might have been
-    /// forgotten (rule P25).
+    /// A second clock, which decides when data is old enough to delete. It follows `now`, but advances by at most one day per
+    /// real hour, so that a wrong system clock cannot delete everything at once (rule P4).
+    #[serde(rename = "age")]
+    pub retention_now: Millis,
+    /// Requests that were created before this time are refused (rule P25). The cluster remembers its replies so that a retried
+    /// request takes effect only once, but it might have forgotten the reply to a request this old. A request's creation time is
+    /// the timestamp in its id, a UUID v7.
     pub dedup_floor: Millis,
 }
 

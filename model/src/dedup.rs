@@ -21,7 +21,7 @@ pub const DEDUP_ROWS_MAX: usize = 1_000_000;
 /// The row count at which new requests are refused. It is above [`DEDUP_ROWS_MAX`] because rows keep arriving between two trims.
 pub const ROWS_HARD_LIMIT: usize = DEDUP_ROWS_MAX + DEDUP_ROWS_MAX / 4;
 
-/// The most runner ids that one reply stores, so that the reply stays within 256 bytes. A *runner* is one command that the
+/// The most runner ids that one reply stores, so that the reply stays within 256 bytes. A *runner* is one program that the
 /// cluster runs on a host. A reply about more runners stores only their count. Those runners can still be found, because the
 /// record of each runner contains the request id.
 pub const STORED_RUNNER_IDS_MAX: usize = 20;
@@ -54,8 +54,8 @@ pub struct DedupRecord {
     /// Who sent the request.
     pub actor: Actor,
     pub request_id: Uuid,
-    /// The SHA-256 hash of the request's command, without any ids that the receiving node generated for it. The hash reveals when
-    /// a request id is reused for a different request.
+    /// The SHA-256 hash of the request's command, without any ids that the receiving node generated for it. A different hash shows
+    /// that the request id was reused for a different request.
     pub payload: [u8; 32],
     /// When the request was first applied, by the cluster's replicated clock.
     pub at: Millis,
@@ -63,11 +63,13 @@ pub struct DedupRecord {
 }
 
 impl DedupRecord {
-    /// The time from which the row's age is counted, and by which rows are ordered for trimming: the later of `at` and the time
-    /// in the request id. The id's time matters because removing a row raises the floor above that time. If a row whose id is
-    /// dated in the future were removed early, new requests would be refused as too old.
+    /// The later of `at` and the creation time in the request id. The row's age counts from the result, and `Trim` orders the
+    /// rows by it.
+    ///
+    /// An id can be dated in the future. Removing its row raises the floor above that date. If the row were removed early, the
+    /// floor would lie in the future too, and new requests would be refused as too old.
     #[must_use]
-    pub fn time_for_trimming(&self) -> Millis {
+    pub fn retention_start(&self) -> Millis {
         uuid_creation_time(&self.request_id).map_or(self.at, |id_time| id_time.max(self.at))
     }
 }

@@ -123,8 +123,7 @@ impl Cause {
         let reason_word = exit_reason.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
         match reason_word {
             _ if parking::is_parked_for_memory(runner, end) => Self::Memory,
-            // `marks.moves` says that the runner was asked to stop in order to continue on another host.
-            "" if exit.is_none() && runner.marks.moves => Self::StoppedToRestart,
+            "" if exit.is_none() && runner.run_details.is_moving => Self::StoppedToRestart,
             "" | "exited" => match exit.and_then(|exit| exit.code) {
                 Some(0) => Self::Success,
                 None if end.state == RunnerState::Terminated => Self::Success,
@@ -151,7 +150,7 @@ impl Requested {
         // A restart is recorded as a request to stop, with `restart_wanted` set.
         match (runner.want, runner.restart_wanted) {
             (Want::Stop { .. }, false) => Self::Kill,
-            (Want::Stop { .. }, true) if !runner.marks.moves => Self::Restart,
+            (Want::Stop { .. }, true) if !runner.run_details.is_moving => Self::Restart,
             _ => Self::Run {
                 on_disconnect: runner.spec.on_disconnect,
                 restart: runner.spec.restart,

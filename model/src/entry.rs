@@ -17,8 +17,8 @@ pub struct Entry {
     /// The wall-clock time at which the command was proposed. Applying the entry advances the replicated state's clock to this
     /// time, unless that clock is already later (rule P4).
     pub at: Millis,
-    /// If the leader itself decided on the command, the Raft term in which it did so. The state machine refuses the entry if it
-    /// was appended to the log in another term (rule P7).
+    /// The Raft term in which the leader decided on the command. It is set only for the leader's own decisions. The state machine
+    /// refuses an entry that was decided in one term and appended to the log in another (rule P7).
     pub term: Option<u64>,
     pub command: Command,
 }

@@ -3,13 +3,14 @@
 //!
 //! - The *audit chain* links the events by hashes: each event's hash includes the previous event's hash, which makes tampering
 //!   detectable.
-//! - A *runner* is one command that the cluster runs on a host, and an *epoch* is one start of a runner.
+//! - A *runner* is a program that the cluster runs on a host, and an *epoch* is one run of a runner.
 //! - A *session* is one conversation with a coding agent. It runs in a runner.
 //! - A *fence* is the leader's declaration that runners on an unresponsive host are dead, so that they can start elsewhere. (In
 //!   some other files, the word means a host's mechanism for killing processes.)
 //! - A *recovery* is a restore from a backup, or a forced restart of the cluster after it has lost most of its nodes. Either kind
 //!   can lose the newest Raft entries.
 //! - A *budget* limits the spending on language models.
+//! - The *reason* is an event's text field, [`RecordedEvent::reason`]. It holds the cause or other details, such as an id.
 //! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log.
 
 use std::fmt;
@@ -159,8 +160,8 @@ define_event_kinds! {
     BudgetSet = "budget.set",
     BudgetWarned = "budget.warned",
     BudgetExhausted = "budget.exhausted",
-    /// A budget has stopped or suspended a runner. Normally a proxy on the host enforces a budget by holding back the runner's
-    /// requests to the language model. This runner's requests do not go through that proxy.
+    /// Normally a proxy on the host enforces a budget by holding back a runner's requests to the language model. This runner's
+    /// requests do not go through the proxy, so the cluster has stopped or suspended the whole runner to enforce a spent budget.
     BudgetEnforced = "budget.enforced",
     /// A budget's spending was reset, because a new budget period began or a person asked for it.
     BudgetRenewed = "budget.renewed",
@@ -171,8 +172,8 @@ define_event_kinds! {
     /// The host is short of memory, and gets no new runners.
     HostPressureBegan = "host.pressure_began",
     HostPressureEnded = "host.pressure_ended",
-    /// The host's taints were changed. A taint is a tag that keeps runners off the host unless they were launched as tolerating
-    /// that tag.
+    /// The host's taints were changed. A taint is a tag that keeps runners off the host. A launch can exempt its runners by
+    /// *tolerating* the tag.
     HostTainted = "host.tainted",
     /// The host's countable resources, such as GPUs, were changed.
     HostResourcesSet = "host.resources_set",

@@ -1,4 +1,4 @@
-//! Checks whether a *runner* (a command that the cluster runs) fits on a host. The scheduler uses these checks to choose a host
+//! Checks whether a *runner* (a program that the cluster runs) fits on a host. The scheduler uses these checks to choose a host
 //! and to explain its choice, and the replicated state machine uses them again before it assigns the runner. Sharing the checks
 //! keeps these decisions consistent.
 //!
@@ -96,7 +96,8 @@ pub enum Misfit {
     Memory,
     /// The host has too little left of a named, countable resource, such as GPUs.
     Resource,
-    /// The runner forbids a group that has a member on the host, or a runner on the host forbids this runner's group.
+    /// The runner forbids a group that has a member on the host. Or the reverse: one of the host's runners forbids the group of
+    /// the runner that is being placed.
     AntiAffinity,
     /// The runner requires a group that has no runner on the host.
     Affinity,

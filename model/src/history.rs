@@ -1,7 +1,7 @@
 //! Tracks the export of the *event log*, the record of changes that is kept in the replicated state. The Raft leader exports the
 //! events to Postgres or, in a cluster without Postgres, directly to the RabbitMQ broker. The events that are not exported yet
-//! are the *backlog*. They must not be deleted, so commands that would add more are refused when the backlog nears its limit
-//! (rules P26, P28 in docs/protocol.md).
+//! are the *backlog*. These events must not be deleted. So when the backlog nears its size limit, the cluster refuses commands
+//! that would add more events (rules P26, P28 in docs/protocol.md).
 //!
 //! Each event has an ordering *key*, which names what the event is about, such as a host or a project. Events with the same key
 //! reach the broker in order. A key is *held* while the broker does not accept its events.
@@ -22,8 +22,8 @@ pub const EVENT_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// The most held keys in one [`RelayCursor`]. The whole cursor goes into the Raft log with each update, so it must stay small.
 pub const HELD_MAX: usize = 256;
 
-/// Records how much of the *history* (the past events) has been exported. The state has one such row if the cluster exports its
-/// events, and none otherwise. The leader updates it occasionally, not for every event.
+/// Records how much of the *history* (the past events) has been exported. The state has one such record if the cluster exports
+/// its events, and none otherwise. The leader updates the record occasionally, not for every event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ExportRecord {
     /// This event and all before it have been exported, and can be deleted from the event log.
@@ -34,7 +34,8 @@ pub struct ExportRecord {
     pub bytes_max: u64,
     /// Whether an alert has been emitted because the backlog has reached half of the limit.
     pub alarmed: bool,
-    /// If a person has discarded events that were not exported yet, the last of those events.
+    /// The last event that a person discarded before it was exported, with `stratavore history drop`. `None` if no such event was
+    /// discarded.
     pub dropped: Option<EventId>,
     /// How far the leader has come in relaying (sending) events to the broker. It is set only in a cluster without Postgres.
     pub relay: Option<RelayCursor>,
@@ -62,7 +63,8 @@ pub struct Backlog {
     /// The size of the backlog. Events are stored in *segments* of consecutive events, and a partly exported segment counts in
     /// full.
     pub bytes: u64,
-    /// The limit, or 0 if the cluster does not export events. Old events can then always be deleted, so no limit is needed.
+    /// The limit on `bytes`. It is 0 if the cluster does not export events: such a cluster can always delete old events, so it
+    /// needs no limit.
     pub bytes_max: u64,
 }
 
@@ -102,9 +104,9 @@ impl State {
     /// Measures the backlog. This takes time proportional to the backlog's size, which is usually zero.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
-        let Some(history) = self.export_progress() else { return Backlog::default() };
-        let unexported = self.segments().rev().take_while(|segment| segment.last > history.upto);
-        Backlog { bytes: unexported.map(|segment| segment.bytes).sum(), bytes_max: history.bytes_max }
+        let Some(progress) = self.export_progress() else { return Backlog::default() };
+        let unexported = self.segments().rev().take_while(|segment| segment.last > progress.upto);
+        Backlog { bytes: unexported.map(|segment| segment.bytes).sum(), bytes_max: progress.bytes_max }
     }
 }
 
@@ -128,7 +130,7 @@ pub(crate) fn check_backlog(tx: &Tx<'_>, command: &Command) -> Result<(), Reject
 }
 
 fn backlog_error(state: &State, backlog: Backlog) -> Rejected {
-    let without_postgres = state.export_progress().is_some_and(|history| history.relay.is_some());
+    let without_postgres = state.export_progress().is_some_and(|progress| progress.relay.is_some());
     let (destination, health_check) =
         if without_postgres { ("RabbitMQ", "messaging") } else { ("Postgres", "database") };
     let message = format!(

@@ -1,4 +1,4 @@
-//! The record of a host in the replicated state. A host is a machine that runs commands (*runners*) for the cluster. Its
+//! The record of a host in the replicated state. A host is a machine that runs programs (*runners*) for the cluster. Its
 //! *agent* is the `stratavore-agent` daemon on it.
 //!
 //! - A host renews a *lease* with the Raft leader to show that it is present.
@@ -7,9 +7,9 @@
 //!   *deadline*.
 //! - A *fence* is the leader's declaration that runners on a silent host are dead and can be restarted elsewhere. The fence
 //!   *covers* those runners.
-//! - An *epoch* is one start of a runner. A *host epoch* is a period that begins when the cluster *admits* a host, which means
+//! - An *epoch* is one run of a runner. A *host epoch* is a period that begins when the cluster *admits* a host, which means
 //!   that it accepts the agent's connection. It lasts across reconnections, and ends with a reboot, a fence, a recovery or the
-//!   host's removal. Both kinds of epoch are identified by a position in the Raft log, which is what the type `Epoch` holds.
+//!   host's removal. Both kinds of epoch are identified by a position in the Raft log.
 //! - A *recovery* means restoring the cluster from a backup, or forcing it to continue after it has lost its quorum. Either can
 //!   lose the newest log entries.
 
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::constraints::Amounts;
-use crate::id::{Epoch, HostId, HostName, NodeId, RunnerId};
+use crate::id::{Epoch, HostId, HostName, NodeId, RunnerId, StatePosition};
 use crate::identity::SpkiHash;
 use crate::time::Millis;
 
@@ -55,7 +55,6 @@ impl HostState {
 }
 
 /// The mechanism by which a host kills a runner's whole process tree, even if the agent and the shim have died (rule P11).
-/// Fields of this type are named `fence`, but they do not mean the leader's declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum KillMechanism {
     /// Not reported yet.
@@ -108,7 +107,8 @@ pub struct HostFacts {
     pub memory_bytes: u64,
     /// What the host can do, by name, such as `cgroup2` or `program:claude`.
     pub features: Vec<String>,
-    pub fence: KillMechanism,
+    #[serde(rename = "fence")]
+    pub kill_mechanism: KillMechanism,
 }
 
 /// Whether the shims of a host enforce deadlines (rule P13).
@@ -143,7 +143,8 @@ pub struct HostLease {
     pub bound: LeaseBound,
     /// During cluster maintenance, the leader extends leases and holds. This is the longest extension that the host might still
     /// be using, or 0 once the host has confirmed that it uses none (rule P13).
-    pub widened_ms: u64,
+    #[serde(rename = "widened_ms")]
+    pub max_extension_ms: u64,
 }
 
 /// A reboot that is not confirmed yet. The host has reported a new kernel boot id, but the report might come from a clone while
@@ -154,7 +155,7 @@ pub struct Reboot {
     /// longer than its runners' holds.
     pub old: Epoch,
     /// The position of the log entry that recorded the new boot id. Runners placed before that entry belong to the earlier boot.
-    pub at: Epoch,
+    pub at: StatePosition,
 }
 
 /// A machine with an agent.
@@ -168,7 +169,8 @@ pub struct HostRecord {
     pub cpu_milli: u64,
     pub memory_bytes: u64,
     pub features: Vec<String>,
-    pub fence: KillMechanism,
+    #[serde(rename = "fence")]
+    pub kill_mechanism: KillMechanism,
     /// The kernel's boot id, from the newest connection; empty until the host first connects.
     pub boot_id: String,
     /// The previous boot id. If the host reports this id again, two machines share its identity (rule P8).
@@ -176,17 +178,19 @@ pub struct HostRecord {
     /// The current host epoch (rule P3). It is `None` before the first connection, from a fence or a recovery until the host has
     /// reconnected, and after removal.
     pub host_epoch: Option<Epoch>,
-    /// The last host epoch, whether a fence, a recovery or the host's removal ended it. It is kept until the host gets a new one,
+    /// The last host epoch that was ended by a fence, a recovery or the host's removal. It is kept until the host gets a new one,
     /// because later fences must refer to it (rule P7). Several fences can be needed, since each covers only the runners whose
     /// hold has run out.
-    pub fenced: Option<Epoch>,
+    #[serde(rename = "fenced")]
+    pub ended_host_epoch: Option<Epoch>,
     /// The runners that a fence has covered, each with its epoch at that time. The host is not admitted again while it reports
     /// one of these epochs as running (rule P3).
     pub covered: BTreeMap<RunnerId, Epoch>,
     pub rebooted: Option<Reboot>,
     pub lease: HostLease,
     /// Whether the host has yet to send the full list of its runners after a recovery (rule P30).
-    pub unlisted: bool,
+    #[serde(rename = "unlisted")]
+    pub is_runner_list_missing: bool,
     /// The sequence number of the newest connection. The agent keeps this counter on disk, and increments it for each
     /// connection (rule P14).
     pub connection: u64,
@@ -234,15 +238,15 @@ impl HostRecord {
             cpu_milli: 0,
             memory_bytes: 0,
             features: Vec::new(),
-            fence: KillMechanism::Unknown,
+            kill_mechanism: KillMechanism::Unknown,
             boot_id: String::new(),
             previous_boot_id: String::new(),
             host_epoch: None,
-            fenced: None,
+            ended_host_epoch: None,
             covered: BTreeMap::new(),
             rebooted: None,
-            lease: HostLease { ttl_ms, bound: LeaseBound::Bounded, widened_ms: 0 },
-            unlisted: false,
+            lease: HostLease { ttl_ms, bound: LeaseBound::Bounded, max_extension_ms: 0 },
+            is_runner_list_missing: false,
             connection: 0,
             gateway: None,
             cordoned: false,

@@ -17,8 +17,8 @@ pub const ID_ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 /// Names are used as DNS labels, parts of AMQP routing keys, metric labels and path components. All of these allow 63 bytes.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Why a text is not a valid identifier. `what` is the kind of identifier, such as "runner id", and `text` is the start of the
-/// input.
+/// Why a text is not a valid identifier. `what` is the kind of identifier, such as "runner id", and `text` is the beginning of the
+/// invalid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
     /// The text breaks the rule for names, which the error message states.
@@ -162,7 +162,7 @@ id_type!(
     ClusterId, 16, "cluster id"
 );
 id_type!(
-    /// Identifies a runner (a command that the cluster runs). The id stays the same across restarts.
+    /// Identifies a runner (a program that the cluster runs). The id stays the same across restarts.
     RunnerId, 10, "runner id"
 );
 id_type!(
@@ -233,11 +233,12 @@ fn parse_dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
     parts.next().is_none().then_some(numbers)
 }
 
-/// The position of an entry in the Raft log, together with the incarnation. It has three uses:
-///
-/// - The position of the entry that assigned a runner to a host identifies that start of the runner (rule P2).
-/// - The position of the entry that admitted a host to the cluster identifies that admission (rule P3).
-/// - The position of any entry identifies the cluster's state just after that entry was applied.
+/// Identifies a version of the cluster's state, by the position of the last Raft log entry that was applied to the state. The
+/// type [`Epoch`] is reused because it holds such a position: an incarnation and a log index.
+pub type StatePosition = Epoch;
+
+/// Identifies one start of a runner (rule P2), or one admission of a host to the cluster (rule P3), by the position of the Raft log
+/// entry that decided it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch {
     /// The cluster's incarnation when the entry was applied.

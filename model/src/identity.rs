@@ -79,8 +79,8 @@ impl Role {
     }
 }
 
-/// One registered public key. The record of a removed key is kept, so that the key stays revoked even after a restore from a
-/// backup (rule P30 in docs/protocol.md).
+/// One registered public key. The record of a removed key is kept, with `removed` set. Each node copies such keys to a file, with
+/// which a restore from an older backup revokes them again (rule P30 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct KeyRecord {
     pub spki: SpkiHash,

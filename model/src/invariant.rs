@@ -1,15 +1,16 @@
 //! Checks the invariants that must hold in the replicated state, whatever Raft entries led to it. These checks read the whole
 //! state and are slow, so they are meant for tests and the simulation. Rule numbers such as P7 refer to docs/protocol.md.
 //!
-//! - A *runner* is one command that the cluster runs, and an *epoch* is one start of it. A runner is *pending* until it is
+//! - A *runner* is one program that the cluster runs, and an *epoch* is one run of it. A runner is *pending* until it is
 //!   *placed* on a host. It is *live* until it has ended. An ended runner is *settled* once it is proven that none of its
 //!   processes is left.
-//! - A project has a limit on its number of runners. A runner that counts towards it is *admitted*, and holds a *quota place*.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead and can start elsewhere. It *covers* them.
+//! - A project has a limited number of *quota places*. A runner that holds one is *admitted*; other live runners wait for one.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead and can start elsewhere. It *covers* those
+//!   runners.
 //! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader.
 //! - A *host epoch* begins when the cluster accepts a host as ready, and ends when the host reboots or is fenced.
 //! - A *recovery* is a restore from a backup, or a forced restart after a lost quorum. Both can lose the newest Raft entries.
-//! - A host sends its *runner list*, which names all its runners, when it connects.
+//! - When a host connects, it sends its *runner list*, which names all its runners.
 //! - A *row* is one record of the state, such as a runner or a host. The state's *digest* is a hash of all rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +116,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     // The runner has ended, and will restart once it is settled.
     let awaits_settling = since_version_6 && ended && !runner.settled && runner.restart_wanted;
     // The policy `on_disconnect` says whether the runner stops or keeps running when its host loses contact with the leader.
-    // Placing a runner sets this policy and the hold. A pending runner must have the initial values.
+    // Placing a runner sets this policy and the hold. Until then they must be `Keep` and 0.
     let has_initial_policy = runner.on_disconnect == OnDisconnect::Keep && runner.hold_ms == 0;
     [
         (state.project(&runner.project).is_some(), "has no project"),
@@ -146,8 +147,8 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
             "wrongly says its host was removed",
         ),
         (
-            // `retry` counts automatic restarts. Since version 6, a runner without a restart policy can have it too, because
-            // restarts after a host failure are also counted.
+            // `retry` counts automatic restarts, and is set if the runner has a restart policy. Since version 6, other runners
+            // can have `retry` too, because restarts after a host failure are also counted.
             (runner.spec.restart != RestartPolicy::Never) == runner.retry.is_some()
                 || (since_version_6 && runner.retry.is_some()),
             "has a restart policy and a `retry` field that disagree",
@@ -157,8 +158,11 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
             !runner.restart_wanted || (placed && runner.want != Want::Run) || awaits_settling,
             "is marked for restart, but is neither stopping nor waiting to settle",
         ),
-        // `marks.boot` is set if the runner was started before its host's latest reboot.
-        (runner.marks.boot.is_none() || has_reboot, "has `marks.boot`, but its host has no recorded reboot"),
+        // `run_details.boot` is set if the runner was started before its host's latest reboot.
+        (
+            runner.run_details.boot.is_none() || has_reboot,
+            "has `run_details.boot`, but its host has no recorded reboot",
+        ),
     ]
 }
 
@@ -176,16 +180,15 @@ fn check_host_rows(state: &State, violations: &mut Vec<Violation>) {
 fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
     let has_epoch = host.host_epoch.is_some();
     let removed = host.state == HostState::Removed;
-    // A host's *lease* is how long it counts as alive after it last contacted the leader. An unbounded lease never expires, which
-    // is allowed only if the cluster has one host.
-    let is_alone = state.present_host_count() == 1;
+    // A host's *lease* is how long it counts as alive after it last contacted the leader. An unbounded lease never expires. A
+    // host can have such a lease only if it is the cluster's only host.
+    let is_alone = state.registered_host_count() == 1;
     [
-        // `fenced` is the host epoch that ended last. `fenced` and `covered` are cleared when the next host epoch begins.
-        (host.fenced.is_none() || !has_epoch, "has both a current and a fenced host epoch"),
+        // `ended_host_epoch` and `covered` are cleared when the next host epoch begins.
+        (host.ended_host_epoch.is_none() || !has_epoch, "has both a current and a fenced host epoch"),
         (host.covered.is_empty() || !has_epoch, "has a host epoch while covered runners remain"),
         (!removed || !has_epoch, "is removed but has a host epoch"),
-        // `unlisted` means that the host has not sent its runner list since a recovery.
-        (!host.unlisted || !has_epoch, "has a host epoch but has not sent its runner list"),
+        (!host.is_runner_list_missing || !has_epoch, "has a host epoch but has not sent its runner list"),
         // A *draining* host is being emptied of runners. A *cordoned* host is closed to new runners.
         (!host.draining || host.cordoned, "is draining but accepts new runners"),
         (
@@ -195,7 +198,7 @@ fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
     ]
 }
 
-/// Checks that a runner that a fence has covered is either not live, or has moved on from the covered epoch (rules P7, P8).
+/// Checks that no runner is still live in an epoch that a fence has covered, or in an earlier one (rules P7, P8).
 fn check_covered_epochs_are_over(state: &State, violations: &mut Vec<Violation>) {
     for host in state.hosts() {
         for (id, epoch) in &host.covered {
@@ -214,8 +217,9 @@ fn check_nodes_support_cluster_version(state: &State, violations: &mut Vec<Viola
     }
 }
 
-/// Checks one transition between states, which emitted `events`. A runner can leave an epoch only if the end of that epoch is
-/// proven (rules P8, P15). Normally one of the events must record that end. The comments below give the exceptions.
+/// Checks the transition from `before` to `after`. `events` are the events that it emitted. A runner can leave an epoch only if
+/// the end of that epoch is proven (rules P8, P15). Normally one of the events must record that end. The comments below give the
+/// exceptions.
 #[must_use]
 pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) -> Vec<Violation> {
     let has_event = |kinds: &[EventKind], runner: RunnerId, epoch: Option<Epoch>| {
@@ -228,7 +232,8 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
             violations.push(violation!("runner {} was deleted while on a host", old.id));
             continue;
         };
-        // After a recovery, a runner list can move the runner to a higher epoch, and can also report that epoch as ended.
+        // After a recovery, a runner list can reveal a newer epoch of the runner. The same list can say that this epoch has
+        // ended.
         let is_from_list =
             |e: &&Arc<RecordedEvent>| e.kind == EventKind::RunnerRecovered && e.runner == Some(old.id);
         let listed_epoch = events.iter().filter(is_from_list).filter_map(|event| event.epoch).max();
@@ -369,129 +374,4 @@ fn check_event_segments(state: &State, violations: &mut Vec<Violation>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::RowKey;
-    use crate::lab::Lab;
-    use crate::row::Row;
-
-    #[test]
-    fn an_invalid_runner_row_is_detected() {
-        let mut lab = Lab::new();
-        lab.create_project("web", 1).unwrap();
-        let runners = lab.launch("web", 2);
-        assert_eq!(check(&lab.state), []);
-        let waiting = lab.state.runner(runners[1]).unwrap().clone();
-        let invalid = RunnerRecord { admitted: true, lost: Some(LostReason::NotListed), ..waiting };
-        let rows = lab.state.rows().filter(|row| row.key() != RowKey::Runner(invalid.id));
-        let state = State::from_rows(rows.chain([Row::from(invalid.clone())]).collect::<Vec<_>>());
-        assert_eq!(check(&state).len(), 1);
-        let mut stale_digest = lab.state.clone();
-        stale_digest.put(invalid.into());
-        let violations = check(&stale_digest);
-        assert!(violations.iter().any(|violation| violation.0.contains("digest")), "{violations:?}");
-    }
-
-    fn violations_text(rows: Vec<Row>) -> String {
-        let violations: Vec<_> =
-            check(&State::from_rows(rows)).into_iter().map(|violation| violation.0).collect();
-        violations.join("\n")
-    }
-
-    /// The rows of a state, after `change` was applied to each of them.
-    fn rows_changed_by(state: &State, change: impl Fn(&mut Row)) -> Vec<Row> {
-        let mut rows: Vec<_> = state.rows().collect();
-        rows.iter_mut().for_each(change);
-        rows
-    }
-
-    #[test]
-    fn p3_p7_a_covered_epoch_that_is_still_live_is_detected() {
-        let mut lab = Lab::new();
-        lab.create_project("web", 3).unwrap();
-        let (host_a, _) = lab.two_hosts(4);
-        let (runner, epoch) = lab.place_runner(host_a, OnDisconnect::Stop, true);
-        assert_eq!(violations_text(lab.state.rows().collect()), "");
-        let rows = rows_changed_by(&lab.state, |row| {
-            if let Row::Host(host) = row
-                && host.id == host_a
-            {
-                Arc::make_mut(host).covered.insert(runner, epoch);
-            }
-        });
-        let violations = violations_text(rows);
-        assert!(violations.contains("which a fence covered"), "{violations}");
-        assert!(violations.contains("while covered runners remain"), "{violations}");
-    }
-
-    #[test]
-    fn invalid_host_and_node_rows_are_detected() {
-        let mut lab = Lab::new();
-        lab.two_hosts(4);
-        type Change = fn(&mut HostRecord);
-        let cases: [(Change, &str); 5] = [
-            (|host| host.fenced = host.host_epoch, "both a current and a fenced host epoch"),
-            (|host| host.state = HostState::Removed, "is removed but has a host epoch"),
-            (|host| host.unlisted = true, "has not sent its runner list"),
-            (|host| host.draining = true, "is draining but accepts new runners"),
-            (|host| host.lease.bound = LeaseBound::Unbounded, "is not alone but has an unbounded lease"),
-        ];
-        for (change, expected) in cases {
-            let violations = violations_text(rows_changed_by(&lab.state, |row| {
-                if let Row::Host(host) = row {
-                    change(Arc::make_mut(host))
-                }
-            }));
-            assert!(violations.contains(expected), "{expected}: {violations}");
-        }
-        let violations = violations_text(rows_changed_by(&lab.state, |row| {
-            if let Row::Node(node) = row {
-                Arc::make_mut(node).max_version = 1
-            }
-        }));
-        let expected = format!("cannot apply cluster version {}", crate::NEWEST_CLUSTER_VERSION);
-        assert!(violations.contains(&expected), "{violations}");
-    }
-
-    #[test]
-    fn p8_leaving_an_epoch_without_an_end_event_is_detected() {
-        let mut lab = Lab::new();
-        lab.create_project("web", 3).unwrap();
-        let (host_a, _) = lab.two_hosts(4);
-        let (runner, _) = lab.place_runner(host_a, OnDisconnect::Keep, true);
-        let before = lab.state.clone();
-        let raise_epoch = |row: &mut Row| {
-            if let Row::Runner(record) = row {
-                let record = Arc::make_mut(record);
-                record.epoch = record.epoch.map(|epoch| Epoch { index: epoch.index + 1, ..epoch });
-            }
-        };
-        let after = State::from_rows(rows_changed_by(&before, raise_epoch));
-        let violations = check_step(&before, &after, &[]);
-        assert!(violations.len() == 1 && violations[0].0.contains("without an end event"), "{violations:?}");
-        let no_runners = State::from_rows(before.rows().filter(|row| !matches!(row, Row::Runner(_))));
-        assert!(check_step(&before, &no_runners, &[])[0].0.contains("was deleted while on a host"));
-        lab.remove_host("a").unwrap();
-        let mut event =
-            lab.changes.events().iter().find(|e| e.kind == EventKind::RunnerFailed).cloned().unwrap();
-        let mut requeued = lab.state.runner(runner).unwrap().clone();
-        requeued.epoch = None;
-        let rows = rows_changed_by(&before, |row| {
-            if let Row::Runner(record) = row {
-                *record = Arc::new(requeued.clone())
-            }
-        });
-        let after = State::from_rows(rows);
-        assert_eq!(check_step(&before, &after, std::slice::from_ref(&event)), []);
-        // One runner list both names a higher epoch and reports that this epoch has ended (rule P30).
-        let mut later = event.clone();
-        Arc::make_mut(&mut later).epoch = event.epoch.map(|epoch| Epoch { index: epoch.index + 1, ..epoch });
-        let mut recovered = later.clone();
-        Arc::make_mut(&mut recovered).kind = EventKind::RunnerRecovered;
-        assert_eq!(check_step(&before, &after, &[recovered, later.clone()]), []);
-        assert!(check_step(&before, &after, &[later])[0].0.contains("without an end event"));
-        let failed = event.clone();
-        Arc::make_mut(&mut event).kind = EventKind::RunnerFenced;
-        assert!(check_step(&before, &after, &[failed, event])[0].0.contains("despite `Keep`"));
-    }
-}
+mod tests;

@@ -1,12 +1,12 @@
-//! Isolation determines which Unix user a runner runs as. A *runner* is one command that the cluster runs on one of its hosts.
+//! Isolation determines which Unix user a runner runs as. A *runner* is one program that the cluster runs on one of its hosts.
 
 use serde::Serialize;
 
 use crate::host::HostRecord;
 
-/// The feature of a host that offers [`Isolation::User`]. A *feature* is a word by which a host reports a capability.
+/// A host reports this feature if it offers [`Isolation::User`]. A *feature* is a word that names a capability of a host.
 pub const USER_ISOLATION_FEATURE: &str = "isolation:user";
-/// The feature of a host that applies [`Isolation::User`] to every runner, even to runners that were launched without isolation.
+/// A host reports this feature if it applies [`Isolation::User`] to every runner, even to one launched without isolation.
 pub const FORCED_ISOLATION_FEATURE: &str = "isolation:always";
 
 /// The levels of isolation, from the weakest to the strongest.

@@ -9,15 +9,16 @@
 //! - A `stop` runner's *hold* is how long it is allowed to keep running without that contact.
 //! - A *shim* is the process on a host that supervises one runner. It kills the runner at a *deadline*, when the hold runs out.
 //! - A *fence* is the leader's declaration that certain runners on a silent host are dead. The fence *covers* those runners.
-//! - The field `fence` of a host or runner means something else: the *kill mechanism*, such as a cgroup, with which the host
-//!   kills a runner's processes. The mechanism is *strong* if killing the shim is certain to kill all those processes.
+//! - A *kill mechanism*, such as a cgroup, is how a host kills a runner's processes. It is *strong* if killing the shim is
+//!   certain to kill all those processes.
 //! - A host's lease is `Bounded` if its shims have deadlines, `Unbounded` if they have none, and `Bounding` while the deadlines
 //!   are being set.
 //! - A *host epoch* identifies the period from a host's admission until it reboots or is fenced.
 //! - A *boot* is one run of a host's operating system. After a reboot, the *earlier boot* might still be running, because the new
 //!   boot might really be a clone of the machine. The leader therefore waits until the earlier boot has been silent for a
 //!   runner's hold before it treats that runner as ended (rule P8).
-//! - *Maintenance* is an announced outage of the nodes (the Raft servers). It extends (*widens*) leases and holds.
+//! - *Maintenance* is an announced outage of the nodes (the Raft servers). It extends leases and holds.
+//! - The *cluster version* says which features are in force. An operator raises it after upgrading the nodes.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +42,7 @@ pub const fn has_silence_outlasted(hold_ms: u64, waited_ms: u64) -> bool {
 /// The disconnect policy that a runner gets when it is placed on this host (rule P9). It is `keep` if the host cannot guarantee
 /// to kill the runner (rule P11).
 pub(crate) fn policy_at_placement(spec: &RunnerSpec, host: &HostRecord) -> OnDisconnect {
-    if host.fence.is_strong() { spec.on_disconnect } else { OnDisconnect::Keep }
+    if host.kill_mechanism.is_strong() { spec.on_disconnect } else { OnDisconnect::Keep }
 }
 
 /// The hold that a runner gets when it is placed: the requested one or the cluster's default, but at least one lease and at most
@@ -56,17 +57,19 @@ pub(crate) fn hold_at_placement(state: &State, spec: &RunnerSpec) -> u64 {
 ///
 /// - The host's shims might have no deadline (rule P13).
 /// - The kill mechanism is not strong (rule P11).
-/// - The host is `unlisted`: it has not sent its list of runners since the cluster was restored from a backup (rule P30).
+/// - The host has not sent its list of runners since the cluster was restored from a backup (rule P30).
 ///
 /// Otherwise it is `stop` until the runner is first reported running (rule P10), and the runner's own policy after that.
 #[must_use]
 pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
     let host = runner.host.and_then(|id| state.host(id));
     let host_can_be_fenced = host.is_some_and(|host| {
-        host.lease.bound == LeaseBound::Bounded && host.fence.is_strong() && !host.unlisted
+        host.lease.bound == LeaseBound::Bounded
+            && host.kill_mechanism.is_strong()
+            && !host.is_runner_list_missing
     });
     // The host also reports the kill mechanism of each runner, which can be weaker than the host's general mechanism.
-    let can_be_fenced = host_can_be_fenced && runner.fence != KillMechanism::Weak;
+    let can_be_fenced = host_can_be_fenced && runner.kill_mechanism != KillMechanism::Weak;
     match (can_be_fenced, runner.state) {
         (false, _) => OnDisconnect::Keep,
         (true, RunnerState::Starting) => OnDisconnect::Stop,
@@ -81,7 +84,7 @@ pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
 pub fn effective_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     let Some(host) = runner.host.and_then(|id| state.host(id)) else { return 0 };
     let base_ms = if runner.state == RunnerState::Starting { host.lease.ttl_ms } else { runner.hold_ms };
-    base_ms.saturating_add(host.lease.widened_ms)
+    base_ms.saturating_add(host.lease.max_extension_ms)
 }
 
 /// Whether any runner would stop on its own if no more leases were granted (rule P13).
@@ -89,12 +92,14 @@ pub fn effective_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
 pub fn would_any_runner_stop(state: &State) -> bool {
     // `Bounding` counts too, because some of that host's shims already have deadlines.
     let has_deadlines = |host: &&HostRecord| {
-        host.host_epoch.is_some() && host.lease.bound != LeaseBound::Unbounded && host.fence.is_strong()
+        host.host_epoch.is_some()
+            && host.lease.bound != LeaseBound::Unbounded
+            && host.kill_mechanism.is_strong()
     };
     let would_stop = |runner: &RunnerRecord| {
         let starting = runner.state == RunnerState::Starting;
         runner.is_live()
-            && runner.fence != KillMechanism::Weak
+            && runner.kill_mechanism != KillMechanism::Weak
             && (starting || runner.on_disconnect == OnDisconnect::Stop)
     };
     state.hosts().filter(has_deadlines).any(|host| state.runners_on(host.id).any(would_stop))
@@ -112,7 +117,7 @@ pub struct Coverable {
 /// The runners that a fence of the host is allowed to cover, each with the hold that must pass first (rule P7).
 #[must_use]
 pub fn coverable_runners(state: &State, host: HostId) -> Vec<Coverable> {
-    let is_coverable = |runner: &&RunnerRecord| why_not_coverable(state, runner).is_none();
+    let is_coverable = |runner: &&RunnerRecord| why_not_fenceable(state, runner).is_none();
     to_coverable(state, state.runners_on(host).filter(is_coverable))
 }
 
@@ -134,8 +139,8 @@ pub fn runners_of_boot(state: &State, host: HostId, boot_epoch: Epoch) -> Vec<Co
 }
 
 /// Whether the runner might still be running on a clone of its host. `host.cloned` means that two machines have connected under
-/// this host's identity. The other machine has no lease, so its `stop` runners have stopped, but its `keep` runners have not
-/// (rule P8).
+/// this host's identity. Only one of them has the lease. On the other machine the `stop` runners have therefore stopped, but the
+/// `keep` runners have not (rule P8).
 pub(crate) fn might_run_on_clone(host: &HostRecord, runner: &RunnerRecord) -> bool {
     host.cloned && runner.on_disconnect == OnDisconnect::Keep
 }
@@ -143,7 +148,7 @@ pub(crate) fn might_run_on_clone(host: &HostRecord, runner: &RunnerRecord) -> bo
 /// The host epochs of the earlier boots that have runners which do not count as ended yet. The list has no duplicates.
 #[must_use]
 pub fn earlier_boot_epochs(state: &State, host: &HostRecord) -> Vec<Epoch> {
-    // `rebooted` stays set for as long as the host has such runners. Without it, the scan can be skipped.
+    // `rebooted` stays set for as long as the host has such runners. So if it is not set, there is nothing to find.
     if host.rebooted.is_none() {
         return Vec::new();
     }
@@ -153,12 +158,12 @@ pub fn earlier_boot_epochs(state: &State, host: &HostRecord) -> Vec<Epoch> {
 
 fn to_coverable<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> Vec<Coverable> {
     let entry = |runner: &RunnerRecord| {
-        // `marks.boot` is set while the runner belongs to an earlier boot that has not yet been silent for long enough.
-        let hold_ms = match (runner.marks.boot, runner.lost) {
+        // `run_details.boot` is set while the runner belongs to an earlier boot that has not yet been silent for long enough.
+        let hold_ms = match (runner.run_details.boot, runner.lost) {
             (Some(_), _) => reboot_hold_ms(state, runner),
-            // A runner that was lost in a reboot has no `marks.boot` while the cluster's feature version is below 6. Its shim in
-            // the earlier boot might have a deadline based on the runner's own hold instead of one lease, even if the runner was
-            // never reported running.
+            // Before cluster version 6, a runner that was lost in a reboot has no `run_details.boot`. Wait at least for the runner's
+            // own hold, even if the runner was never reported running. Its shim in the earlier boot might already have had a
+            // deadline based on that hold.
             (None, Some(LostReason::HostRebooted)) => runner.hold_ms.max(effective_hold_ms(state, runner)),
             (None, _) => effective_hold_ms(state, runner),
         };
@@ -168,7 +173,7 @@ fn to_coverable<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecor
 }
 
 /// The reason why a fence is not allowed to cover the runner, or `None` if a fence is allowed to.
-pub(crate) fn why_not_coverable(state: &State, runner: &RunnerRecord) -> Option<&'static str> {
+pub(crate) fn why_not_fenceable(state: &State, runner: &RunnerRecord) -> Option<&'static str> {
     if runner.occupied_host().is_none() {
         return Some("has_ended");
     }
@@ -189,11 +194,11 @@ pub(crate) fn awaits_reboot_confirmation(state: &State, runner: &RunnerRecord) -
 }
 
 /// The host epoch of the earlier boot that must be silent before the runner counts as ended, if there is such a boot (rule P8).
-/// That is the boot in which the runner ran, even if the host has rebooted several times since. Below version 6 of the cluster's
-/// features, that boot is not recorded, so the host's second newest boot is used.
+/// That is the boot in which the runner ran, even if the host has rebooted several times since. Before cluster version 6, a runner
+/// does not record its boot, so the boot before the host's current one is used.
 pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
     if state.is_version_at_least(VERSION_6) {
-        return runner.marks.boot.map(|boot| boot.host_epoch);
+        return runner.run_details.boot.map(|boot| boot.host_epoch);
     }
     let reboot = runner.host.and_then(|id| state.host(id)).and_then(|host| host.rebooted)?;
     // `reboot.at` is the position of the reboot in the Raft log. Epochs are log positions too, so the two can be compared.
@@ -206,8 +211,8 @@ pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option
 /// How long the earlier boot must be silent: the runner's hold, plus any extension that this boot might have received during
 /// maintenance (rule P13).
 pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
-    match runner.marks.boot {
-        Some(boot) => runner.hold_ms.saturating_add(boot.widened_ms),
+    match runner.run_details.boot {
+        Some(boot) => runner.hold_ms.saturating_add(boot.max_extension_ms),
         None => effective_hold_ms(state, runner).max(runner.hold_ms),
     }
 }
@@ -220,12 +225,12 @@ pub struct GrantTerms {
     /// With `Unbounded`, the host's shims get no deadlines.
     pub bound: LeaseBound,
     /// Above 0 during maintenance: the lease and every hold are extended by this much.
-    pub widen_ms: u64,
+    pub extension_ms: u64,
     /// Whether the host must set its deadlines to the normal length, even if that makes them earlier. This is needed while the
     /// lease is `Bounding`, and after maintenance. Once a renewal confirms that every shim has such a deadline, the leader
-    /// records that with the Raft command `LeaseBounded`.
+    /// records that with the Raft command `MarkLeaseBounded`.
     pub must_shorten_deadlines: bool,
-    /// The Raft log index at which the newest maintenance began, or 0. `LeaseBounded` includes this index, so that a confirmation
+    /// The Raft log index at which the newest maintenance began, or 0. `MarkLeaseBounded` includes this index, so that a confirmation
     /// from before a newer maintenance is refused.
     pub maintenance_index: u64,
 }
@@ -234,13 +239,14 @@ pub struct GrantTerms {
 #[must_use]
 pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
     let host = state.host(host).filter(|host| host.state != HostState::Removed)?;
-    let HostLease { ttl_ms, bound, widened_ms: recorded_extension_ms } = host.lease;
-    // Never grant more than the extension in the host's record, because a fence waits only for that extension.
+    let HostLease { ttl_ms, bound, max_extension_ms: recorded_extension_ms } = host.lease;
+    // Never grant more than the extension in the host's record, because a fence adds only the recorded extension to its wait.
     let granted_extension_ms = state
         .cluster()
         .map_or(0, |cluster| cluster.maintenance_extension_ms(state.now()))
         .min(recorded_extension_ms);
-    let maintenance_index = state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
+    let maintenance_index =
+        state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.begun_at_index);
     let extension_expired = recorded_extension_ms > 0 && granted_extension_ms == 0;
     let must_shorten_deadlines =
         bound == LeaseBound::Bounding || (bound == LeaseBound::Bounded && extension_expired);
@@ -248,7 +254,7 @@ pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
         host_epoch: host.host_epoch?,
         ttl_ms,
         bound,
-        widen_ms: granted_extension_ms,
+        extension_ms: granted_extension_ms,
         must_shorten_deadlines,
         maintenance_index,
     })
@@ -257,7 +263,7 @@ pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
 /// Updates the leases after the number of hosts has changed. If a cluster has only one host, that host needs no deadlines,
 /// because its runners cannot be started anywhere else. The host needs deadlines again when a second host joins (rule P13).
 pub(crate) fn update_sole_host_lease(tx: &mut Tx<'_>) {
-    let host_count = tx.state().present_host_count();
+    let host_count = tx.state().registered_host_count();
     // With more than two hosts no lease changes, and scanning all hosts at every join would be slow.
     if host_count > 2 {
         return;
@@ -265,9 +271,9 @@ pub(crate) fn update_sole_host_lease(tx: &mut Tx<'_>) {
     let hosts: Vec<_> = tx.state().hosts().filter(|host| host.state != HostState::Removed).cloned().collect();
     for host in hosts {
         let bound = match (host_count, host.lease.bound) {
-            // A fenced host keeps its deadlines. A fence covers only the runners whose holds have already run out. The host's
-            // other `stop` runners are covered by later fences, which rely on those deadlines.
-            (1, _) if host.fenced.is_none() => LeaseBound::Unbounded,
+            // The only host needs no deadlines, unless it is fenced. A fence covers only the runners whose holds have already run
+            // out. The host's other `stop` runners are covered by later fences, which rely on those deadlines.
+            (1, _) if host.ended_host_epoch.is_none() => LeaseBound::Unbounded,
             (2, LeaseBound::Unbounded) => LeaseBound::Bounding,
             (_, bound) => bound,
         };

@@ -8,9 +8,9 @@
 //!
 //! The state holds the cluster's settings and current time, nodes, users, hosts, the public keys that are allowed to connect, the
 //! tokens for joining the cluster, projects, runners, sessions (conversations of coding agents), secrets, and recent request ids
-//! with their replies. It also holds the size of the event log; the `raft` crate stores the events themselves. Data that changes
-//! periodically (hosts' heartbeats and load) or is large (terminal output) is not replicated. Neither are the indexes, which each
-//! node derives for itself.
+//! with their replies. It also holds the size of the event log; the `raft` crate stores the events themselves. Three things are
+//! not replicated: data that changes periodically (hosts' heartbeats and load), large data (terminal output), and the indexes,
+//! which each node derives for itself.
 //!
 //! The crate reads no clock, and uses no randomness, I/O, async or hash maps. Each entry carries the time and any new ids that it
 //! needs, so the same entries in the same order give the same state and events on every node. If a command is refused, the
@@ -78,7 +78,7 @@ pub use history::{Backlog, ExportRecord, Held, RelayCursor};
 pub use host::{HostFacts, HostLease, HostRecord, HostState, KillMechanism, Labels, LeaseBound, Reboot};
 pub use id::{
     ClusterId, Epoch, EventId, HostId, HostName, ID_ALPHABET, IdError, Incarnation, NAME_BYTES_MAX, NodeId,
-    ProjectName, RunnerId, RunnerName, TokenId, UserName,
+    ProjectName, RunnerId, RunnerName, StatePosition, TokenId, UserName,
 };
 pub use identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
 pub use isolation::Isolation;
@@ -88,14 +88,12 @@ pub use load::HostLoad;
 pub use parent::Parent;
 pub use project::ProjectRecord;
 pub use quota::{ProjectFile, Quotas};
-pub use reply::{
-    Code, CoveredEpoch, ObservedKey, Outcome, RefusedCoverage, RefusedPlacement, Rejected, Reply,
-};
-pub use restart::{LastStart, Retry};
+pub use reply::{Code, FenceRefusal, FencedRun, ObservedKey, Outcome, RefusedPlacement, Rejected, Reply};
+pub use restart::{PastStart, Retry};
 pub use row::{Row, RowKey, Table};
 pub use runner::{
-    EarlierBoot, Exit, LostReason, Marks, OnDisconnect, QueuePlace, RestartPolicy, RunnerRecord, RunnerSpec,
-    RunnerState, ShownState, Want,
+    EarlierBoot, Exit, LostReason, OnDisconnect, QueuePlace, RestartPolicy, RunDetails, RunnerRecord,
+    RunnerSpec, RunnerState, ShownState, Want,
 };
 pub use secret::SecretRecord;
 pub use session::{SessionRecord, SessionSpec};

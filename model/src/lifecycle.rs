@@ -12,10 +12,10 @@
 //!   elsewhere.
 //! - A *session* is a conversation with a coding agent, which a runner runs. A *parked* session has been stopped for the time
 //!   being, for example because its budget is used up. Its runner waits in the queue.
-//! - A runner's `marks` are extra facts about its current epoch, such as that it is being moved to another host or parked.
+//! - A runner's `run_details` are extra facts about its current epoch, such as that it is being moved to another host or parked.
 //!
-//! The cluster version selects the behaviour that all nodes use. Version 6 fixed several bugs. The old behaviour stays until an
-//! operator raises the cluster to that version, so that old and new nodes apply Raft entries identically during an upgrade.
+//! The cluster version selects the behaviour that all nodes use. Version 6 fixed several bugs. Old and new nodes must apply
+//! Raft entries identically during an upgrade, so the old behaviour stays until an operator raises the cluster to version 6.
 
 use std::sync::Arc;
 
@@ -25,8 +25,10 @@ use crate::event::EventKind;
 use crate::host::KillMechanism;
 use crate::id::ProjectName;
 use crate::parking;
-use crate::restart::{EARLIER_STARTS_MAX, LastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
-use crate::runner::{Exit, LostReason, Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerState, Want};
+use crate::restart::{EARLIER_STARTS_MAX, PastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
+use crate::runner::{
+    Exit, LostReason, OnDisconnect, QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState, Want,
+};
 use crate::session::owner;
 use crate::time::Millis;
 use crate::tx::Tx;
@@ -61,11 +63,11 @@ pub(crate) struct EpochEnd {
     pub(crate) settled: bool,
 }
 
-/// Ends a live runner's epoch and records how it ended. [`end::decide`] decides whether the runner restarts. If so, a settled
-/// runner is queued again at once. If some of its processes might be left, [`settle`] queues it later.
+/// Ends a live runner's epoch and records how it ended. [`end::decide`] decides whether the runner restarts. A runner that
+/// restarts is queued again as soon as it is settled: either here, or later by [`settle`].
 pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: EpochEnd) {
-    // The module `owner` has the rules for a runner that runs a session. If the coding agent could not be started for an
-    // automatic resume, this call changes `ending` to a failed start, which can be retried on another host.
+    // A runner that runs a session is the session's *owner*. If the session was resuming automatically and its coding agent could
+    // not be started, this call changes `ending` to a failed start, which can be retried on another host.
     owner::detect_failed_start(&runner, &mut ending);
     let mut decision = end::decide(&runner, &ending, tx.now());
     // A session does not resume automatically once too many hosts have died while running it.
@@ -81,9 +83,9 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
     let runner = record_end(tx, runner, ending);
     // The `boot` mark says that the host has rebooted since the runner started. The mark is needed only until the runner is
     // settled.
-    let boot = runner.marks.boot.filter(|_| !runner.settled);
-    let marks = Marks { boot, moves: false, parked, ..runner.marks };
-    let runner = RunnerRecord { restart_wanted: false, marks, ..runner };
+    let boot = runner.run_details.boot.filter(|_| !runner.settled);
+    let run_details = RunDetails { boot, is_moving: false, parked, ..runner.run_details };
+    let runner = RunnerRecord { restart_wanted: false, run_details, ..runner };
     match decision {
         EndDecision::StaysEnded | EndDecision::GaveUp => tx.put_runner(runner),
         // Queue the runner before `admit_waiting` runs, so that it can take back the quota place that it has just freed.
@@ -101,21 +103,21 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
 /// unless a live runner has taken its name since.
 pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let will_restart = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
-    let marks = Marks { boot: None, ..runner.marks };
+    let run_details = RunDetails { boot: None, ..runner.run_details };
     let now = tx.now();
     // If the runner restarts, it still waits for the rest of its back-off delay. Otherwise the delay is cleared.
     let retry = runner.retry.clone().map(|retry| {
         let left_ms = if will_restart { retry.not_before.since(now) } else { 0 };
         retry.with_delay(now, left_ms)
     });
-    let runner = RunnerRecord { settled: true, restart_wanted: false, marks, retry, ..runner };
+    let runner = RunnerRecord { settled: true, restart_wanted: false, run_details, retry, ..runner };
     tx.put_runner(runner.clone());
     if will_restart {
         requeue(tx, runner, LEFTOVERS_GONE);
     }
 }
 
-/// The reason in the restart event of a runner that had to wait until the processes of its previous epoch had exited.
+/// The reason that the restart event shows if the restart had to wait for the previous epoch's processes to exit.
 const LEFTOVERS_GONE: &str = "nothing of its last start is left";
 
 /// Ends an epoch although its host has not reported the end. Either the cluster has proof that the epoch is over, or an operator
@@ -168,7 +170,7 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
     let queue_place = tx.next_queue_place();
     let is_backing_off = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    let parked = runner.marks.parked;
+    let parked = runner.run_details.parked;
     let reason = match (admitted, parked) {
         (false, _) => QUOTA_REACHED,
         (true, Some(parked)) => parked.reason.as_str(),
@@ -180,7 +182,7 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
         queued: queue_place,
         reason: reason.into(),
         restarts: runner.restarts.saturating_add(1),
-        marks: Marks { parked, ..Marks::default() },
+        run_details: RunDetails { parked, ..RunDetails::default() },
         ..reset_to_pending(runner)
     };
     tx.emit_runner_event(EventKind::RunnerRestarted, &runner, why);
@@ -191,8 +193,8 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     tx.put_runner(runner);
 }
 
-/// Adds the start that has just ended to the runner's history (`earlier`). The history entry says how that start ended, and on
-/// which host it ran, because its output stays there.
+/// Adds the start that has just ended to the runner's history (`earlier`). The history entry says how that start ended. It
+/// also names the host, because the start's output is kept on that host.
 fn add_last_start_to_history(mut runner: RunnerRecord) -> RunnerRecord {
     let Some((epoch, host)) = runner.epoch.zip(runner.host) else { return runner };
     let mut exit = runner.exit.as_deref().cloned().unwrap_or_default();
@@ -201,7 +203,7 @@ fn add_last_start_to_history(mut runner: RunnerRecord) -> RunnerRecord {
     if runner.reason.starts_with(&exit.reason) {
         exit.reason.clone_from(&runner.reason);
     }
-    let last = LastStart { epoch, host, exit: Arc::new(exit) };
+    let last = PastStart { epoch, host, exit: Arc::new(exit) };
     runner.retry = Some(Retry { last: Some(last.clone()), ..runner.retry.unwrap_or_default() });
     let surplus = (runner.earlier.len() + 1).saturating_sub(EARLIER_STARTS_MAX);
     runner.earlier.drain(..surplus);
@@ -224,15 +226,13 @@ pub(crate) fn reset_to_pending(runner: RunnerRecord) -> RunnerRecord {
         // The sequence number of the host's latest report about the runner.
         rev: 0,
         pid: 0,
-        // This field is the mechanism with which the host kills all of the runner's processes. It is unrelated to the leader's
-        // fence.
-        fence: KillMechanism::Unknown,
+        kill_mechanism: KillMechanism::Unknown,
         exit: None,
         reason: String::new(),
         started_at: None,
         ended_at: None,
         settled: true,
-        marks: Marks::default(),
+        run_details: RunDetails::default(),
         ..runner
     }
 }
@@ -290,22 +290,28 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
         Want::Run => Want::Stop { force },
     };
     let wants_restart = after != AfterStop::End;
-    let marks = Marks {
-        moves: after == AfterStop::Move && tx.state().is_version_at_least(VERSION_6),
-        ..runner.marks
+    let run_details = RunDetails {
+        is_moving: after == AfterStop::Move && tx.state().is_version_at_least(VERSION_6),
+        ..runner.run_details
     };
-    if want == runner.want && wants_restart == runner.restart_wanted && marks == runner.marks {
+    if want == runner.want && wants_restart == runner.restart_wanted && run_details == runner.run_details {
         return;
     }
     let reason = match (after, force) {
-        (AfterStop::Move, _) if marks.parked.is_some() => "park",
+        (AfterStop::Move, _) if run_details.parked.is_some() => "park",
         (AfterStop::Restart | AfterStop::Move, _) => "restart",
         // `overdue` says that the runner has exceeded its `--max-runtime`.
-        (AfterStop::End, false) if marks.overdue => MAX_RUNTIME,
+        (AfterStop::End, false) if run_details.overdue => MAX_RUNTIME,
         (AfterStop::End, true) => "kill --force",
         (AfterStop::End, false) => "kill",
     };
     tx.emit_runner_event(EventKind::RunnerStopRequested, &runner, reason);
     let stop_request_id = tx.request_id.or(runner.stop_request_id);
-    tx.put_runner(RunnerRecord { want, restart_wanted: wants_restart, stop_request_id, marks, ..runner });
+    tx.put_runner(RunnerRecord {
+        want,
+        restart_wanted: wants_restart,
+        stop_request_id,
+        run_details,
+        ..runner
+    });
 }

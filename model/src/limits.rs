@@ -54,8 +54,8 @@ pub const RUNNERS_LIVE_MAX: usize = 1_200_000;
 /// [`RUNNERS_LIVE_MAX`] before cluster version 6.
 pub const RUNNERS_LIVE_MAX_BEFORE_VERSION_6: usize = 200_000;
 
-/// The maximum number of runners that one log entry kills. The limit exists because a node can neither answer reads nor apply
-/// other entries while it applies one. The value equals the limit on live runners before cluster version 6.
+/// The maximum number of runners that one log entry kills. While a node applies an entry, it can neither answer reads nor apply
+/// other entries, so no entry may take long.
 pub const KILLED_MAX: usize = RUNNERS_LIVE_MAX_BEFORE_VERSION_6;
 
 /// The maximum number of projects. Each project's name becomes a label value in the metrics.
@@ -66,7 +66,8 @@ pub const HOSTS_MAX: usize = 20_000;
 
 /// The maximum number of forgotten hosts that the cluster records after a restore from a backup (rule P30). A host is *forgotten*
 /// if it joined after the backup was taken. While such a host is recorded, the cluster delays starting any runner that might
-/// already be running there. At the limit, no further forgotten host is recorded until a recorded host has joined again.
+/// already be running there. Once this limit is reached, the cluster records another forgotten host only after one of the
+/// recorded hosts has joined again or been removed.
 pub const FORGOTTEN_HOSTS_MAX: usize = 256;
 
 /// The maximum number of join tokens (one-time secrets for joining the cluster). Used and expired tokens are kept for a day and

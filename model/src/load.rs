@@ -19,12 +19,12 @@ pub struct HostLoad {
     /// In thousandths of a CPU.
     pub cpu_milli: u64,
     pub memory_bytes: u64,
-    /// The reserved countable resources, such as GPUs, and the counts of groups; `None` if both are empty.
+    /// The reserved countable resources, such as GPUs, and how many runners belong to or forbid each group; `None` if both are empty.
     resources_and_groups: Option<Arc<ResourcesAndGroups>>,
     /// A Bloom filter of group keys. Most lookups are for an absent group, and the filter answers those without a cache miss.
     bloom_filter: [u64; 8],
-    /// Group keys that [`Self::add_runner`] has added, and that `resources_and_groups` does not count. A clone shares
-    /// `resources_and_groups` with the original, and would have to copy it to add a key. Putting the key here avoids that copy.
+    /// A cloned load shares `resources_and_groups` with the original, so adding a group key there would mean copying the whole
+    /// value. To avoid that copy, [`Self::add_runner`] puts new keys in this list instead. Lookups add up the counts from both.
     recent_keys: Vec<u64>,
 }
 
@@ -40,7 +40,7 @@ struct ResourcesAndGroups {
 }
 
 impl HostLoad {
-    /// Returns a copy with one more runner. `need` is what that runner reserves, and its placement constraints.
+    /// Returns a copy with one more runner. `need` holds that runner's reservations and placement constraints.
     #[must_use]
     pub fn with_runner(&self, need: &Need<'_>) -> Self {
         let mut load = self.clone();

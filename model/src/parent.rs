@@ -1,4 +1,4 @@
-//! Records who has started a session. A *runner* is a command that the cluster runs, and a *session* is a conversation of a
+//! Records who has started a session. A *runner* is a program that the cluster runs, and a *session* is a conversation of a
 //! coding agent, which runs in a runner.
 //!
 //! A runner can start sessions, and their runners can start further sessions, so a session can have a chain of ancestor sessions.

@@ -1,13 +1,13 @@
 //! The rules for parking sessions, which the scheduler and several commands use.
 //!
-//! A *session* is one conversation of a coding agent, and its *runner* is the command that the cluster runs for it on a host. A
+//! A *session* is one conversation of a coding agent, and its *runner* is the program that the cluster runs for it on a host. A
 //! session is *parked* when it has to release its host: a runner of higher priority preempts it, memory runs short, or its budget
 //! is spent. The session's runner then waits in the queue, in the state `pending`, until it can be placed on a host again.
 //!
 //! The coding agent is stopped in an orderly way, so that the host can save the conversation and files. A *turn* is one message
 //! and the coding agent's work on it. An interrupted turn continues when the runner starts again.
 //!
-//! A *budget* limits the spending on language models. In a runner's record, `marks.parked` holds the [`Parked`] mark, and
+//! A *budget* limits the spending on language models. In a runner's record, `run_details.parked` holds the [`Parked`] mark, and
 //! `earlier` lists the runner's earlier starts, the newest last.
 
 use serde::Serialize;
@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::lifecycle::{AfterStop, EpochEnd, ask_to_stop};
-use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
+use crate::runner::{RunDetails, RunnerRecord, RunnerState, Want};
 use crate::session::session_of_runner;
 use crate::spending::{Cost, blocking_budget, find_meter};
 use crate::state::State;
@@ -28,8 +28,8 @@ pub(crate) const PARKED: &str = "parked";
 pub(crate) const MEMORY_PRESSURE: &str = "memory_pressure";
 /// The exit reason of a runner that the kernel's OOM killer ended.
 const OOM: &str = "oom";
-/// A session is resumed after at most this many consecutive OOM kills. Beyond that it evidently needs more memory than it can
-/// get.
+/// The most consecutive OOM kills that a session survives by being parked and resumed. A session that is killed more often
+/// evidently needs more memory than it can get.
 const OOM_KILLS_MAX: usize = 3;
 
 /// A session counts as idle only once this much time has passed since its last turn or input. The delay gives a message that was
@@ -72,9 +72,9 @@ pub struct Parked {
 /// Says how soon, and for whom, the scheduler is allowed to park a runner in order to free its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Preemptibility {
-    /// The runner can be parked now for any other runner, because it is waiting for a budget anyway. The value is the cost of the
-    /// model request that the budget does not cover.
-    Blocked(Cost),
+    /// The runner cannot work anyway, because a budget does not cover its next model request. So it can be parked now for a
+    /// runner of any priority. The value is the cost of that request.
+    OutOfBudget(Cost),
     /// The runner can be parked now for a runner of higher priority.
     Idle,
     /// Once its turn has ended, the runner can be parked for a runner of higher priority.
@@ -89,26 +89,26 @@ impl Preemptibility {
         let is_running = runner.state == RunnerState::Running && runner.want == Want::Run;
         let session =
             session_of_runner(state, runner).filter(|session| is_running && !session.summary.attached)?;
-        let activity = session.shown_state(state);
+        let shown_state = session.shown_state(state);
         // An epoch is one start of a runner, and its meter records what that start has spent. `refused` is the cost of a model
         // request that the host has held back for lack of budget.
         let refused_cost = find_meter(state, session.id, runner.epoch?).and_then(|meter| meter.refused);
         let is_blocked = |request: &Cost| blocking_budget(state, runner, *request).is_some();
-        // The activity is "parked" in two cases: the parked runner waits in the queue, or the runner's host holds back a request.
-        // This runner is still running, so only the second case is possible.
-        if let Some(request) = refused_cost.filter(|_| activity == "parked").filter(is_blocked) {
-            return Some(Self::Blocked(request));
+        // Users see "parked" not only for a session in the queue, but also for one that keeps its host while such a request is
+        // held back. This runner is still running, so here "parked" means the latter.
+        if let Some(request) = refused_cost.filter(|_| shown_state == "parked").filter(is_blocked) {
+            return Some(Self::OutOfBudget(request));
         }
         // See `PROTECTED_MS`. `retry.last` is the runner's previous start, and `retry.placed_at` is when it got its current host.
         let is_protected = runner.retry.as_ref().is_some_and(|retry| {
             retry.last.as_ref().is_some_and(|last| last.exit.reason == PARKED)
                 && now.since(retry.placed_at) < PROTECTED_MS
         });
-        // `problem` means that the session cannot be saved at the moment, so it could not resume on another host.
+        // A non-empty `problem` says why the session cannot be saved at the moment. Such a session could not resume on another host.
         if session.summary.task || is_protected || !session.summary.problem.is_empty() {
             return None;
         }
-        match activity {
+        match shown_state {
             "idle" | "failed" if now.since(session.active_at) >= QUIET_MS => Some(Self::Idle),
             // "running" means that the coding agent does not report its activity. "lost" means that nobody knows whether it still
             // runs.
@@ -117,24 +117,24 @@ impl Preemptibility {
         }
     }
 
-    /// Whether a runner with `priority` is allowed to preempt `runner`, which `self` describes, either now or after the current
-    /// turn.
+    /// Whether another runner, which has `priority`, is allowed to preempt `runner` now or after the current turn. `self` must be
+    /// the preemptibility of `runner`.
     #[must_use]
     pub fn yields_to(self, runner: &RunnerRecord, priority: i32) -> bool {
-        matches!(self, Self::Blocked(_)) || runner.spec.priority < priority
+        matches!(self, Self::OutOfBudget(_)) || runner.spec.priority < priority
     }
 }
 
 /// Whether the runner is parked for a budget that still does not cover its next request.
 #[must_use]
 pub fn waits_for_budget(state: &State, runner: &RunnerRecord) -> bool {
-    runner.marks.parked.is_some_and(|parked| blocking_budget(state, runner, parked.request).is_some())
+    runner.run_details.parked.is_some_and(|parked| blocking_budget(state, runner, parked.request).is_some())
 }
 
 /// Human-readable reason why a runner is parked or being parked. It begins with the name of its [`Reason`].
 #[must_use]
 pub fn describe_reason(state: &State, runner: &RunnerRecord) -> Option<String> {
-    let parked = runner.marks.parked.filter(|_| runner.is_live())?;
+    let parked = runner.run_details.parked.filter(|_| runner.is_live())?;
     Some(match parked.reason {
         Reason::Preempted => match parked.room_for.and_then(|id| state.runner(id)) {
             Some(other) => format!("preempted for {}", other.name),
@@ -160,13 +160,14 @@ pub fn follows_lack_of_memory(runner: &RunnerRecord) -> bool {
 
 /// Marks a running session as parked, and asks its host to stop it. `AfterStop::Move` puts the stopped runner back in the queue.
 pub(crate) fn park(tx: &mut Tx<'_>, runner: RunnerRecord, parked: Parked) {
-    let marks = Marks { parked: Some(parked), ..runner.marks };
+    let run_details = RunDetails { parked: Some(parked), ..runner.run_details };
     let force = false;
-    ask_to_stop(tx, RunnerRecord { marks, ..runner }, force, AfterStop::Move);
+    ask_to_stop(tx, RunnerRecord { run_details, ..runner }, force, AfterStop::Move);
 }
 
-/// Whether a runner that ends with `end` is parked for lack of memory. A session whose `agent` is "command" runs a plain command
-/// instead of a coding agent. Such a session is not parked, because it has no conversation to resume.
+/// Whether `runner` is to be parked for lack of memory, given that its current start ends as `end` describes. A session whose
+/// `agent` is "command" runs a plain command instead of a coding agent. Such a session is not parked, because it has no
+/// conversation to resume.
 pub(crate) fn is_parked_for_memory(runner: &RunnerRecord, end: &EpochEnd) -> bool {
     let oom_kills = runner.earlier.iter().rev().take_while(|start| start.exit.reason == OOM).count();
     runner.spec.session.as_ref().is_some_and(|session| session.agent != "command")
@@ -176,14 +177,15 @@ pub(crate) fn is_parked_for_memory(runner: &RunnerRecord, end: &EpochEnd) -> boo
 /// The [`Parked`] mark, if any, that a runner gets if it ends with `end` and is queued again.
 pub(crate) fn parked_mark_after(runner: &RunnerRecord, end: &EpochEnd) -> Option<Parked> {
     let for_memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
-    runner.marks.parked.or_else(|| is_parked_for_memory(runner, end).then_some(for_memory))
+    runner.run_details.parked.or_else(|| is_parked_for_memory(runner, end).then_some(for_memory))
 }
 
 /// Emits the parking events for a runner that has just become pending. Does nothing if the runner is not parked.
 pub(crate) fn emit_parked_events(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let Some(description) = describe_reason(tx.state(), runner) else { return };
     tx.emit_runner_event(EventKind::RunnerParked, runner, &description);
-    // If the host has already reported the activity "parked", that report has emitted the session's event.
+    // A host that holds back a model request for lack of budget reports the session's activity as "parked". If it has done so,
+    // that report has already emitted the session's event.
     let session =
         session_of_runner(tx.state(), runner).filter(|session| session.summary.activity != "parked");
     if let Some(session) = session.cloned() {

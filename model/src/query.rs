@@ -1,7 +1,7 @@
 //! Read-only queries of the replicated state: finding runners and hosts by what a person typed, filtering runners, and checking a
 //! caller's public key. This module also computes a host's *desired set*, the list of runners that the host must run or stop.
 //!
-//! A *runner* is one command that the cluster runs, and it is *live* until it has ended. An *epoch* is one start of a runner. A
+//! A *runner* is one program that the cluster runs, and it is *live* until it has ended. An *epoch* is one run of a runner. A
 //! *session* is a conversation with a coding agent, which runs in a runner. A *fence* is the Raft leader's declaration that
 //! certain runners on an unresponsive host are dead, so that they can start elsewhere. The fence *covers* those runners.
 
@@ -16,7 +16,7 @@ pub use crate::lease::{
     grant_terms, runners_of_boot, runners_of_earlier_boots, would_any_runner_stop,
 };
 use crate::limits::truncate_text;
-use crate::reply::{Code, CoveredEpoch, Rejected, name_and_id};
+use crate::reply::{Code, FencedRun, Rejected, name_and_id};
 use crate::role::{Roles, UserRole};
 use crate::runner::{LostReason, RunnerRecord, ShownState, Want};
 use crate::state::State;
@@ -29,8 +29,8 @@ const CANDIDATES_SHOWN: usize = 5;
 /// match a session by accident.
 const SESSION_PREFIX_MIN: usize = 8;
 
-/// Finds the runner that `text` refers to. It tries, in this order: a runner id, the name of a live runner, the name of an ended
-/// runner (the newest wins), a prefix that only one runner id has, and the id of a session or a prefix of that id.
+/// Finds the runner that `text` refers to. The text is tried, in this order, as: a runner id, the name of a live runner, the name
+/// of an ended runner (the newest wins), a prefix that only one runner id has, and a session id or a prefix of one.
 ///
 /// # Errors
 /// `runner_not_found`, or `runner_ambiguous` with the candidates.
@@ -165,11 +165,11 @@ pub fn desired_set(state: &State, host: HostId) -> Vec<DesiredRunner> {
     state.runners_on(host).filter_map(desired_entry).collect()
 }
 
-/// The runners on `host` that a fence has covered, each with its epoch. When the host reconnects, it must end these runners
-/// before the cluster accepts the connection (rule P3).
-pub fn covered_epochs(state: &State, host: HostId) -> impl Iterator<Item = CoveredEpoch> + '_ {
+/// The runners on `host` that a fence has covered, each with its epoch. The cluster admits the host again only after the
+/// host has reported all these runners as dead (rule P3).
+pub fn covered_epochs(state: &State, host: HostId) -> impl Iterator<Item = FencedRun> + '_ {
     let covered = state.host(host).into_iter().flat_map(|host| &host.covered);
-    covered.map(|(runner, epoch)| CoveredEpoch { runner: *runner, epoch: *epoch })
+    covered.map(|(runner, epoch)| FencedRun { runner: *runner, epoch: *epoch })
 }
 
 /// Returns a runner's current host, and the runner's entry in that host's desired set. Returns `None` if the runner is not on a
@@ -183,19 +183,19 @@ pub fn host_and_desired_entry(state: &State, runner: RunnerId) -> Option<(HostId
 fn desired_entry(runner: &RunnerRecord) -> Option<DesiredRunner> {
     // `HostRebooted` means that the host has reported a new boot id since this epoch started. The machine has either rebooted or
     // been cloned. In both cases it must not run the epoch again (rules P2, P8).
-    // The callers leave out an ended runner once there is proof that its processes are gone (see `RunnerRecord::occupied_host`).
+    // An ended runner stays in the desired set only until its processes are proven to be gone (see `RunnerRecord::occupied_host`).
     let must_be_gone = runner.state.is_ended() || runner.lost == Some(LostReason::HostRebooted);
     let want = match (must_be_gone, runner.want) {
         (true, _) => RequiredHostAction::Gone,
         (false, Want::Run) => RequiredHostAction::Run,
         (false, Want::Stop { force }) => {
-            // `restart_wanted` means that the runner starts again after this stop. `marks` says more about why it is stopped. A
-            // *parked* runner has to wait, for example for a budget or for memory. An *overdue* one has exceeded `--max-runtime`.
-            let reason = if runner.restart_wanted && runner.marks.parked.is_some() {
+            // `restart_wanted` means that the runner starts again after this stop. A *parked* runner must first wait, for example
+            // for a budget or for memory. An *overdue* runner has run for longer than its `--max-runtime`.
+            let reason = if runner.restart_wanted && runner.run_details.parked.is_some() {
                 crate::parking::PARKED
             } else if runner.restart_wanted {
                 "restarted"
-            } else if runner.marks.overdue {
+            } else if runner.run_details.overdue {
                 crate::lifecycle::MAX_RUNTIME
             } else {
                 "killed"
@@ -286,7 +286,7 @@ impl ResolvedFilter {
 
     /// The same filter, but it excludes the runners whose end time is at or before `time`. `None` sets no such cutoff.
     #[must_use]
-    pub fn excluding_ended_until(&self, time: Option<Millis>) -> Self {
+    pub fn only_live_or_ended_after(&self, time: Option<Millis>) -> Self {
         Self { ended_after: time, ..self.clone() }
     }
 
@@ -302,8 +302,8 @@ impl ResolvedFilter {
         let first = after.unwrap_or_else(|| RunnerId::from_random([0; RunnerId::LENGTH]));
         if let (Some(project), false) = (&self.project, self.include_ended) {
             // The project's live runners whose id is `first` or greater.
-            let live_runners_starting_at_first = state.live_project_runners_from(project, first);
-            let project_runners = live_runners_starting_at_first.filter(|runner| is_after_cursor(runner.id));
+            let live_runners = state.live_project_runners_from(project, first);
+            let project_runners = live_runners.filter(|runner| is_after_cursor(runner.id));
             return project_runners.filter(|runner| self.matches(runner)).take(limit).collect();
         }
         let all = state.runners_from(first).filter(|runner| is_after_cursor(runner.id));
@@ -312,13 +312,13 @@ impl ResolvedFilter {
 }
 
 /// Whether the runner's command exited with an error, was killed by a signal or ran out of time. Such a runner has the state
-/// `terminated`, because scripts written for Stratavore's first release expect that. A filter for `failed` selects it too,
-/// because that is where people look for it.
+/// `terminated`, because scripts written for Stratavore's first release expect that state. But people look for such a
+/// runner under `failed`, so a filter for `failed` selects it too.
 #[must_use]
 pub fn ended_with_error(runner: &RunnerRecord) -> bool {
     let exit = runner.exit.as_ref().filter(|_| !runner.is_live());
     exit.is_some_and(|exit| matches!(exit.reason.as_str(), "exited" | "signaled") && exit.code != Some(0))
-        || (!runner.is_live() && runner.marks.overdue)
+        || (!runner.is_live() && runner.run_details.overdue)
 }
 
 /// Finds a project by name.
@@ -354,7 +354,7 @@ pub fn check_admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admi
     match state.key(spki) {
         Some(key) if key.identity != *identity => Admission::Unknown,
         Some(key) if key.removed => Admission::Removed,
-        // The key was registered in advance for a future node that will restore a backup. It is not accepted before the restore.
+        // A *reserved* key belongs to a node that does not exist yet: the node that a restore from a backup would create.
         Some(key) if is_reserved(state, key) => Admission::Unknown,
         Some(_) => Admission::Admitted,
         None => Admission::Unknown,

@@ -1,4 +1,4 @@
-//! The order in which the pending runners of one project start. A *runner* is a command that the cluster runs, and it is
+//! The order in which the pending runners of one project start. A *runner* is a program that the cluster runs, and it is
 //! *pending* while it waits to be started. The scheduler iterates over the pending runners in this order.
 //!
 //! One launch request can create several runners. If they must all start together, they form a *batch*.
@@ -19,8 +19,8 @@ use crate::runner::{QueuePlace, RunnerRecord, RunnerSpec, RunnerState};
 /// Priorities range from `-PRIORITY_MAX` to `PRIORITY_MAX`.
 pub const PRIORITY_MAX: i32 = 9;
 
-/// Each step up in priority counts as this much additional waiting time. Therefore newer runners with a higher priority can
-/// overtake a waiting runner only for a limited time.
+/// The runner that has waited longest starts first, and each step up in priority counts as having waited this much longer. A
+/// runner with a higher priority therefore overtakes an older runner only if it was created soon enough after that runner.
 pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
 /// The pending runners of a project, grouped by priority. Each group is called a *level*, and is sorted by arrival.
@@ -58,7 +58,7 @@ impl<'a> Iterator for RunnersInStartOrder<'a> {
             while level.next_if(|(fingerprint, _)| self.skipped.contains(fingerprint)).is_some() {}
             level.peek().is_some()
         });
-        // Compare the first runner of each level. The oldest one goes next, with priority counted as extra waiting time.
+        // Compare the first runner of each level. The oldest one goes next, but a higher priority makes a runner count as older.
         let sort_key = |runner: &RunnerRecord| {
             let head_start = i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS);
             (i128::from(runner.created_at.0) - head_start, runner.queued)

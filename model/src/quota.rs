@@ -1,6 +1,6 @@
-//! Quotas limit the number of runners, and the CPU and memory that they use. A *runner* is a command that the cluster runs. A
-//! *launch* is a request for one or more runners, which then wait in a queue until each is *placed* on a host. Quotas are set for
-//! a project, in the project's `.stratavore.yaml` ("the file"), or globally.
+//! Quotas limit the number of runners, and the CPU and memory that they use. A *runner* is a program that the cluster runs. A
+//! *launch* is a request for one or more runners, which then wait in a queue until each is *placed* on a host. Quotas can be set
+//! in three places: in the cluster for one project, in a project's `.stratavore.yaml` ("the file"), and in the cluster globally.
 //!
 //! Most quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. The
 //! exception is a project's `max_runners`: it counts *admitted* runners. Admission is an earlier step, which gives a runner one
@@ -18,7 +18,7 @@ mod usage;
 use serde::Serialize;
 
 pub(crate) use self::file::record_launch;
-pub use self::file::{ProjectFile, file_scope};
+pub use self::file::{ProjectFile, project_file_scope};
 pub use self::usage::{Excess, Usage};
 use crate::fit::{Need, fits_nowhere};
 use crate::id::ProjectName;
@@ -83,8 +83,8 @@ impl Resource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Project,
-    /// A quota in the project's file. Each runner keeps a copy of the file as it was at its launch, if there was one. A quota in
-    /// that copy counts all runners of the project, but delays only the runners that have the copy.
+    /// A quota in the project's file. Each runner is checked against its own copy of the file, made at its launch if the file
+    /// existed. The check counts all runners of the project, but only the runner being checked has to wait if it fails.
     File,
     Global,
 }

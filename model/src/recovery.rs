@@ -2,10 +2,10 @@
 //! A recovery is a restore from a backup, or a forced restart of a cluster that has lost its quorum. Both can lose the newest
 //! Raft log entries. If the entry that placed a runner on a host is lost, the state shows the runner as pending (waiting for a
 //! host), although it is running. If the entry that added a host is lost, the host is called *forgotten*. A forgotten host might
-//! have runners too, so the cluster records it when it tries to connect.
+//! have runners too. So when such a host tries to connect, the cluster creates a record for it.
 //!
 //! Each recovery increases a counter, the cluster's *incarnation*. `raised_at_index` is the log index at which that last
-//! happened, or 0 if there was no recovery. After a recovery, a host is *unlisted* until it has sent the full list of its
+//! happened, or 0 if there was no recovery. After a recovery, the cluster waits for each host to send the full list of its
 //! runners.
 
 use crate::command::VERSION_6;
@@ -24,14 +24,14 @@ impl State {
         let Some(cluster) = self.cluster().filter(|cluster| cluster.raised_at_index > 0) else {
             return false;
         };
-        // `launched_in` is the incarnation in which the runner was launched or last placed; `n` is the current one.
-        let launched_after_recovery = runner.launched_in == Some(cluster.incarnation.n);
+        // `placed_in_incarnation` is set at the launch, and again at each placement. `incarnation.n` is the current incarnation.
+        let launched_after_recovery = runner.placed_in_incarnation == Some(cluster.incarnation.n);
         // `queued.index` is the log index at which the runner was last queued. Restarting a runner queues it again. A restarted
         // runner can therefore have an index after the recovery, although its process from before might still be running.
         !launched_after_recovery && (runner.queued.index <= cluster.raised_at_index || runner.restarts > 0)
     }
 
-    /// Whether a pending runner might be running on an unlisted host.
+    /// Whether a pending runner might be running on a host that has not sent its list of runners since the last recovery.
     #[must_use]
     pub fn might_run_on_unreported_host(&self, runner: &RunnerRecord) -> bool {
         self.hosts_without_runner_list().len() > 0 && self.might_predate_recovery(runner)
@@ -46,14 +46,14 @@ impl State {
     }
 
     /// Whether a machine that tries to connect should be recorded as a forgotten host. `host` is the id in its certificate, and
-    /// `spki` is the hash of its public key. It is recorded only if both are unknown to the cluster, and if the limits on the
-    /// number of hosts allow another one.
+    /// `spki` is the hash of its public key. The machine is recorded only if the cluster knows neither the id nor the key, and
+    /// if the limits on the number of hosts allow another host.
     #[must_use]
     pub fn should_record_as_forgotten(&self, host: HostId, spki: &SpkiHash) -> bool {
         self.might_have_forgotten_hosts()
             && self.host(host).is_none()
             && self.key(spki).is_none()
-            && self.present_host_count() < HOSTS_MAX
+            && self.registered_host_count() < HOSTS_MAX
             && self.hosts().filter(|host| self.is_forgotten(host)).count() < FORGOTTEN_HOSTS_MAX
     }
 

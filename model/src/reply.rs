@@ -1,7 +1,7 @@
 //! The replies that the proposer of a Raft log entry gets when the entry is applied. If the entry is rejected, the reply says
 //! why.
 //!
-//! A *runner* is one program that the cluster runs on a host, and an *epoch* is one start of a runner. A *fence* is the leader's
+//! A *runner* is one program that the cluster runs on a host, and an *epoch* is one run of a runner. A *fence* is the leader's
 //! declaration that certain runners on an unresponsive host are dead, so that they can be started elsewhere. The fence is said to
 //! *cover* those runners.
 
@@ -18,11 +18,11 @@ use crate::identity::Actor;
 use crate::time::Millis;
 
 macro_rules! codes {
-    ($($variant:ident = $text:literal,)*) => {
+    ($($(#[$attribute:meta])* $variant:ident = $text:literal,)*) => {
         /// Why a request was rejected. The codes are stable, so programs can match on them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub enum Code {
-            $($variant,)*
+            $($(#[$attribute])* $variant,)*
         }
 
         impl Code {
@@ -54,7 +54,8 @@ codes! {
     // The suitable hosts do not have enough room for the runner.
     NoCapacity = "no_capacity",
     // No ready host meets the runner's requirements.
-    NoHost = "no_host",
+    #[serde(rename = "NoHost")]
+    NoSuitableHost = "no_host",
     // The event log has no room, because too many of its events still wait for export to Postgres or RabbitMQ.
     HistoryBacklog = "history_backlog",
     HostNotFound = "host_not_found",
@@ -67,12 +68,14 @@ codes! {
     TokenUsed = "token_used",
     TokenRevoked = "token_revoked",
     // The token belongs to another cluster.
-    TokenForeign = "token_foreign",
+    #[serde(rename = "TokenForeign")]
+    TokenOfOtherCluster = "token_foreign",
     // The token is for another role. For example, a node tried to join with a token for a host.
     TokenRole = "token_role",
     RequestIdConflict = "request_id_conflict",
     RequestIdExpired = "request_id_expired",
     NotSupportedYet = "not_supported_yet",
+    // Another client controls the keyboard of the runner's terminal.
     DriverTaken = "driver_taken",
     NoTerminal = "no_terminal",
     NameTaken = "name_taken",
@@ -80,19 +83,24 @@ codes! {
     TooMany = "too_many",
     IdentityRemoved = "identity_removed",
     NotAllowed = "not_allowed",
+    // The command is based on outdated information, such as an epoch that is over. The cause need not be a fence.
     Fenced = "fenced",
     StaleConnection = "stale_connection",
     StaleTerm = "stale_term",
     DuplicateHost = "duplicate_host",
     NotInitialized = "not_initialized",
     AlreadyInitialized = "already_initialized",
-    // The proposed *incarnation* is not above the cluster's. Each restore or forced recovery raises this number.
+    // The proposed *incarnation* is not above the cluster's current one. The incarnation is a number that each restore or forced
+    // recovery raises.
     OlderIncarnation = "older_incarnation",
-    // The host's runners might have no deadline at which they stop when the host loses contact with the cluster.
+    // A runner normally has a deadline, at which it stops if its host has lost contact with the cluster. This host's runners
+    // might have none.
     LeaseUnbounded = "lease_unbounded",
+    // The cluster cannot be sure that the host's runners have stopped.
     NotCoverable = "not_coverable",
     // A connecting host still runs an epoch that a fence has declared dead.
-    CoveredAlive = "covered_alive",
+    #[serde(rename = "CoveredAlive")]
+    FencedRunnerAlive = "covered_alive",
     HostReachable = "host_reachable",
     LoopbackAddress = "loopback_address",
     LastNode = "last_node",
@@ -102,7 +110,8 @@ codes! {
     NotFinalized = "not_finalized",
     InternalError = "internal_error",
     SessionNotFound = "session_not_found",
-    // A runner owns the coding-agent session or has taken it over, or a fork of the session still needs its data.
+    // The coding-agent session is in use: a runner owns it, another runner has resumed it, or a fork (copy) of the session
+    // still needs its data.
     SessionOwned = "session_owned",
     SecretNotFound = "secret_not_found",
     BudgetNotFound = "budget_not_found",
@@ -156,8 +165,8 @@ pub struct Rejected {
     pub next: String,
     /// The field of the request that caused the rejection, if a single field did.
     pub field: Option<String>,
-    /// The cluster's time. It is set if the request was rejected because the timestamp in its request id is too far from that
-    /// time. This lets the caller see how wrong its clock is.
+    /// The cluster's time, so that the caller can see how wrong its own clock is. It is set if the request was rejected because
+    /// the timestamp in the request id is too far from the cluster's time.
     pub cluster_time: Option<Millis>,
 }
 
@@ -225,14 +234,14 @@ pub struct RefusedPlacement {
 
 /// One epoch of a runner that a fence covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct CoveredEpoch {
+pub struct FencedRun {
     pub runner: RunnerId,
     pub epoch: Epoch,
 }
 
 /// A runner that a fence was not allowed to cover, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct RefusedCoverage {
+pub struct FenceRefusal {
     pub runner: RunnerId,
     pub reason: String,
 }
@@ -272,8 +281,8 @@ pub enum Reply {
     },
     /// The epochs that now count as dead, and the runners that could not be declared dead.
     Fenced {
-        covered: Vec<CoveredEpoch>,
-        refused: Vec<RefusedCoverage>,
+        covered: Vec<FencedRun>,
+        refused: Vec<FenceRefusal>,
     },
     Host(HostId),
     /// The id of a join token, an API token or a browser's login.

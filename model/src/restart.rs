@@ -1,4 +1,4 @@
-//! Limits and delays for restarting a *runner*, a command that the cluster runs. Whether a runner is restarted at all is decided
+//! Limits and delays for restarting a *runner*, a program that the cluster runs. Whether a runner is restarted at all is decided
 //! in [`crate::end`]. A runner's restart policy is `never`, `on-failure` or `always`.
 //!
 //! To *place* a runner is to assign it to a host. Each placement begins a new *start* of the runner, which is identified by an
@@ -42,9 +42,9 @@ pub struct Retry {
     pub not_before: Millis,
     /// The time of the runner's last placement, or 0 if it was never placed.
     pub placed_at: Millis,
-    /// The runner's previous start. While the cluster version (the set of features that the cluster has enabled) is below 6, this
-    /// is updated only when the restart policy restarts the runner, and not on other restarts.
-    pub last: Option<LastStart>,
+    /// The runner's previous start. Before cluster version 6, only restarts by the restart policy update this field. (The cluster
+    /// version says which features the cluster has enabled.)
+    pub last: Option<PastStart>,
     /// The number of restarts in a row that neither the command nor a person caused, for example after host failures. It is reset
     /// by a stable start, when the command exits, and when a person runs `stratavore restart`.
     ///
@@ -55,12 +55,12 @@ pub struct Retry {
     pub involuntary_restarts: u32,
 }
 
-/// How many ended starts `RunnerRecord::earlier` holds.
+/// The maximum length of `RunnerRecord::earlier`, the list of a runner's ended starts.
 pub const EARLIER_STARTS_MAX: usize = 16;
 
-/// A start that has ended. Despite the name, it can be any past start, not only the last. Its output is stored on `host`.
+/// A start that has ended. Its output is stored on `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct LastStart {
+pub struct PastStart {
     pub epoch: Epoch,
     pub host: HostId,
     pub exit: Arc<Exit>,
@@ -147,10 +147,10 @@ impl RunnerRecord {
         }
     }
 
-    /// The hosts that could not start the runner's command, newest first. The list ends at the most recent start that did
-    /// not fail in this way. The scheduler prefers any other host.
+    /// The hosts that could not start the runner's command, most recent first. A start that ended in any other way clears the
+    /// list. The scheduler prefers hosts that are not in this list.
     pub fn hosts_that_failed_to_start(&self) -> impl Iterator<Item = HostId> + '_ {
-        let never_ran = |start: &&LastStart| {
+        let never_ran = |start: &&PastStart| {
             let prefix = start.exit.reason.split(':').next().unwrap_or_default();
             START_FAILURES.contains(&prefix)
         };
@@ -283,8 +283,8 @@ mod tests {
 
     #[test]
     fn a_runner_that_a_person_ended_is_not_restarted() {
-        // "host_stopped" means that a person stopped all runners on the host. An unknown reason is also treated as a person's
-        // act, because a person might have wanted the runner to end.
+        // "host_stopped" means that a person stopped all runners on the host. An unknown reason might also mean that a person
+        // ended the runner, so it is treated in the same way.
         for reason in ["host_stopped", "killed", "something new"] {
             let (mut lab, a, _) = lab_with_two_hosts();
             let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
@@ -361,7 +361,7 @@ mod tests {
         // To fence a host is to declare its runners dead, after the host has been silent long enough to have stopped them itself.
         lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
         let epoch = lab.assign(runner, b).unwrap();
-        // A host kills a runner with this reason when it has been out of contact with the cluster for too long.
+        // A host that has been out of contact with the cluster for too long kills the runner, with the reason "lease_expired".
         let expired = Exit { signal: Some(9), reason: "lease_expired".into(), ..Exit::default() };
         report_exit(&mut lab, runner, b, epoch, expired);
         let record = lab.state.runner(runner).unwrap();

@@ -48,8 +48,8 @@ pub struct Roles {
 
 static NO_ROLES: Roles = Roles { global: None, projects: BTreeMap::new() };
 static VIEWER: Roles = Roles::cluster_wide(UserRole::Viewer);
-/// The admin role for the whole cluster. It is also the default if the stored record of a user or of a join token (an invitation
-/// to the cluster) has no `roles`. That is the case for the user who created the cluster, and for all users and join tokens that
+/// The admin role for the whole cluster. It is also the default for a stored user or join token (an invitation to the cluster)
+/// whose `roles` field is unset. The field is unset for the user who created the cluster, and for all users and join tokens that
 /// Stratavore's first release created.
 pub static ADMIN: Roles = Roles::cluster_wide(UserRole::Admin);
 
@@ -168,7 +168,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
     let require_for_budget =
         |scope| roles.require(Operator, crate::spending::project_of_scope(state, scope).as_ref());
     match command {
-        // `UseTerminal` only records an access that a node has already allowed. `RegisterKey` renews the sender's own key.
+        // `UseTerminal` only records that someone has accessed a runner. A node has already allowed that access.
+        // `RegisterKey` renews the sender's own key.
         Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
         // A secret without a project is the user's personal secret.
         Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
@@ -197,8 +198,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::AddChannel(_) if !roles.has_in_any_project(Developer) => {
             Err(roles.missing_role_error(Developer, ""))
         }
-        // Which events a notification channel is allowed to receive is checked at each delivery, against the roles
-        // that its owner has at that time.
+        // The channel's events need no check here. Each delivery is checked against the roles that the channel's owner has at
+        // that time.
         Command::AddChannel(_) => Ok(()),
         Command::RemoveChannel(target) if *actor == Actor::User(target.owner.clone()) => Ok(()),
         // The weight sets the project's share of the hosts, so changing it affects all other projects.
@@ -216,9 +217,10 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         },
         Command::MoveSession(target) => require_for_session(target.session),
         Command::DeleteSession(target) => require_for_session(target.session),
-        // This copies a session's record from the session store, where the nodes keep the conversations, into the replicated
-        // state. The state lacks the record if, for example, the session was imported. If the state already has the record, the
-        // role is needed both in the session's current project and in the project that the copied record names.
+        // `AdoptSession` copies a session's record into the replicated state from the session store, where the nodes keep the
+        // conversations. The state lacks the record if, for example, the session was imported. The user needs the developer role
+        // in the project that the copied record names. If the state already has a record, the user also needs that role in the
+        // session's current project.
         Command::AdoptSession(adopt) => require_for_session(adopt.session.id)
             .and_then(|()| roles.require(Developer, Some(&adopt.session.project))),
         Command::SetBudget(set) => require_for_budget(&set.scope),

@@ -1,4 +1,4 @@
-//! Estimates whether the hosts have capacity for a launch right now. A *launch* is a request to start *runners*, the commands
+//! Estimates whether the hosts have capacity for a launch right now. A *launch* is a request to start *runners*, the programs
 //! that the cluster runs on hosts. Runners wait in a queue until the scheduler assigns them a host. The launch command needs the
 //! estimate before that happens: to say in its reply whether the runners will have to wait, and to refuse the launch in that case
 //! if the user passed `--no-queue`.
@@ -84,7 +84,7 @@ pub(crate) fn scarce_resource(state: &State, need: &Need<'_>) -> &'static str {
         Some(Misfit::Memory | Misfit::Pressure) => "memory",
         Some(Misfit::Resource) => "named resources",
         // A runner can forbid sharing a host with a named group of runners.
-        Some(Misfit::AntiAffinity) => "room without a conflict between runner groups",
+        Some(Misfit::AntiAffinity) => "slots away from conflicting runner groups",
         _ if !need.constraints.shared.is_empty() => "slots or shared resources",
         _ => "slots",
     }

@@ -41,7 +41,7 @@ pub enum Table {
     Runner = 9,
     /// Remembered requests, so that a retry is not applied twice.
     Dedup = 10,
-    /// The event log, divided into segments of consecutive events.
+    /// Metadata (id range, count, size) about each segment of consecutive events in the event log. The events are not rows.
     Segment = 11,
     /// How far the event log has been exported to external systems, such as Postgres.
     History = 12,

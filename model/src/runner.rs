@@ -1,4 +1,4 @@
-//! The row of a runner in the replicated state. A *runner* is one command that the cluster runs. It keeps its id through all its
+//! The row of a runner in the replicated state. A *runner* is one program that the cluster runs. It keeps its id through all its
 //! restarts.
 //!
 //! - A *launch* is a request to create one or more runners. A runner is *pending* until it is *placed*, which means assigned to a
@@ -28,7 +28,7 @@ use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::isolation::Isolation;
 use crate::parking::Parked;
-use crate::restart::{LastStart, Retry};
+use crate::restart::{PastStart, Retry};
 use crate::session::SessionSpec;
 use crate::time::Millis;
 
@@ -234,8 +234,9 @@ pub struct RunnerRecord {
     pub rev: u64,
     /// 0 until started.
     pub pid: u32,
-    /// Here a *fence* is the cgroup or PID namespace with which the host kills all of the runner's processes.
-    pub fence: KillMechanism,
+    /// How the host kills all of the runner's processes.
+    #[serde(rename = "fence")]
+    pub kill_mechanism: KillMechanism,
     pub exit: Option<Arc<Exit>>,
     /// Why the runner is in its current state, or empty if no explanation is needed.
     pub reason: String,
@@ -264,26 +265,29 @@ pub struct RunnerRecord {
     /// The cluster's incarnation, recorded at the launch and overwritten each time the runner is placed (rule P30). It is `None`
     /// for a runner that the cluster only learned of from a host.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub launched_in: Option<u64>,
+    #[serde(rename = "launched_in")]
+    pub placed_in_incarnation: Option<u64>,
     /// The runner's earlier starts, the newest last. At most [`crate::restart::EARLIER_STARTS_MAX`] are kept. Empty before
     /// cluster version 6.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub earlier: Vec<LastStart>,
+    pub earlier: Vec<PastStart>,
     /// Empty before cluster version 6.
-    #[serde(skip_serializing_if = "Marks::is_empty")]
-    pub marks: Marks,
+    #[serde(skip_serializing_if = "RunDetails::is_empty", rename = "marks")]
+    pub run_details: RunDetails,
 }
 
-/// Extra facts about the current start of a runner. Most of them affect what happens when that start ends.
+/// Extra facts about the current run of a runner. Most of them affect what happens when that run ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-pub struct Marks {
+pub struct RunDetails {
     /// Whether the runner was asked to stop in order to continue on another host. If its command exits by itself before the stop
     /// takes effect, that counts as a normal exit.
-    pub moves: bool,
-    /// The incarnation in which a user killed the runner. It is set only if, at that time, some host had not reported its runners
-    /// since the last recovery. The log entries that the recovery lost might have placed the runner on such a host. If that host
-    /// turns out to be running it, the host is told to stop it (rule P30).
-    pub killed_in: Option<u64>,
+    #[serde(rename = "moves")]
+    pub is_moving: bool,
+    /// The incarnation in which a user killed the runner. A recovery can lose the log entry that placed a runner, so a host might
+    /// be running it without the cluster's knowledge. A kill is therefore recorded here, but only if some host has yet to report
+    /// its runners after the recovery. If that host then reports this runner, it is told to stop it (rule P30).
+    #[serde(rename = "killed_in")]
+    pub killed_in_incarnation: Option<u64>,
     /// Set if the host has reported a new boot id since the runner started. The runner counts as ended only after no lease
     /// renewal has come from the earlier boot for the length of the hold (rule P8).
     pub boot: Option<EarlierBoot>,
@@ -293,8 +297,8 @@ pub struct Marks {
     /// Whether the runner was asked to stop because `deadline` had passed.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub overdue: bool,
-    /// The runner's share of the CPU and memory that quotas allow. It is the runner's limit for a resource if a quota covers that
-    /// resource and the launch requested no amount of it.
+    /// The runner's default CPU and memory limits, derived from the quotas. Each applies only if that resource has a quota and
+    /// the launch requested no amount.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub share: crate::quota::Share,
     /// Set if the runner was asked to stop in order to park its session.
@@ -305,8 +309,8 @@ pub struct Marks {
     pub nominated: Option<HostId>,
 }
 
-impl Marks {
-    /// Whether no mark is set.
+impl RunDetails {
+    /// Whether no field is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -319,9 +323,10 @@ pub struct EarlierBoot {
     /// Identifies the lease that the host had during the earlier boot; it is unrelated to the runner's epoch. That boot counts as
     /// over if no renewal of this lease arrives for the length of the hold.
     pub host_epoch: Epoch,
-    /// The most time by which the host might have *widened* (extended) its runners' holds during the earlier boot. Holds are
-    /// widened when an operator announces that the cluster's nodes will be down for maintenance (rule P13).
-    pub widened_ms: u64,
+    /// The most time by which the host might have extended its runners' holds during the earlier boot. Holds are extended when an
+    /// operator announces that the cluster's nodes will be down for maintenance (rule P13).
+    #[serde(rename = "widened_ms")]
+    pub max_extension_ms: u64,
 }
 
 impl RunnerRecord {

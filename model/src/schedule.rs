@@ -1,4 +1,4 @@
-//! Schedules: launches that happen at a later time, once or repeatedly. A launch starts one or more *runners*, the commands that
+//! Schedules: launches that happen at a later time, once or repeatedly. A launch starts one or more *runners*, the programs that
 //! the cluster runs on its hosts.
 //!
 //! This crate does not evaluate cron expressions or time zones. Instead, a node computes when a schedule fires next, and puts
@@ -22,7 +22,8 @@ pub struct ScheduleRecord {
     pub project: ProjectName,
     /// How many runners each launch starts.
     pub count: u32,
-    /// The name for the launched runners. If there are several, they are called `<name>-<n>`; without a name, `<project>-<n>`.
+    /// The name for the launched runners. If there are several, they are called `<name>-<n>`. If this is `None`, runners are
+    /// called `<project>-<n>`.
     pub name: Option<RunnerName>,
     /// What to run. The project's defaults are not included; they are applied when the schedule fires.
     pub spec: RunnerSpec,

@@ -3,7 +3,7 @@
 //! storage for sessions.
 //!
 //! Terms used here:
-//! - A *runner* is a command that the cluster runs on a host, and a *launch* is the request to start one. A session outlives its
+//! - A *runner* is a program that the cluster runs on a host, and a *launch* is the request to start one. A session outlives its
 //!   runners. The runner that currently runs the session's coding agent is the session's *owner*.
 //! - An *epoch* is one run of a runner; each restart begins a new epoch. Each epoch appends its data to a separate *journal* in
 //!   the store.
@@ -38,16 +38,16 @@ const LEFT_OUT_MAX: usize = 8;
 /// but for at most this long. The limit is needed because a host that has lost the session's files never sends that report.
 const STORING_MS_MAX: u64 = 10 * 60 * 1000;
 
-/// Where a session works. The working directory is the directory that the launch specifies.
+/// Where a session works. The *launch directory* is the working directory that the launch specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub enum Workspace {
     /// Normally the same as `Path`. It becomes `Worktree` if another session is working in the same directory, if the launch
     /// starts several sessions, or if the session is copied from an [`Origin`].
     #[default]
     Auto,
-    /// Directly in the working directory.
+    /// Directly in the launch directory.
     Path,
-    /// In a new git worktree of the working directory.
+    /// In a git clone of the launch directory, on a new branch. Without a git repository, the directory is copied.
     Worktree,
     /// In a new, empty directory.
     Scratch,
@@ -88,7 +88,7 @@ pub struct Origin {
 /// A position in the journals of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct JournalPosition {
-    /// The epoch that wrote the journal. The store packs an [`Epoch`] into this single number.
+    /// The epoch that wrote the journal. An [`Epoch`] is a pair of numbers, which the store packs into this single number.
     pub epoch: u64,
     pub offset: u64,
 }
@@ -115,13 +115,14 @@ pub struct Summary {
     pub activity: String,
     /// What the coding agent is waiting for, or its error message.
     pub detail: String,
-    /// If the model provider's rate limit has throttled the session, the time at which the session continues. 0 if unknown.
+    /// The time at which a `throttled` session continues. 0 if unknown.
     pub until_ms: u64,
     /// The id that the coding agent itself has given to the conversation.
     pub own_id: String,
     pub title: String,
     pub model: String,
     pub turns: u32,
+    /// The last sentence of the coding agent's latest reply.
     pub last_sentence: String,
     pub input_tokens: u64,
     pub output_tokens: u64,
@@ -132,7 +133,7 @@ pub struct Summary {
     pub checkpoint_turn: u32,
     pub checkpoint_bytes: u64,
     pub checkpoint_at_ms: u64,
-    /// The files that this checkpoint leaves out.
+    /// The files that the last checkpoint leaves out.
     pub left_out: Vec<String>,
     /// The path of the directory that holds the session's files on its host.
     pub tree: String,
@@ -140,7 +141,7 @@ pub struct Summary {
     pub port: u32,
     /// Why the session cannot be saved to the store at the moment. Empty if there is no problem.
     pub problem: String,
-    /// Whether the store also keeps work that the session does not continue from. There are two kinds of such work:
+    /// Whether the store keeps work that has been set aside and is no longer part of the session. There are two kinds:
     /// - What a disconnected host wrote after the session had continued elsewhere.
     /// - A backup of the files, made when the user reset them to an earlier checkpoint.
     #[serde(rename = "apart")]
@@ -231,14 +232,14 @@ impl SessionRecord {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)
     }
 
-    /// The host that should run the session if it has room. This is the host that a user requested, or else the session's
-    /// previous host, which already has the files.
+    /// The host to try first for the session. This is the host that a user requested, or else the session's previous host, which
+    /// already has the files.
     #[must_use]
     pub fn preferred_host(&self) -> Option<HostId> {
         self.requested_host.or_else(|| self.resume_point.map(|point| point.host))
     }
 
-    /// The origin, if the session has not been copied from it yet.
+    /// The [`Origin`] from which the session still has to be copied. The copy counts as made once there is a resume point.
     #[must_use]
     pub fn uncopied_origin(&self) -> Option<&Origin> {
         self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.resume_point.is_none() && !self.deleted)
@@ -273,8 +274,8 @@ impl SessionRecord {
         if owner.lost.is_some() || !owner.is_live() {
             "lost"
         } else if owner.state == RunnerState::Pending {
-            // `marks.parked` is set if the runner was stopped in order to park the session.
-            if owner.marks.parked.is_some() { "parked" } else { "pending" }
+            // Parking a session stops its runner, sets `run_details.parked`, and puts the runner back in the queue as `Pending`.
+            if owner.run_details.parked.is_some() { "parked" } else { "pending" }
         } else if owner.epoch != self.resume_point.map(|point| point.epoch) {
             // The owner's current epoch has not recorded its resume point yet.
             "starting"

@@ -47,8 +47,8 @@ pub struct TokenRecord {
     pub expires_at: Millis,
     pub created_by: Actor,
     pub state: TokenState,
-    /// For a user's token, the access roles that decide what the user is allowed to do. These are unrelated to `role` above.
-    /// `None` makes the user an admin.
+    /// For a user's token, the access roles that decide what the user is allowed to do. `None` makes the user an admin. Despite
+    /// the similar name, this field is unrelated to `role` above.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }

@@ -1,7 +1,7 @@
 //! The transaction in which one Raft log entry is applied to the replicated state. Commands change the state's rows and emit
 //! events through the transaction, which either commits completely or leaves no trace (rule P23 in docs/protocol.md).
 //!
-//! - A *runner* is one process that the cluster runs for a user, and an *epoch* is one start of a runner. A *session* is one
+//! - A *runner* is one process that the cluster runs for a user, and an *epoch* is one run of a runner. A *session* is one
 //!   conversation of a coding agent.
 //! - The event log is counted and trimmed in *segments*, which are runs of consecutive events.
 //! - The *audit chain* makes tampering with the event log detectable. Each event in the chain has a *link*: a hash over the event
@@ -37,9 +37,9 @@ use crate::time::Millis;
 /// The most events in one segment. A smaller number would allow finer trimming, but the state holds one row for each segment.
 pub(crate) const SEGMENT_EVENTS: u32 = 1024;
 
-/// Numbers the events of one log entry, and the places that the entry allocates in the queue of runners that wait for a host.
-/// Each field holds the next number, or *ordinal*. An entry can hold a batch of commands, each with its own transaction. These
-/// transactions share the counters, so that no ordinal is used twice.
+/// The next sequence numbers (*ordinals*) within one log entry: one for events, and one for places in the queue of runners that
+/// wait for a host. An entry can hold a batch of commands, each with its own transaction. These transactions share the counters,
+/// so that no ordinal is used twice.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
     pub(crate) events: u32,
@@ -224,8 +224,8 @@ impl<'a> Tx<'a> {
     pub(crate) fn emit_session_event(&mut self, kind: EventKind, session: &SessionRecord) {
         self.emit(kind, &session.id.to_string(), |event| {
             event.project = Some(session.project.clone());
-            // `session.runner` is left out if the session was deleted or *adopted* (added to the state again from its stored
-            // data).
+            // `session.runner` is left out if the session was deleted or *adopted*. Adopting replaces a missing or outdated row
+            // with a copy from the session store, where the nodes keep conversations outside the replicated state.
             event.runner = session
                 .runner
                 .filter(|_| !matches!(kind, EventKind::SessionDeleted | EventKind::SessionAdopted));
@@ -349,7 +349,7 @@ impl<'a> Tx<'a> {
             };
             self.put(Row::Segment(segment));
         }
-        // If events are exported to an external system, the export has its own size limit.
+        // If the cluster exports its events, the event log's size limit comes from the export progress row instead of the default.
         let bytes_max = self.state.export_progress().map_or(EVENT_BYTES_MAX, |export| export.bytes_max);
         self.trim_events_to_size(bytes_max);
     }

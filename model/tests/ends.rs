@@ -363,7 +363,7 @@ fn p13_maintenance_does_not_delay_the_fence_of_a_host_that_was_silent_before() {
     let (other, _) = lab.place_runner(b, Stop, true);
     lab.mark_unreachable(b).unwrap();
     lab.reachable(b).unwrap();
-    assert_eq!(query::grant_terms(&lab.state, b).unwrap().widen_ms, 30 * MINUTE);
+    assert_eq!(query::grant_terms(&lab.state, b).unwrap().extension_ms, 30 * MINUTE);
     assert_eq!(lab.fence(b, HOLD_EXPIRED_MS, &[other]).unwrap_err().code, Code::NotCoverable);
 }
 
@@ -455,7 +455,7 @@ fn p8_a_clone_does_not_end_the_keep_runners_of_the_original() {
 fn p11_a_runner_on_a_weakly_fenced_host_is_not_restarted_after_a_reboot() {
     let (mut lab, a, _) = two_hosts();
     let mut weak = lab.connect_command(a, "boot-a", 2, None, vec![]);
-    weak.facts.fence = stratavore_model::KillMechanism::Weak;
+    weak.facts.kill_mechanism = stratavore_model::KillMechanism::Weak;
     lab.as_host(a, Command::HostConnect(weak)).unwrap();
     let (runner, _) = lab.place_runner(a, Stop, true);
     lab.connect(a, "boot-a2", 3, vec![]);

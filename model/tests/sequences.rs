@@ -120,7 +120,7 @@ impl Run {
             Step::Redeem { token, key } => self.redeem(token, key),
             Step::Revoke { token } => self.revoke(token),
             Step::Fence { .. }
-            | Step::LeaseBounded { .. }
+            | Step::MarkLeaseBounded { .. }
             | Step::ConfirmReboot { .. }
             | Step::DeclareRunnerDead { .. }
             | Step::DeclareHostDead { .. }
@@ -246,7 +246,7 @@ impl Run {
         let mut command =
             self.lab.connect_command(record.id, &format!("boot-{boot}"), connection, seen, observations);
         if weak {
-            command.facts.fence = KillMechanism::Weak;
+            command.facts.kill_mechanism = KillMechanism::Weak;
         }
         let theirs = outcome(self.lab.as_host(record.id, Command::HostConnect(command)));
         let when = (self.lab.index, self.lab.now.0, weak);

@@ -22,8 +22,8 @@ pub fn next_occurrence(pattern: &str, zone: &str, now: Millis) -> Result<Option<
         return Err(bad_pattern(format!("it has more than {PATTERN_BYTES_MAX} bytes")));
     }
     // When the clocks change for daylight saving time, behave like the classic Unix cron (Vixie cron). A pattern with a fixed
-    // time of day fires exactly once on that day. A pattern with a wildcard, such as `*/30 * * * *`, keeps firing at its usual
-    // interval.
+    // time of day fires exactly once on the day of the change. A pattern with a wildcard, such as `*/30 * * * *`, keeps firing at
+    // its usual interval.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
     let cron = parser.parse(pattern).map_err(|error| bad_pattern(error.to_string()))?;
     let zone = time_zone::find(zone)?;

@@ -13,10 +13,10 @@
 //! `unsafe` code. Every port uses TLS, with two exceptions: the Prometheus port on loopback, and the `web` port if it is
 //! configured to run behind a reverse proxy.
 //!
-//! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends the host
-//! agents their instructions. `join` admits newcomers to the cluster, and `link` holds the connections to the host agents.
-//! `watches` are API calls that stream changes to clients. A *renewal* is a host's sign of life. A host's *gateway* is the node
-//! to which its host agent is connected.
+//! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends
+//! instructions to the host agents. `join` admits newcomers to the cluster, and `link` holds the connections to the host agents.
+//! `watches` are API calls that stream changes to clients. A *renewal* is a host's heartbeat. A host's *gateway* is the node to
+//! which its host agent is connected.
 //!
 //! ```text
 //!  listen (TLS) -> grpc -> api ------> raft::Handle <------ leader (placement, liveness, timers, membership)

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// A node under load spends a fifth of its time on small allocations. With mimalloc, handling a write request takes 13 % less
-/// processor time than with the C library's allocator, and memory use does not grow.
+/// processor time than with the C library's allocator, and no more memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

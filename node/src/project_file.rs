@@ -54,7 +54,8 @@ pub(crate) fn uses_project_dir_on_hosts(state: &State, spec: &RunnerSpec) -> boo
     let resumed =
         spec.session.as_ref().filter(|session| session.resumes).and_then(|session| state.session(session.id));
     let session = resumed.map_or(&spec.session, |row| &row.spec.session);
-    // `origin` is set if the files come from a user's upload or from another session. A scratch workspace is an empty directory.
+    // `origin` is set if the session's files come from a user's upload or from another session. `Workspace::Scratch` means that
+    // the session starts in an empty directory.
     session.as_ref().is_none_or(|session| session.origin.is_none() && session.workspace != Workspace::Scratch)
 }
 
@@ -62,7 +63,7 @@ impl ProjectFiles {
     /// Reads the file from the first host that answers and has the directory. `person` is the user who asked for the launch.
     ///
     /// # Errors
-    /// Fails if the host reports that the file cannot be used, because the limits in the file are then unknown.
+    /// Fails if the host reports that the file cannot be used. The launch must not proceed then, as its limits are unknown.
     pub(crate) async fn read(
         &self,
         person: &Actor,

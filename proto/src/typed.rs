@@ -1,7 +1,7 @@
 //! Delivers what a user types to a runner's terminal exactly once, over connections that may break. The sender (the caller) numbers the
-//! bytes and keeps them in [`Typing`] until the host confirms them; the host records in [`AcceptedInput`] how many it has received. Input sent this
-//! way is "counted". Nodes and agents of the first release only forward bytes, so a route through one is "uncounted". An "input" is
-//! everything that one caller types under one random id. This module does no I/O and reads no clock.
+//! bytes and keeps them in [`Typing`] until the host confirms them; the host records in [`AcceptedInput`] how many it has
+//! received. Input sent this way is "counted". Nodes and agents of the first release only forward bytes, so a route through one
+//! is "uncounted". An "input" is everything that one caller types under one random id. This module does no I/O and reads no clock.
 
 use std::collections::VecDeque;
 

@@ -35,14 +35,14 @@ const WRITE_BUFFER_BYTES: usize = 8 << 20;
 const WAL_BYTES_MAX: u64 = 64 << 20;
 
 /// RocksDB asks the kernel to write a growing file to disk each time the file has grown by this much. The amount is small enough
-/// that even a slow disk is busy for only a millisecond.
+/// that even a slow disk writes it in a millisecond.
 const BYTES_PER_SYNC: u64 = 256 << 10;
 
 /// The size of RocksDB's cache of uncompressed blocks. It can be small, because this crate caches the newest Raft log entries
 /// separately.
 const BLOCK_CACHE_BYTES: usize = 4 << 20;
 
-/// The maximum number of open table files. Even a Raft log at its size limit of 1 GiB has far fewer files.
+/// The maximum number of data (`.sst`) files that RocksDB keeps open. Even a Raft log at its size limit of 1 GiB has far fewer.
 const OPEN_FILES_MAX: i32 = 256;
 
 /// What to do if a write-ahead log cannot be read to its end.
@@ -77,8 +77,8 @@ fn database_options(create_if_missing: bool, recovery: Recovery) -> Options {
     options.set_log_level(LogLevel::Warn);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    // Write files to disk in small steps. Otherwise a large backlog of unwritten data could delay an fsync of the Raft log,
-    // because an fsync also waits for other pending writes on the same file system.
+    // An fsync of the Raft log also waits for other pending writes on the same file system. To keep that wait short, write files
+    // to disk in small steps.
     options.set_bytes_per_sync(BYTES_PER_SYNC);
     options.set_wal_bytes_per_sync(BYTES_PER_SYNC);
     options

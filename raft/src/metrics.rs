@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the latency buckets, in microseconds. The lowest is about half the time of an `fdatasync` on a fast disk. The
-/// highest indicates a disk that hangs.
+/// Upper bounds of the latency buckets, in microseconds. The lowest bound is about half the time of an `fdatasync` on a fast
+/// disk. A latency near the highest bound means that the disk hangs.
 pub const LATENCY_BUCKETS_US: [u64; 14] =
     [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000];
 
@@ -123,8 +123,8 @@ pub struct RaftMetrics {
     pub commit_latency: LatencySnapshot,
     /// The duration of the log's syncs.
     pub sync_latency: LatencySnapshot,
-    /// The number of appends, votes and truncations that were synced. It exceeds the number of syncs when several writes share
-    /// one.
+    /// The number of writes (appends, votes and truncations) that were synced to disk. One sync can cover several writes, so this
+    /// can exceed the number of syncs.
     pub synced_writes: u64,
     pub applied_entries: u64,
     /// The number of batches in which the entries were applied.

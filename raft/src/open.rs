@@ -114,8 +114,8 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
     let create = false;
     let log = db::open_log(&log_dir, create, Recovery::RefuseDamage)?;
     let corruption_error = |error: io::Error| db::corruption_error(log_dir.clone(), error.to_string());
-    // The log database records which node and cluster it belongs to in a *cell*, a single value that is stored beside the
-    // entries.
+    // A *cell* is a single value that the log database stores beside the entries. The cell `Identity` names the node and the
+    // cluster that the database belongs to.
     identity.check(&log_dir, read_cell(&log, MetaCell::Identity).map_err(corruption_error)?)?;
     let tail = match Tail::scan(&log).map_err(corruption_error)? {
         Scan::Intact(tail) => tail,

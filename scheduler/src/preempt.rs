@@ -1,6 +1,6 @@
 //! Preemption: chooses sessions to stop so that a runner that fits no host can start. A stopped session is *parked*: it keeps its
-//! conversation and continues later. The `model` crate decides which sessions may be parked ([`Preemptibility`]). A session is *busy* while it
-//! works on a message (a turn), and *blocked* while it waits for a spending budget.
+//! conversation and continues later. The `model` crate decides which sessions may be parked ([`Preemptibility`]). A session is
+//! *busy* while it works on a message (a turn), and *blocked* while it waits for a spending budget.
 //!
 //! The victims of one runner are parked together, when none of them is busy. The runner then becomes a *nominee* for their host, and the
 //! capacity that it needs there counts as taken. Otherwise the first victim to stop would get its own slot back.
@@ -190,7 +190,7 @@ fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>
 }
 
 const fn is_blocked((_, status): &Candidate<'_>) -> bool {
-    matches!(status, Preemptibility::Blocked(_))
+    matches!(status, Preemptibility::OutOfBudget(_))
 }
 
 /// A sort key that is greater for runners that were created later.
@@ -318,7 +318,7 @@ impl Nominees {
         }
         let mut limits = Limits::new(state);
         for runner in nominated {
-            let Some(host) = runner.marks.nominated.and_then(|id| state.host(id)) else { continue };
+            let Some(host) = runner.run_details.nominated.and_then(|id| state.host(id)) else { continue };
             let stays = state.runners_on(host.id).filter(|other| !is_stopping(other));
             let load = load_with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
             if limits.allow(runner) && first_misfit_reason(host, &load, &Need::of(runner)).is_none() {
@@ -330,7 +330,11 @@ impl Nominees {
     }
 
     pub(crate) fn has(&self, runner: &RunnerRecord) -> bool {
-        runner.marks.nominated.and_then(|host| self.0.get(&host)).is_some_and(|all| all.contains(&runner.id))
+        runner
+            .run_details
+            .nominated
+            .and_then(|host| self.0.get(&host))
+            .is_some_and(|all| all.contains(&runner.id))
     }
 
     /// A host's load including its nominees, which is the load that other runners see.
@@ -366,14 +370,15 @@ pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: St
     if runner.state != RunnerState::Pending {
         return why.map_or_else(|| summary.clone(), |why| format!("{summary}, to be parked: {why}"));
     }
-    let nominated = runner.marks.nominated.filter(|_| view.nominees.has(runner));
+    let nominated = runner.run_details.nominated.filter(|_| view.nominees.has(runner));
     let rest = if parking::waits_for_budget(state, runner) {
         "it resumes when that is raised, reset or renewed (`stratavore budget set`)".into()
     } else if let Some(until) = runner.backoff_until(now).filter(|_| why.is_some()) {
         format!("it goes on in {} s, on a host that has memory", until.since(now).div_ceil(1000))
     } else if let Some(host) = nominated.and_then(|id| state.host(id)) {
-        let is_victim =
-            |other: &&RunnerRecord| other.marks.parked.and_then(|mark| mark.room_for) == Some(runner.id);
+        let is_victim = |other: &&RunnerRecord| {
+            other.run_details.parked.and_then(|mark| mark.room_for) == Some(runner.id)
+        };
         let victims =
             Victims { host, runners: state.runners_on(host.id).filter(is_victim).collect(), ready: true };
         match victims.runners.len() {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use lab::Lab;
 use proptest::prelude::*;
-use stratavore_model::command::{Assign, LabelHost, NotePrograms, Placement, SetResources, TaintHost};
+use stratavore_model::command::{Assign, LabelHost, Placement, RecordPrograms, SetResources, TaintHost};
 use stratavore_model::constraints::{Constraints, Group};
 use stratavore_model::{Command, Exit, HostId, Reply, RunnerId, RunnerState, invariant};
 use stratavore_scheduler::{Explanation, Policy, Preview, View, explain, plan};
@@ -310,7 +310,7 @@ impl Comparison {
                     .iter()
                     .flat_map(|major| ["program:tool".into(), format!("program:tool={major}.7")])
                     .collect();
-                lab.as_host(id, Command::NotePrograms(NotePrograms { host: id, features })).unwrap();
+                lab.as_host(id, Command::RecordPrograms(RecordPrograms { host: id, features })).unwrap();
                 lab.cordon(&name, host.cordoned).unwrap();
                 id
             })

@@ -8,8 +8,8 @@ mod lab;
 
 use lab::Lab;
 use stratavore_model::command::{
-    Assign, ChargeUsage, JoinSession, NotePressure, NotePrograms, NoteSessions, Placement, SessionNote,
-    SetBudget, SetResourceQuotas, UseTerminal,
+    Assign, ChargeUsage, JoinSession, Placement, RecordMemoryPressure, RecordPrograms,
+    RecordSessionSummaries, SessionNote, SetBudget, SetResourceQuotas, UseTerminal,
 };
 use stratavore_model::parking::{PROTECTED_MS, QUIET_MS};
 use stratavore_model::session::{self, Summary};
@@ -34,7 +34,7 @@ impl Farm {
         let host = lab.add_connected_host("a", slots);
         lab.as_host(
             host,
-            Command::NotePrograms(NotePrograms { host, features: vec![REQUIRED_FEATURE.into()] }),
+            Command::RecordPrograms(RecordPrograms { host, features: vec![REQUIRED_FEATURE.into()] }),
         )
         .unwrap();
         Self { lab, host }
@@ -87,7 +87,9 @@ impl Farm {
         let mut summary = Summary { tree: "/srv".into(), ..session.summary.clone() };
         change(&mut summary);
         let notes = vec![SessionNote { session: session.id, epoch: runner.epoch.unwrap(), summary }];
-        self.lab.as_host(host, Command::NoteSessions(NoteSessions { host, notes })).unwrap();
+        self.lab
+            .as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes }))
+            .unwrap();
     }
 
     /// Applies the scheduler's preemptions, and returns their victims.
@@ -256,7 +258,10 @@ fn a_session_ended_for_memory_waits_for_the_pressure_to_end_and_gives_up_after_f
     farm.lab.advance_clock(8000);
     for (memory, placed) in [(true, &[][..]), (false, &[id])] {
         farm.lab
-            .as_host(host, Command::NotePressure(NotePressure { host, memory_pressure: memory }))
+            .as_host(
+                host,
+                Command::RecordMemoryPressure(RecordMemoryPressure { host, memory_pressure: memory }),
+            )
             .unwrap();
         assert_eq!(farm.place(), placed);
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lab::Lab;
 use proptest::prelude::*;
 use stratavore_model::command::{
-    Assign, LabelHost, Launch, NoteForgotten, PLACEMENTS_MAX, Placement, RaiseIncarnation,
+    Assign, LabelHost, Launch, PLACEMENTS_MAX, Placement, RaiseIncarnation, RecordForgottenHost,
 };
 use stratavore_model::{
     Command, Exit, HostId, HostLoad, Need, Reply, RestartPolicy, RunnerId, RunnerState, first_misfit_reason,
@@ -488,8 +488,8 @@ fn p30_runners_from_before_a_restore_wait_for_unknown_hosts_and_explain_says_so(
     assert_eq!(planned(&lab, false), [(old, host), (new, host)]);
     let summary = |lab: &Lab, id| explain(&View::of(&lab.state), id, lab.now).unwrap().summary;
     assert!(summary(&lab, old).contains("after an election") && !summary(&lab, new).contains("recovery"));
-    let forgotten = NoteForgotten { host: lab.fresh_host_id(), spki: [90; 32] };
-    lab.as_node(Command::NoteForgotten(forgotten.clone())).unwrap();
+    let forgotten = RecordForgottenHost { host: lab.fresh_host_id(), spki: [90; 32] };
+    lab.as_node(Command::RecordForgottenHost(forgotten.clone())).unwrap();
     assert_eq!(planned(&lab, false), [(new, host)]);
     let why = summary(&lab, old);
     assert!(why.contains(&format!("forgotten-{}", forgotten.host)) && why.contains("join --again"), "{why}");

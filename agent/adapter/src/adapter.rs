@@ -38,9 +38,9 @@ pub(crate) trait Adapter {
     /// Decides the arguments, environment and files with which the program starts. It changes nothing on the machine.
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch>;
 
-    /// Whether the program's own settings select the model's endpoint or the network route to it. If they do, Stratavore does not
+    /// Whether the program's own settings select the model's endpoint or the HTTP proxy for it. If they do, Stratavore does not
     /// send the requests through its model proxy. `_has_url` is true if an environment variable names an endpoint.
-    fn has_own_route(&self, _start: &Start, _host: &Host, _has_url: bool) -> bool {
+    fn has_own_endpoint_or_proxy(&self, _start: &Start, _host: &Host, _has_url: bool) -> bool {
         false
     }
 

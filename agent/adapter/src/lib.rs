@@ -36,7 +36,7 @@ pub use conversation::Conversation;
 pub use drive::terminal::accept_long_lines;
 pub use home::{Home, HomeFile};
 pub use reader::{Reader, Summary};
-pub use run::{Start, has_own_route, run};
+pub use run::{Start, has_own_endpoint_or_proxy, run};
 pub use status::{Activity, Status, remove_run_state};
 pub use transcript_text::TranscriptEntry;
 

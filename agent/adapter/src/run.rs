@@ -66,11 +66,11 @@ pub fn run(start: &Start) -> Result<ExitCode> {
     })
 }
 
-/// Whether the program's settings select the model's endpoint or the network route to it. If they do, Stratavore must not
+/// Whether the program's settings select the model's endpoint or the HTTP proxy for it. If they do, Stratavore must not
 /// redirect the model requests through its own proxy. `has_endpoint_variable` is true if an environment variable names an
 /// endpoint. That endpoint takes precedence over the one in the settings.
-pub fn has_own_route(start: &Start, has_endpoint_variable: bool) -> bool {
-    start.kind.adapter().has_own_route(start, &inspect_host(start), has_endpoint_variable)
+pub fn has_own_endpoint_or_proxy(start: &Start, has_endpoint_variable: bool) -> bool {
+    start.kind.adapter().has_own_endpoint_or_proxy(start, &inspect_host(start), has_endpoint_variable)
 }
 
 /// Runs the program and returns its exit code. A program that takes only one message is started again for each further message.

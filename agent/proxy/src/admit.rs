@@ -1,4 +1,4 @@
-//! Decides whether the model proxy can send a runner's request to the provider of an AI model now. A runner is a command that the
+//! Decides whether the model proxy can send a runner's request to the provider of an AI model now. A runner is a program that the
 //! cluster runs on this host, usually a coding agent.
 //!
 //! A request waits while the provider's rate limit lasts. It also waits until a *grant* covers it. A grant is a part of a

@@ -1,5 +1,5 @@
 //! The files through which the host agent and the model proxy communicate. The proxy forwards the requests of *runners* (the
-//! commands that this host runs for the cluster) to a provider of language models. Each runner has a directory with these files:
+//! programs that this host runs for the cluster) to a provider of language models. Each runner has a directory with these files:
 //!
 //! - `route`: where the runner's requests go.
 //! - `terms`: the runner's *grants*. A grant is a part of a budget that the host is allowed to spend without asking the cluster.

@@ -1,4 +1,4 @@
-//! A *ledger* is a file in which the proxy records the requests that it forwards from one *runner* (a command that the cluster
+//! A *ledger* is a file in which the proxy records the requests that it forwards from one *runner* (a program that the cluster
 //! runs) to the provider of a language model. Each proxy process writes its own ledger for the runner. The host agent (the daemon
 //! on this host) sums all ledgers of a runner to report the runner's usage.
 //!

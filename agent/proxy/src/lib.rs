@@ -1,4 +1,4 @@
-//! The model proxy, a process on each host. *Runners*, the commands that the cluster runs there, send their requests for language
+//! The model proxy, a process on each host. *Runners*, the programs that the cluster runs there, send their requests for language
 //! models through it. The proxy holds the API keys and counts what each runner spends. It delays a request while a budget is used
 //! up or the model provider's rate limit is reached. See docs/budgets.md.
 //!
@@ -37,7 +37,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use files::{Dir, Waiting};
 pub use report::{Reporter, record_estimated_usage};
-pub use route::{Provider, Route, Variables, choose_accounts, is_credential_variable, take_explicit_logins};
+pub use route::{
+    Provider, Route, Variables, choose_pool_logins, is_credential_variable, take_explicit_logins,
+};
 
 /// A function that tells whether the named runner has ended. [`Dir`] is the directory with the files listed above. The proxy
 /// forwards no requests for an ended runner (rule S8 in docs/protocol.md).

@@ -1,4 +1,4 @@
-//! Reports a runner's use of language models to the cluster. A *runner* is a command that the cluster runs, usually a coding
+//! Reports a runner's use of language models to the cluster. A *runner* is a program that the cluster runs, usually a coding
 //! agent. Its model requests go through the *proxy*, a separate process that records them in files called *ledgers*.
 //!
 //! This code runs in the host agent (the daemon on each host). It builds a usage report from the ledgers, and saves the cluster's

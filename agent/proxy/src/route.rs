@@ -1,4 +1,4 @@
-//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. A runner is a command that the
+//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. A runner is a program that the
 //! cluster runs, usually a coding agent such as Claude Code. The model proxy is the process on the runner's host that forwards
 //! its requests to a provider of AI models. The host agent (the daemon on that host) creates the route, and changes the runner's
 //! environment to point at the proxy.
@@ -129,7 +129,7 @@ fn hash(parts: [&str; 2]) -> String {
 /// variable that was set to the name of the chosen member.
 ///
 /// The choice uses rendezvous hashing, so a session has the same provider account on every host and keeps its prompt cache.
-pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
+pub fn choose_pool_logins(env: &mut Variables, session: &str) -> Variables {
     let mut chosen = Variables::new();
     for provider in Provider::ALL {
         let base_variable_of = |name: &str| {
@@ -249,7 +249,7 @@ impl Route {
     }
 
     /// Chooses the provider accounts and endpoints. `runner_provider` is the provider of the runner's coding agent, or `None` if
-    /// the command is not a known coding agent. `pool_members` is the result of [`choose_accounts`]. `host_keys` holds the API
+    /// the command is not a known coding agent. `pool_members` is the result of [`choose_pool_logins`]. `host_keys` holds the API
     /// keys that are configured on the host, or is `None` if the proxy is switched off.
     pub fn choose_endpoints(
         &mut self,
@@ -412,7 +412,7 @@ mod tests {
         ];
         let chosen_key = |members: &[_], session: u32| {
             let mut env = variables(members);
-            choose_accounts(&mut env, &session.to_string());
+            choose_pool_logins(&mut env, &session.to_string());
             env.into_values().collect::<String>()
         };
         for member in ["a", "b", "c"] {

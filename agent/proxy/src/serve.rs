@@ -1,4 +1,4 @@
-//! The server of the model proxy, which forwards requests from *runners* (the commands that the cluster runs on this host) to
+//! The server of the model proxy, which forwards requests from *runners* (the programs that the cluster runs on this host) to
 //! model providers. The server accepts connections, and holds the state that requests share: each runner's *route* (its providers
 //! and provider accounts), the HTTP clients, and the *gates*, which hold requests back while a provider's rate
 //! limit is in force.

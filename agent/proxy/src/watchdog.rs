@@ -1,4 +1,4 @@
-//! Starts and supervises the model proxy. *Runners*, the commands that the cluster runs on this host, send their requests for
+//! Starts and supervises the model proxy. *Runners*, the programs that the cluster runs on this host, send their requests for
 //! language models through this proxy. It is started by the *host agent*, the daemon `stratavore-agent`.
 //!
 //! The proxy consists of two processes: the server, and its small parent, the watchdog. The watchdog keeps the listening socket

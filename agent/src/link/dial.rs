@@ -1,7 +1,7 @@
 //! Establishes a *link*, a QUIC connection from this host agent (the daemon on each host) to a node of the cluster. That node is
 //! the agent's *gateway*. After the TLS handshake the agent sends a *hello* message, and the node accepts it with a *welcome*.
-//! Each hello has a connection number, and the cluster refuses a connection whose number is lower than that of the host's newest
-//! hello.
+//! The agent numbers its hellos with a rising *connection number*. Once the cluster has accepted a hello, it refuses the host's
+//! connections with lower numbers.
 //!
 //! The cluster's *incarnation* is a number that rises when the cluster is restored from a backup, or is forced to recover from a
 //! lost quorum. Nodes of the old incarnation might still be running then. A host *follows* (obeys) one incarnation, and switches
@@ -31,8 +31,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::followed::{FollowedIncarnation, proves_quorum};
+use crate::event_loop::Input;
 use crate::membership::{Gateway, TrustBundle};
-use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
 
 /// The time limit of a handshake. Without it, dialling a dead UDP port would fail only at the idle timeout. The limit is long
@@ -137,9 +137,9 @@ pub(super) struct Dialer {
     pub(super) followed: FollowedIncarnation,
     /// Whether to use UDP generic segmentation offload.
     pub(super) gso: bool,
-    /// The input queue of the *shell*, the task that supervises the runners (the commands that run on this host). The shell
+    /// The input queue of the event loop, the task that supervises the runners (the programs that run on this host). The event loop
     /// composes the hello and checks the welcome.
-    pub(super) shell_inputs: mpsc::Sender<Input>,
+    pub(super) event_loop_inputs: mpsc::Sender<Input>,
 }
 
 /// A connection after its handshake; no hello has been sent yet.
@@ -153,8 +153,8 @@ impl Dialer {
     /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation are tried
     /// last, and only when the followed incarnation no longer answers (rule P1 in docs/protocol.md).
     ///
-    /// `hello_sent` is set just before a hello is sent. It tells a caller that still has an older link that it cannot keep that
-    /// link, because the cluster might now refuse it (rule P14).
+    /// `hello_sent` is set just before a hello is sent. From then on the cluster might refuse this host's older link, so a
+    /// caller that still has such a link must replace it (rule P14).
     ///
     /// # Errors
     /// [`Revoked`] when some node says that this host was removed from the cluster, and no other node welcomes it. The other
@@ -285,9 +285,11 @@ impl Dialer {
         let Handshaken { node, endpoint, connection } = handshaken;
         hello_sent.store(true, Ordering::Relaxed);
         // Our side of the handshake is done; the node's first reply shows whether it accepts our certificate.
-        let exchanged =
-            timeout(WELCOME_TIMEOUT, request_welcome(&connection, &self.shell_inputs, &self.trust, follows))
-                .await;
+        let exchanged = timeout(
+            WELCOME_TIMEOUT,
+            request_welcome(&connection, &self.event_loop_inputs, &self.trust, follows),
+        )
+        .await;
         match exchanged.unwrap_or(Err(DialError::NoWelcome)) {
             Ok((send, reader, welcome, connection_number)) => {
                 let node = node.id;
@@ -357,7 +359,7 @@ async fn request_welcome(
     trust: &TrustBundle,
     follows: u64,
 ) -> Result<HelloResult, DialError> {
-    let hello = query_shell(inputs, Input::Hello).await.ok_or(DialError::NoHello)?;
+    let hello = query_event_loop(inputs, Input::Hello).await.ok_or(DialError::NoHello)?;
     let hello = v1::Hello { follows, ..hello };
     let connection_number = hello.connection;
     let (mut send, recv) = connection.open_bi().await?;
@@ -373,9 +375,10 @@ async fn request_welcome(
         }
         Some(FromNode::Welcome(welcome)) => {
             let welcome = Box::new(welcome);
-            // Restoring one backup twice creates two clusters with the same incarnation. This rejects a node of the other one.
+            // Restoring one backup twice creates two clusters with the same incarnation. This host belongs to only one of them,
+            // and rejects the nodes of the other.
             trust.check_incarnation(&welcome).map_err(DialError::WelcomeRejected)?;
-            let check = query_shell(inputs, |reply| Input::CheckWelcome(welcome.clone(), reply))
+            let check = query_event_loop(inputs, |reply| Input::CheckWelcome(welcome.clone(), reply))
                 .await
                 .ok_or(DialError::NoHello)?;
             check.map_err(DialError::WelcomeRejected)?;
@@ -387,7 +390,7 @@ async fn request_welcome(
         Some(FromNode::Refused(refused)) => {
             let error =
                 DialError::RefusedByNode { code: refused.code.clone(), message: refused.message.clone() };
-            // The shell must see the refusal too. It might have to kill runners, or to use a higher connection number.
+            // The event loop must see the refusal too. The event loop might have to kill runners, or to use a higher connection number.
             inputs.send(Input::Message(connection_number, FromNode::Refused(refused))).await.ok();
             Err(error)
         }
@@ -399,8 +402,8 @@ async fn request_welcome(
     }
 }
 
-/// Sends a request to the shell, the task that supervises the runners, and awaits its reply; `None` when there is no reply.
-pub(super) async fn query_shell<T>(
+/// Sends a request to the event loop, the task that supervises the runners, and awaits its reply; `None` when there is no reply.
+pub(super) async fn query_event_loop<T>(
     inputs: &mpsc::Sender<Input>,
     input: impl FnOnce(oneshot::Sender<T>) -> Input,
 ) -> Option<T> {

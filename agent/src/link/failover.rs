@@ -24,8 +24,8 @@ use tracing::{info, warn};
 
 use super::backoff::Backoff;
 use super::choose;
-use super::dial::{Dialer, Revoked, Welcomed, query_shell};
-use crate::shell::Input;
+use super::dial::{Dialer, Revoked, Welcomed, query_event_loop};
+use crate::event_loop::Input;
 use crate::supervisor::FailoverCause;
 
 /// How many renewal periods the agent waits for a new node's first grant. The current node counts as unresponsive after it has
@@ -108,9 +108,10 @@ async fn find_node(
 /// `welcomed.pending_messages`, to be handled after the switch.
 async fn test_with_renewal(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
     let host_epoch = welcomed.welcome.host_epoch;
-    // The *shell*, which is the agent's task that supervises the host's commands, builds the renewal. The *host epoch* identifies
+    // The event loop, which is the agent's task that supervises the host's commands, builds the renewal. The *host epoch* identifies
     // the host's latest admission to the cluster, and thus the lease to renew.
-    let renewal = query_shell(&dialer.shell_inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
+    let renewal =
+        query_event_loop(&dialer.event_loop_inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
     // `None` means that the node has just readmitted this host under a new lease, so there is nothing to renew yet. Readmitting
     // takes a Raft commit, which already shows that the node has a leader.
     let Some(renewal) = renewal else { return Some(welcomed) };

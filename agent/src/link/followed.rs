@@ -14,8 +14,9 @@ use tokio::time::Instant;
 /// several leader elections.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a node's refusal of a host with this error code proves that the node's incarnation still has a quorum. A node needs a
-/// quorum to decide on any of the listed refusals. Only these refusals count as an answer, and so keep the host from switching.
+/// Whether the error `code`, with which a node has refused this host, proves that the node's incarnation still has a quorum. A
+/// node can send the codes below only if it has a quorum. Such a refusal counts as an answer, and so keeps the host from
+/// switching. Other refusals count as silence.
 #[must_use]
 pub fn proves_quorum(code: &str) -> bool {
     ["fenced", "stale_connection", "duplicate_host", "too_many"].contains(&code)

@@ -1,8 +1,8 @@
 //! An established *link*: the QUIC connection from this host agent to a node of the cluster. That node is called the *gateway*.
 //!
-//! The control stream carries the messages between the two. One task reads that stream, one writes it, and one accepts the
-//! additional streams that the gateway opens. Most incoming messages go to the *shell*, the agent's task that supervises the
-//! *runners* (the commands that the cluster runs on this host).
+//! One QUIC stream, the *control stream*, carries the messages between the agent and the gateway. One task reads that stream, one
+//! writes it, and one accepts the additional streams that the gateway opens. Most incoming messages go to the event loop, the
+//! agent's task that supervises the *runners* (the programs that the cluster runs on this host).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use tracing::warn;
 
 use super::dial::{Welcomed, tls_refusal};
 use super::liveness::{LivenessProbe, WriteCounters};
+use crate::event_loop::Input;
 use crate::sessions::Sessions;
-use crate::shell::Input;
 use crate::streams;
 use stratavore_certs::tls::Refusal;
 
-/// The capacity of the queue of outgoing messages. The shell builds a report about the runners only when the queue has room, so a
+/// The capacity of the queue of outgoing messages. The event loop builds a report about the runners only when the queue has room, so a
 /// longer queue would only make the reports stale.
 const OUTBOX_MAX: usize = 8;
 
@@ -51,7 +51,7 @@ pub(super) enum LinkEnd {
 /// One link; dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct LiveLink {
-    /// The serial number of the connection, by which the shell tells links apart.
+    /// The serial number of the connection, by which the event loop tells links apart.
     pub(super) serial: u64,
     /// The id of the gateway.
     pub(super) node: u64,
@@ -61,8 +61,8 @@ pub(super) struct LiveLink {
     pub(super) certificates: mpsc::Receiver<v1::CertificateResponse>,
     /// Updates of the list of trusted nodes.
     pub(super) trust: mpsc::Receiver<v1::TrustUpdate>,
-    /// How long a host without runners may wait before it renews its lease. (A host renews its lease to show that it is alive.)
-    /// The value is updated by every *grant*, which is the answer to a renewal.
+    /// A host shows that it is alive by renewing its *lease*, and each renewal is answered with a *grant*. This value comes from
+    /// the newest grant. It says how long a host without runners may wait before its next renewal.
     pub(super) idle_renew_ms: watch::Receiver<u32>,
     /// The progress of the writing task, which the [`LivenessProbe`] reads.
     written: watch::Receiver<WriteCounters>,
@@ -72,9 +72,9 @@ pub(super) struct LiveLink {
 }
 
 impl LiveLink {
-    /// Tells the shell that the link is up, and only then starts the tasks, so that the shell never gets a message from an
-    /// unknown link. `welcomed` is a connection that the gateway has accepted with a `welcome` message. `inputs` is the shell's
-    /// queue. `sessions` manages this host's coding-agent sessions, and makes its calls to the cluster over this link.
+    /// Tells the event loop that the link is up, and only then starts the tasks, so that the event loop never gets a message from an
+    /// unknown link. `welcomed` is a connection that the gateway has accepted with a `welcome` message. `inputs` is the event loop's
+    /// queue. `sessions`, the manager of this host's coding-agent sessions, will call the cluster over this link.
     pub(super) async fn start(
         welcomed: Welcomed,
         inputs: mpsc::Sender<Input>,
@@ -95,7 +95,7 @@ impl LiveLink {
         let (trust_sender, trust) = mpsc::channel(TRUST_UPDATES_MAX);
         let (idle_renew_sender, idle_renew_ms) = watch::channel(0);
         let (written_sender, written) = watch::channel(WriteCounters::default());
-        let _shell_ended = inputs.send(Input::LinkUp { serial, welcome, sender: outbox.clone() }).await;
+        let _event_loop_ended = inputs.send(Input::LinkUp { serial, welcome, sender: outbox.clone() }).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(write_messages(send, outgoing, connection.clone(), written_sender));
         let sinks = Sinks {
@@ -195,7 +195,7 @@ async fn write_messages(
 struct Sinks {
     /// The serial number of the link's connection.
     serial: u64,
-    /// The shell's queue.
+    /// The event loop's queue.
     inputs: mpsc::Sender<Input>,
     certificate_sender: mpsc::Sender<v1::CertificateResponse>,
     trust_sender: mpsc::Sender<v1::TrustUpdate>,
@@ -245,14 +245,15 @@ impl Sinks {
     async fn dispatch(&self, message: FromNode) -> bool {
         match message {
             FromNode::Certificate(response) => {
-                // This fails if the queue is full, that is, for a response that nobody has asked for.
+                // `try_send` fails if the queue is full. The agent makes one request at a time, so a response that does not fit
+                // was not requested.
                 let _unasked = self.certificate_sender.try_send(response);
                 true
             }
             FromNode::Trust(update) => self.trust_sender.send(update).await.is_ok(),
             // The node no longer accepts this link, so the agent must connect again.
             message @ FromNode::Refused(_) => {
-                let _shell_ended = self.inputs.send(Input::Message(self.serial, message)).await;
+                let _event_loop_ended = self.inputs.send(Input::Message(self.serial, message)).await;
                 self.connection.close(VarInt::from_u32(CLOSE_BYE), b"refused");
                 false
             }

@@ -22,8 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct WriteCounters {
     /// The number of frames written so far.
     pub(super) frames: u64,
-    /// The number of datagrams that had been received when the newest frame was written. The writing task must record this: by
-    /// the next check, the count could already include the node's acknowledgement.
+    /// The number of datagrams that had been received when the newest frame was written. A check cannot read this number from
+    /// the connection, because by then the connection's count might already include the node's acknowledgement.
     pub(super) datagrams_before_write: u64,
 }
 
@@ -52,7 +52,7 @@ impl LivenessProbe {
         Self { connection, written, timer: SilenceTimer::default() }
     }
 
-    /// Returns when the node has become unresponsive, once per outage. Cancel-safe.
+    /// Waits until the node has become unresponsive. Returns at most once per outage. Cancel-safe.
     pub(super) async fn wait_until_unresponsive(&mut self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

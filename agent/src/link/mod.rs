@@ -1,5 +1,5 @@
 //! Maintains the *link*, the host agent's one connection to a node of the cluster. This module dials, reconnects, fails over to
-//! another node, and renews the host's certificate. *Runners*, the commands that the cluster runs on this host, keep running
+//! another node, and renews the host's certificate. *Runners*, the programs that the cluster runs on this host, keep running
 //! while the link is down.
 //!
 //! - The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*.
@@ -30,9 +30,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::data_dir::DataDir;
+use crate::event_loop::Input;
 use crate::membership::TrustBundle;
 use crate::sessions::Sessions;
-use crate::shell::Input;
 use crate::supervisor::{FailoverCause, FailoverRequest};
 use backoff::{Backoff, STABLE_AFTER};
 use dial::{Dialer, Revoked, Welcomed};
@@ -41,8 +41,8 @@ use followed::FollowedIncarnation;
 use live::{LinkEnd, LiveLink};
 use liveness::LivenessProbe;
 
-/// If the link ends during a failover, the agent waits this long for the failover and then dials all nodes. The wait is limited
-/// because a failover can exclude the node of the old link, and that node might be the only one that works.
+/// How long the agent still waits for a failover after the old link has ended. The agent then dials all nodes. The wait is
+/// limited because a failover can skip the node of the old link, and that node might be the only one that works.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest time between two attempts of a disconnected agent to reach a node: the longest backoff plus one failed handshake.
@@ -146,7 +146,7 @@ impl Link {
             None => {
                 if self.parts.trust.nodes.is_empty() {
                     error!(
-                        "no known node accepts host agents; join again with a new token and another --data-dir"
+                        "no known node accepts host agents; join again with a new token and an empty --data-dir"
                     );
                 }
                 let order = choose::connection_order(&self.parts.trust.nodes, self.last_lost_node);
@@ -170,7 +170,7 @@ impl Link {
             trust: trust.clone(),
             followed: self.followed.clone(),
             gso: *gso,
-            shell_inputs: inputs.clone(),
+            event_loop_inputs: inputs.clone(),
         }
     }
 
@@ -183,7 +183,7 @@ impl Link {
                 LinkUpdate::Ended(end) => return self.on_end(end).await,
                 LinkUpdate::FailoverRequested(request) => self.start_failover(&request),
                 LinkUpdate::Granted(pause) => {
-                    // No answers are expected during the pause, so the followed incarnation cannot count as silent until it ends.
+                    // No answers are expected during the pause, so the followed incarnation must not count as silent yet.
                     self.followed.record_idle_grant(pause);
                     // An idle host also asks the cluster less often which sessions were deleted.
                     self.parts.sessions.set_reduce_traffic(!pause.is_zero());
@@ -258,8 +258,8 @@ impl Link {
     /// Starts a failover. The current link stays up until another node has answered (rule P17).
     fn start_failover(&mut self, request: &FailoverRequest) {
         let Some(current_node) = self.current.as_ref().map(|link| link.node) else { return };
-        // A failover in progress normally continues. It is replaced only if the new cause is `Unresponsive` and its own is not.
-        // The reason is that only an `Unresponsive` failover also redials the current node, which might have been restarted.
+        // An unresponsive node might have been restarted, so a failover with the cause `Unresponsive` also redials the current
+        // node. Such a failover replaces one that has a different cause. No other request interrupts a failover in progress.
         if self.failover.as_ref().is_some_and(|failover| !failover.is_superseded_by(request.cause)) {
             return;
         }
@@ -267,8 +267,9 @@ impl Link {
             reason = request.reason,
             "trying another link; the current link stays up until the new one works"
         );
-        // A failover that has sent a hello must not be cancelled: the cluster might now refuse the current link, because it is
-        // older than that hello (rule P14). If the replaced failover has sent a hello, the same holds for the new failover.
+        // Once a hello has been sent on a newer connection, the cluster might refuse the current link (rule P14). From then on,
+        // the search for another link must not be cancelled. So the new failover inherits `hello_sent` from the one that it
+        // replaces.
         let hello_sent = self.failover.take().is_some_and(|failover| failover.has_sent_hello());
         self.failover = Some(Failover::start(self.dialer(), current_node, request.cause, hello_sent));
     }
@@ -296,7 +297,7 @@ impl Link {
         if link.since.elapsed() >= STABLE_AFTER {
             self.backoff.reset();
         }
-        // The only other way for a link to end is that the cluster has removed this host.
+        // A link ends either because it broke or because the cluster has removed this host.
         let LinkEnd::Broken(reason) = end else { return Err(Revoked) };
         warn!(node = link.node, reason, "the link is lost; runners keep running");
         if self.failover.is_none() {

@@ -1,17 +1,18 @@
 //! *Adopts* a runner: determines the runner's state from its directory, and connects to its shim if the shim is running. The host
 //! agent (the daemon that this crate implements) does this for runners that it is not connected to, for example after a restart.
 //!
-//! - A *runner* is a command that the cluster runs on this host. An *epoch* is one start of a runner, and has its own directory.
+//! - A *runner* is a program that the cluster runs on this host. An *epoch* is one run of a runner, and has its own directory.
 //! - A *shim* is the process that owns one runner's terminal. It keeps running when the agent exits, and holds a lock on a file
 //!   in the epoch's directory.
 //! - An *observation* is a report of a runner's state. The *exit record* is the file that holds the last observation of an epoch.
 //!
 //! A shim's *home* is the directory in which it writes its files. Normally that is the epoch's directory, which is called `dir`
-//! below and lies in the agent's data directory. But the data directory might be moved to another disk, or replaced by a backup,
-//! while the shim runs. Then `dir` is only a copy, and the shim keeps writing to the original, which remains its home.
+//! below and lies in the agent's data directory. But while the shim runs, the agent might be restarted on a copy of the data
+//! directory, after a move to another disk or a restore from a backup. Then `dir` is only a copy. The shim still has its files
+//! open in the original directory, even if that was renamed or deleted, so the original remains its home.
 //!
-//! If a shim died without writing an exit record, this module kills the remaining processes and writes the record. It never ends
-//! a runner whose shim is alive: only a stop request does that (see [`Launcher::signal_shim`]).
+//! If a shim died without writing an exit record, this module kills the runner's remaining processes and writes the record.
+//! Adoption never ends a runner whose shim is alive: only a stop request does that (see [`Launcher::signal_shim`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -93,7 +94,7 @@ impl Launcher {
             let Some(home) = self.find_shim_home(dir, lock.is_some()).await? else {
                 return self.adopt_without_shim(dir, lock).await;
             };
-            // If the lock was taken above, release it, because a shim that is still starting needs it.
+            // If this agent acquired the lock above, release it, because a shim that is still starting needs it.
             drop(lock);
             // The identity file names the shim's socket and its process (by pid and start time, since pids are reused). A shim
             // that is just starting has not written the file yet.
@@ -124,8 +125,8 @@ impl Launcher {
         Ok(Adoption::Unresponsive { observation: unresponsive::build_running_report(&identity), cause })
     }
 
-    /// Returns the home of the running shim of `dir`, or `None` if no shim is running. `lock_was_free` says that no other process
-    /// held the lock in `dir`. Even then a shim might be running, with its lock in a different home.
+    /// Returns the home of this epoch's shim, or `None` if the shim is not running. `lock_was_free` says that no other process
+    /// held the lock in `dir`. Even then the shim might be running: if `dir` is a copy, the shim holds the lock in the original.
     async fn find_shim_home(&self, dir: &Path, lock_was_free: bool) -> Result<Option<PathBuf>, AdoptError> {
         if !lock_was_free {
             return Ok(Some(dir.to_owned()));
@@ -139,8 +140,8 @@ impl Launcher {
                 return Ok(None);
             }
             if let Some(home) = home::find_for_shim(identity.pid) {
-                // A shim with a different home still belongs to this agent, unless another agent is running on the data directory
-                // that contains that home.
+                // If the home is not `dir`, it lies in another data directory. The shim still belongs to this agent, unless
+                // another agent is using that data directory.
                 let is_ours = home::is_same_dir(&home, dir) || !home::is_used_by_an_agent(&home);
                 return if is_ours { Ok(Some(home)) } else { Err(AdoptError::Copied { pid: identity.pid }) };
             }
@@ -154,7 +155,7 @@ impl Launcher {
     /// meanwhile.
     async fn adopt_without_shim(&self, dir: &Path, lock: Option<File>) -> Result<Adoption, AdoptError> {
         let record = match exit::read(dir)? {
-            // The shim might have written the record in a different home. If so, copy its files into `dir`.
+            // If the shim's home is not `dir`, the record might be there. Copy it and the output log into `dir`.
             None => home::import_files(dir, None)?,
             record => record,
         };
@@ -209,8 +210,8 @@ impl Launcher {
     }
 }
 
-/// Makes sure that `dir` has the exit record of an ended runner. The record might be missing because the shim wrote it in a
-/// different home (see [`home`]). `ended` is the runner's last observation.
+/// Makes sure that `dir` has the exit record of an ended runner. The record might be missing because the shim's home, where
+/// the shim wrote it, is not `dir` (see [`home`]). `ended` is the runner's last observation.
 ///
 /// # Errors
 /// Returns any file system error.

@@ -1,4 +1,4 @@
-//! The host agent's control connection to one shim. A *runner* is one command that the cluster runs. Its *shim* is the process
+//! The host agent's control connection to one shim. A *runner* is one program that the cluster runs. Its *shim* is the process
 //! that owns the runner's terminal and keeps running when the host agent restarts.
 //!
 //! A *viewer* is a user's client that is attached to that terminal, and the *driver* is the one viewer that is allowed to type.

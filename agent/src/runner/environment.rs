@@ -1,4 +1,4 @@
-//! Builds the environment variables of a *runner*, a command that the host agent runs for the cluster. There are three groups: a
+//! Builds the environment variables of a *runner*, a program that the host agent runs for the cluster. There are three groups: a
 //! few base variables, the variables that the launch request sets, and the variables that identify the runner. The last group
 //! includes the *epoch*, which is the id of this particular start of the runner.
 

@@ -1,4 +1,4 @@
-//! Freezes and thaws a *runner*, a command that this host runs for the cluster. The processes of a frozen runner do not run until
+//! Freezes and thaws a *runner*, a program that this host runs for the cluster. The processes of a frozen runner do not run until
 //! the runner is thawed or told to terminate. Freezing uses the runner's cgroup if it has one, and SIGSTOP otherwise. The
 //! runner's *shim*, the process that owns its terminal, keeps running.
 

@@ -1,12 +1,13 @@
 //! Finds the *home* of a running shim: the directory in which the shim writes its files. A *shim* is the process that owns the
-//! terminal of one *runner*, a command that the cluster runs. The host agent (the daemon on this host) starts the shims, and they
+//! terminal of one *runner*, a program that the cluster runs. The host agent (the daemon on this host) starts the shims, and they
 //! keep running when the agent exits.
 //!
 //! Each runner has a directory within the agent's data directory, called `dir` below. Normally `dir` is also the shim's home.
 //!
-//! A shim never changes its home, though. If the data directory is moved to another disk or replaced by a backup, the home and
-//! `dir` become two different directories. The home is then found through the lock file that the shim holds open there. While the
-//! runner is running, `dir` gets a symlink to the output log in the home. When the runner ends, the log is copied into `dir`.
+//! If the data directory is moved to another disk or replaced by a backup, a running shim keeps writing to its original
+//! directory. The home and `dir` are then two different directories, and the agent finds the home through the lock file that the
+//! shim holds open in it. While the runner is running, `dir` gets a symlink to the output log in the home. When the runner ends,
+//! the log is copied into `dir`.
 
 use std::fs::{self, File};
 use std::io;
@@ -25,11 +26,12 @@ use crate::shim::wire::EpochStatus;
 /// The suffix that the kernel appends to the name of an open file that was removed.
 const DELETED_SUFFIX: &str = " (deleted)";
 
-/// A moved or restored data directory has an outdated copy of the output log. [`link_log`] gives that copy this name, to make
-/// room for the symlink.
+/// The name to which [`link_log`] renames the log in `dir`, to make room for the symlink. In a moved or restored data directory,
+/// that log is an outdated copy.
 const OUTDATED_LOG: &str = "log.copied";
 
-/// The home of the shim with this pid. `None` if the process has no shim's lock file open, or belongs to another Unix user.
+/// The home of the shim with this pid. `None` if the process does not have a shim's lock file open, or if the process belongs to
+/// another Unix user.
 pub(super) fn find_for_shim(pid: i32) -> Option<PathBuf> {
     let open_files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     open_files.flatten().find_map(|entry| {
@@ -89,8 +91,8 @@ pub(super) fn link_log(dir: &Path, home: &Path) -> io::Result<()> {
 }
 
 /// Copies the output log and the exit record of an ended runner from its shim's home into `dir`, and returns that record. The
-/// exit record says how the runner ended. If the caller already has it, it passes `known_record`; otherwise the record is read
-/// from the home. Returns `None` if the log in `dir` is not a symlink into a home, or if there is no record.
+/// exit record says how the runner ended. A caller that already has the record passes it as `known_record`; otherwise the record
+/// is read from the home. Returns `None` if the log in `dir` is not a symlink into a home, or if there is no record.
 ///
 /// # Errors
 /// File system errors.

@@ -1,5 +1,5 @@
 //! Detects which resource limits this host can enforce, and how it can kill all processes of a runner. This happens when the
-//! *agent*, the host's daemon, starts. A runner is one command that the cluster runs.
+//! *agent*, the host's daemon, starts. A runner is one program that the cluster runs.
 //!
 //! In this file, a *fence* is a kill mechanism: it contains all of a runner's processes so that they can be killed together.
 //! (Elsewhere, the word also means the leader's declaration that runners on an unresponsive host are dead.) There are three
@@ -75,14 +75,14 @@ pub struct HostCapabilities {
 }
 
 impl HostCapabilities {
-    /// Probes the host, and creates the cgroups that this agent will use. `scope` becomes part of their names, so that several
-    /// agents can share a host.
+    /// Probes the host, and creates the cgroups that this agent will use. `scope` is a string that identifies this agent. It
+    /// becomes part of the cgroups' names, so that several agents can share a machine.
     ///
     /// A v2 cgroup that holds processes cannot enable controllers for its children. Therefore, if the agent can write to its
     /// cgroup and is alone in it, the agent moves into a child cgroup and then enables the controllers.
     ///
-    /// Under systemd, the agent does neither. To restart the agent, systemd puts a new process into the service's cgroup. That
-    /// would fail if the cgroup had enabled controllers for its children.
+    /// Under systemd, the agent stays in the service's cgroup and enables no controllers there. To restart the agent, systemd
+    /// must put a new process into that cgroup, which is impossible once the cgroup has enabled controllers for its children.
     #[must_use]
     pub fn prepare(scope: &str) -> Self {
         let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -103,8 +103,8 @@ impl HostCapabilities {
 
     /// Creates the runners' cgroups below the cgroups in `membership`, the text of a `/proc/PID/cgroup` file.
     ///
-    /// `controller_setup` holds the pid of the process to move into a child cgroup, and the v2 controllers to enable (all, if the
-    /// list is empty). They are passed to [`enable_controllers_below`]. With `None`, that step is skipped.
+    /// `controller_setup` holds two arguments for [`enable_controllers_below`]: the pid of the process to move into a child
+    /// cgroup, and the v2 controllers to enable (all, if the list is empty). With `None`, that function is not called.
     fn prepare_in_cgroup(scope: &str, membership: &str, controller_setup: Option<(u32, &[&str])>) -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let is_root = effective_capabilities() & SYS_ADMIN != 0;
@@ -274,16 +274,18 @@ fn add_v1_limit(settings: &mut FenceSettings, dir: &Path, controller: &str, valu
 }
 
 /// Enables the `wanted` controllers (all, if the list is empty) for the children of `parent` and of `parent/name`. To make that
-/// possible, it first moves the process `resident_pid` out of `parent`, into `parent/name/agent`. Does nothing if `parent` holds
-/// other processes too. Runners then get no cgroup v2 limits, but `cgroup.kill` still works.
+/// possible, it first moves the process `resident_pid` out of `parent`, into `parent/name/agent`.
+///
+/// If other processes prevent this by being in `parent` too, the function does nothing. Runners then get no cgroup v2 limits, but
+/// `cgroup.kill` still works.
 fn enable_controllers_below(parent: &Path, name: &str, resident_pid: u32, wanted: &[&str]) {
     let mut controllers = available_controllers(parent);
     controllers.retain(|name| wanted.is_empty() || wanted.contains(&name.as_str()));
     if controllers.is_empty() {
         return;
     }
-    // Every cgroup except the top of the hierarchy has this file. The top cgroup is allowed to hold processes while its children
-    // have controllers, so no process has to move out of it.
+    // Every cgroup except the top of the hierarchy has the file `cgroup.type`. The top cgroup is allowed to hold processes while
+    // its children have controllers, so no process has to move out of it.
     if parent.join("cgroup.type").exists() {
         let resident_pid = resident_pid.to_string();
         let residents = fs::read_to_string(parent.join("cgroup.procs")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Starts shims. A *runner* is a command that this host runs for the cluster, and an *epoch* is one start of a runner. Each epoch
+//! Starts shims. A *runner* is a program that this host runs for the cluster, and an *epoch* is one start of a runner. Each epoch
 //! has its own directory and its own *shim*: the process that owns the runner's terminal. A shim outlives the *agent*, the host's
 //! daemon, in which this code runs.
 //!

@@ -1,4 +1,4 @@
-//! Reads the output of a runner (a command that the cluster runs) from its log files, whether or not the runner is still running.
+//! Reads the output of a runner (a program that the cluster runs) from its log files, whether or not the runner is still running.
 //! The files are written by the *shim*, the small process that owns the runner's terminal.
 //!
 //! The log is split into files called *segments*, each named by the offset of its first byte in the output. Bytes can be missing,
@@ -27,7 +27,8 @@ const QUEUED_RESPONSES_MAX: usize = 8;
 /// delay is acceptable, because users who need output at once can connect to the runner's terminal instead.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A larger `tail_lines` is reduced to this value, because one offset is kept in memory for each line.
+/// The limit on a request's `tail_lines`, which asks for only the last lines of the output. A larger value is reduced to this
+/// limit, because one offset is kept in memory for each line.
 const TAIL_LINES_MAX: u64 = 10_000_000;
 
 /// Streams a runner's recorded output: all of it, or from the line or time that the request names. `dir` is the runner's
@@ -84,7 +85,7 @@ async fn send_output(
                 }
             }
         }
-        // The reader has ended once it has read the end marker, which the shim writes after the last output.
+        // `reader.has_ended()` is true once the reader has reached the end marker, which the shim writes after the last output.
         if is_last_pass || source.reader.has_ended() {
             let (offset, dropped_bytes) = (source.reader.next_offset(), source.take_unreported_missing());
             if dropped_bytes > 0 {
@@ -186,8 +187,7 @@ fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
         for newline in segment_newlines.into_iter().rev() {
             newlines.push_front(newline);
         }
-        // Finding the start of `lines` lines can take `lines + 1` newlines, because the first line begins after the preceding
-        // newline.
+        // Up to `lines + 1` newlines are needed: one at the end of each requested line, and one before the first of these lines.
         if newlines.len() as u64 > lines {
             break;
         }
@@ -205,7 +205,7 @@ fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
 }
 
 /// Returns the offsets of the newlines in the segment that begins at `start`. The next segment begins at `next_start`. The caller
-/// passes `output_end` only for the newest segment. It is then set to the offset after the last byte read.
+/// passes `output_end` only for the newest segment. This function then sets `output_end` to the offset after the last byte read.
 fn newlines_in_segment(
     log_dir: &Path,
     start: u64,

@@ -1,4 +1,4 @@
-//! How the host agent, the daemon on each host, manages its runners. A *runner* is a command that the cluster runs. Each runner
+//! How the host agent, the daemon on each host, manages its runners. A *runner* is a program that the cluster runs. Each runner
 //! has a *shim*, a process that owns the runner's terminal and keeps running when the agent exits. This module starts shims,
 //! *adopts* (takes over) the shims that an earlier agent process started, sends requests to shims, and reads the runners' output
 //! logs.

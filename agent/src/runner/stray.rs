@@ -1,9 +1,9 @@
 //! Finds running shims of which the host agent (the daemon on this host) has no record. A *shim* is the process that owns the
-//! terminal of one *runner* (a command that the cluster runs), and outlives the agent.
+//! terminal of one *runner* (a program that the cluster runs), and outlives the agent.
 //!
 //! The agent's record of a shim is the *identity file* in the runner's directory under `runners_dir`. That file holds the shim's
-//! pid, socket and child process. It can be missing after the agent's data directory was restored from a backup. This module
-//! writes it again, so that the agent can supervise the shim like any other.
+//! pid, socket and child process. The file can be missing after the agent's data directory was restored from a backup. This module
+//! writes the file again, so that the agent can supervise the shim like any other.
 //!
 //! A shim's *home* is the directory in which it was started and still writes its files. Normally that is the runner's directory.
 //! The two differ if the data directory has since been moved or replaced.
@@ -20,8 +20,8 @@ use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
-    /// Writes an identity file under `runners_dir` for every running shim of this agent that has none there. If that fails, the
-    /// shim is left running.
+    /// Writes an identity file under `runners_dir` for each of this agent's running shims whose file is missing there. If a file
+    /// cannot be written, the shim is left running.
     pub fn recover_stray_shims(&self, runners_dir: &Path) {
         for (pid, key, home) in home::running_shims() {
             // `key` identifies one start of a runner, and is the name of the runner's directory.

@@ -1,10 +1,10 @@
-//! Finds and kills the remaining processes of a runner whose shim is dead. A *runner* is a command that the cluster runs, and its
+//! Finds and kills the remaining processes of a runner whose shim is dead. A *runner* is a program that the cluster runs, and its
 //! *shim* is the process that owns its terminal. A [`Leaf`] is the runner's own cgroup, if it has one. A process is identified by
 //! its pid together with its start time in clock ticks since boot.
 //!
-//! An [`Identity`] is what the shim has recorded on disk. `start_ticks` is the shim's start time. `child` and `child_ticks` are
-//! the pid and start time of the command. `incarnation` and `index` are two numbers that form the *epoch*, which tells this start
-//! of the runner from its other starts.
+//! An [`Identity`] is what the shim has recorded on disk. Its field `start_ticks` is the shim's start time. `child` and
+//! `child_ticks` are the pid and start time of the *command*, the runner's program that the shim has started. A runner can be
+//! started several times. Each start is identified by an *epoch*, the pair of `incarnation` and `index`.
 
 use std::fs;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const FORK_DELAY_TICKS_MAX: u64 = 3000;
 pub(super) fn signal_process(pid: i32, start_ticks: u64, signal: Signal) -> bool {
     let Some(process) = Pid::from_raw(pid) else { return false };
     let Ok(pidfd) = pidfd_open(process, PidfdFlags::empty()) else { return false };
-    // A pidfd always refers to the same process, so the signal cannot reach another one that reuses the pid after this check.
+    // The pid could be reused right after `is_alive` has checked it. That is harmless: the pidfd still refers to the original process.
     is_alive(pid, start_ticks) && pidfd_send_signal(pidfd, signal).is_ok()
 }
 
@@ -93,8 +93,8 @@ fn remaining_processes(identity: &Identity, leaf: Option<&Leaf>) -> Vec<i32> {
 /// Unix session with that id is unrelated too.
 fn is_same_command(identity: &Identity, process: Option<&Stat>) -> bool {
     process.is_some_and(|process| match identity.child_ticks {
-        // Older shims did not record the command's start time. A shim forks its command immediately, so use the shim's start
-        // time.
+        // The shims of older releases did not record the command's start time. A shim forks its command immediately, so accept a
+        // process that started shortly after the shim.
         0 => {
             let shim_start = identity.start_ticks;
             (shim_start..=shim_start.saturating_add(FORK_DELAY_TICKS_MAX)).contains(&process.start_ticks)

@@ -1,4 +1,4 @@
-//! Handles a shim that is running but unreachable. A *runner* is a command that the cluster runs. Its *shim* is the process
+//! Handles a shim that is running but unreachable. A *runner* is a program that the cluster runs. Its *shim* is the process
 //! that owns the runner's terminal, and that keeps running when the host agent (this daemon) restarts.
 //!
 //! A shim is unreachable if it was suspended, if it speaks another release's protocol, or if its sockets were removed. The
@@ -22,7 +22,7 @@ const RUNNING_REVISION: u64 = 2;
 pub(super) fn build_running_report(identity: &Identity) -> v1::Observation {
     v1::Observation {
         runner: identity.runner.clone(),
-        // The epoch identifies this start of the runner. It consists of these two numbers.
+        // The epoch identifies this start of the runner.
         epoch: Some(v1::Epoch { incarnation: identity.incarnation, index: identity.index }),
         rev: RUNNING_REVISION,
         state: v1::RunnerState::Running.into(),
@@ -37,7 +37,7 @@ pub(super) fn build_running_report(identity: &Identity) -> v1::Observation {
 impl Launcher {
     /// Ends the runner whose directory is `dir`, without using its shim's socket. Normally this sends SIGTERM, which makes the
     /// shim stop the runner gracefully. With `force` it sends SIGKILL, and the runner's processes die with the shim. Returns
-    /// false if no shim is running. To find out how the runner ended, call [`Launcher::adopt`] afterwards, which inspects the
+    /// false if no shim is running. To find out afterwards how the runner ended, call [`Launcher::adopt`], which inspects the
     /// directory.
     ///
     /// # Errors

@@ -52,7 +52,7 @@ impl RunningZygote {
     fn is_alive(&mut self) -> bool {
         match self {
             Self::Child(child) => matches!(child.try_wait(), Ok(None)),
-            // The zygote sends nothing after its pid, so a read would block for as long as the zygote is alive.
+            // The zygote sends its pid at startup and nothing afterwards. So a read would block for as long as the zygote is alive.
             Self::Service(stream) => stream
                 .get_ref()
                 .try_read(&mut [0])
@@ -159,7 +159,7 @@ impl Zygote {
         let listener = UnixListener::bind(&self.socket)?;
         let child = Command::new(agent_binary)
             .arg0(COMMAND_NAME)
-            // The padding leaves room for each forked shim to overwrite the command line that it inherits.
+            // Each forked shim overwrites the inherited command line in place with its own. The padding makes room for that.
             .args([SUBCOMMAND, &padded_socket_argument(&self.socket)])
             .env_clear()
             .current_dir("/")

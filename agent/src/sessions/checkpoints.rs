@@ -81,8 +81,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `location` names the session (`scope`)
-    /// and the project under which the store keeps the packs.
+    /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `location` says where the store keeps
+    /// the packs: shared packs under the project, and all others under the session's id (`scope`).
     async fn take_and_upload(
         &self,
         gateway: &GatewayClient,
@@ -110,8 +110,8 @@ impl Sessions {
             })
             .await?;
         let Some(mut new_checkpoint) = new_checkpoint else { return Ok(None) };
-        // A work tree that returns to an earlier state produces a pack with the same name again, but the store rejects the name
-        // of a pack that was once discarded. To make the name unique, set its suffix (`copy`) to the current time.
+        // A work tree that returns to an earlier state produces a pack with the same name as before. If the earlier pack was
+        // discarded, the store rejects that name. To make the name unique, set its suffix (`copy`) to the current time.
         for new_pack in new_checkpoint.new_packs.iter_mut().filter(|pack| !pack.shared) {
             let copy = now_ms();
             new_checkpoint
@@ -123,8 +123,8 @@ impl Sessions {
             new_pack.copy = copy;
         }
         if let Err(error) = location.send(gateway, &vault, &new_checkpoint).await {
-            // Nothing will ever refer to this session's uploaded packs, so discard them. The project argument of `names::pack` is
-            // empty because only shared packs use it.
+            // Some new packs might have been uploaded before the failure. Discard those that are not shared, because nothing will
+            // ever refer to them. The project argument of `names::pack` is empty because only shared packs use it.
             for key in new_checkpoint
                 .new_packs
                 .iter()
@@ -144,8 +144,8 @@ impl Sessions {
     /// *Lends* a project's directory: uploads a checkpoint of it for a session that runs on another host, where the directory
     /// does not exist. Returns the checkpoint as JSON.
     pub(crate) async fn store_for_other_host(&self, request: LendStream) -> Result<Vec<u8>, Error> {
-        // An epoch has two parts, the cluster's incarnation and a Raft log index. `pack_epoch` combines them into the single
-        // number that the store uses. It has nothing to do with git packs.
+        // An epoch has two parts, the cluster's incarnation and a Raft log index. `pack_epoch` (unrelated to git packs)
+        // combines them into the single number that the store uses.
         let gateway = self.gateway(&request.session, names::pack_epoch(request.epoch.unwrap_or_default()));
         // The vault is in a temporary session directory named `lent`. The lock allows one request at a time to use it.
         let (owner, lock) = (
@@ -256,8 +256,8 @@ impl SessionRun {
             .sessions
             .take_and_upload(&self.gateway, (&self.session_dir, self.store_location()), checkpoint_source)
             .await?;
-        // A changed work tree always needs a new record. An unchanged one needs it only to make the checkpoint permanent for this
-        // turn, or to mark a rewind (a reset of the work tree to an earlier turn).
+        // A changed work tree always needs a new journal record. An unchanged work tree needs one only to make the checkpoint
+        // permanent for this turn, or to mark a rewind (a reset of the work tree to an earlier turn).
         let is_already_recorded = |record: &CheckpointRecord| {
             reason == CheckpointReason::Work
                 || (record.why != CheckpointReason::Work
@@ -311,8 +311,8 @@ impl SessionRun {
         self.sessions.run_tree_job(move || session_dir.owner.prune(session_dir.vault_dir(), keep)).await.ok();
     }
 
-    /// Uploads whatever the store is missing of the journals and of the newest checkpoint, for example after the cluster was
-    /// restored from a backup (rule S6).
+    /// The store can lack data, for example after the cluster was restored from a backup (rule S6). This method uploads the
+    /// missing parts of the journals. If packs of the newest checkpoint are missing, it takes a new checkpoint.
     pub(super) async fn upload_missing(self: &Arc<Self>) -> Result<(), Error> {
         let (session, current_journal_end) = (
             &self.session_dir.session,
@@ -368,8 +368,8 @@ impl SessionRun {
             ));
         }
         let _guard = self.checkpoint_lock.lock().await;
-        // Find the first permanent checkpoint of `turn` or a later turn (`covers_turn`), and accept it only if it is of `turn`
-        // itself.
+        // Find the first permanent checkpoint of `turn` or a later turn (`covers_turn`), and accept it only if it was taken
+        // for `turn` itself.
         let target_record = self.with_journal(move |session_run, journal| {
             let mut found = None;
             for part in session_run

@@ -1,7 +1,7 @@
 //! Two entry points of `stratavore-agent` that each run in a process of their own. One starts a *coding agent*, such as Claude
 //! Code. The other wraps a command that a user runs with `stratavore exec`.
 //!
-//! A *session* is one conversation of a coding agent, with its files. A *runner* is a command that the cluster runs on a host.
+//! A *session* is one conversation of a coding agent, with its files. A *runner* is a program that the cluster runs on a host.
 //! The *host agent* is the daemon on that host.
 //!
 //! A session's runner starts before the session's files are on the host. The host agent fetches the files, and writes a *plan*
@@ -73,9 +73,9 @@ pub fn run_session() -> ExitCode {
 fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
     let Some(env) = super::proxy::env_without_proxy(&plan) else { return Ok(plan) };
     print_to_stderr(
-        "stratavore: the coding agent is configured with its own API endpoint or network route, so it gets no API key \
-         and its usage is estimated; a key is sent only to an endpoint or HTTP proxy that the session's environment \
-         names, so copy that setting (such as ANTHROPIC_BASE_URL or HTTPS_PROXY) there with `stratavore secrets set`\n",
+        "stratavore: the coding agent's own settings name an API endpoint or HTTP proxy, so it gets no API key \
+         and its usage is estimated; to get a key, name that address in a variable instead, such as with \
+         `stratavore secrets set ANTHROPIC_BASE_URL` or `stratavore secrets set HTTPS_PROXY`\n",
     );
     Err(Command::new(CURRENT_EXE)
         .arg(SESSION)

@@ -38,7 +38,7 @@ pub(super) struct Journal {
     /// Records that are not on disk yet. They stay here if a write fails, as on a full disk.
     unwritten: Vec<u8>,
     /// For each transcript file, by name: how many of its bytes are already in the journals.
-    offsets: BTreeMap<String, u64>,
+    recorded_bytes: BTreeMap<String, u64>,
     /// Parses transcript lines into messages, and keeps a summary of the conversation.
     pub(super) reader: Reader,
     /// The number of turns that have ended, in all runs.
@@ -47,8 +47,8 @@ pub(super) struct Journal {
     pub(super) turns_before: u32,
     /// The newest checkpoint.
     pub(super) newest_checkpoint: Option<CheckpointRecord>,
-    /// The newest permanent checkpoint. A checkpoint that is taken automatically within a turn is temporary: the next checkpoint
-    /// replaces it.
+    /// The newest permanent checkpoint. The other kind is a *temporary* checkpoint, which is taken automatically within a turn
+    /// and is replaced by the next checkpoint.
     pub(super) permanent_checkpoint: Option<CheckpointRecord>,
     /// The most recent earlier run in which the coding agent was started.
     pub(super) previous_run: Option<PreviousRun>,
@@ -60,7 +60,7 @@ pub(super) struct Journal {
 #[derive(Debug, Clone)]
 pub(super) struct PreviousRun {
     pub(super) epoch: u64,
-    /// The id of the runner that ran the coding agent. A *runner* is a command that the cluster runs on a host.
+    /// The id of the runner that ran the coding agent. A *runner* is a program that the cluster runs on a host.
     pub(super) runner: String,
     /// Whether the coding agent was stopped within a turn, or `None` if the run's journal has no `Record::End`.
     pub(super) stopped_within_turn: Option<bool>,
@@ -77,7 +77,7 @@ impl Journal {
             kind,
             length: 0,
             unwritten: Vec::new(),
-            offsets: BTreeMap::new(),
+            recorded_bytes: BTreeMap::new(),
             reader: Reader::new(kind),
             turns: 0,
             turns_before: 0,
@@ -87,7 +87,8 @@ impl Journal {
             has_end: false,
         };
         // `plan.parts` lists the journals of the earlier runs, each with the offset at which the next run resumed. Records after
-        // that offset are not part of the conversation. They can come from a run that kept going after the session had moved.
+        // that offset are not part of the conversation. Such records can come from a run that kept going after the session had
+        // moved to another host.
         for part in &plan.parts {
             let mut earlier = PreviousRun {
                 epoch: part.epoch,
@@ -100,17 +101,17 @@ impl Journal {
                 match &record {
                     Record::Begin(begin) => earlier.runner.clone_from(&begin.runner),
                     // A run writes its first `Totals` record near the end of its preparation, before the coding agent starts. A
-                    // run that got this far counts as having started the coding agent.
-                    // Epoch 0 is not a run: its journal holds the data with which the session was created.
+                    // run that got this far counts as having started the coding agent. The exception is epoch 0, which is not a
+                    // run: its journal holds the data with which the session was created.
                     Record::Totals(_) => coding_agent_has_run = part.epoch > 0,
                     Record::End { cut: stopped_within_turn, by_itself } => {
                         earlier.stopped_within_turn = Some(*stopped_within_turn);
                         earlier.exited_by_itself = *by_itself;
                     }
-                    // Compute the size that each transcript has after `restore_transcripts` has rebuilt it. That function
-                    // writes the text of every line, followed by a newline.
+                    // `restore_transcripts` writes this line and a newline back to the transcript. Count those bytes, so that
+                    // this run does not record the line again.
                     Record::Line { file, text, .. } => {
-                        *journal.offsets.entry(file.clone()).or_default() += text.len() as u64 + 1
+                        *journal.recorded_bytes.entry(file.clone()).or_default() += text.len() as u64 + 1
                     }
                     _ => {}
                 }
@@ -126,7 +127,7 @@ impl Journal {
         journal.length =
             for_each_record(session_dir, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
                 if let Record::Line { file, end: offset_after_line, .. } = &record {
-                    journal.offsets.insert(file.clone(), *offset_after_line);
+                    journal.recorded_bytes.insert(file.clone(), *offset_after_line);
                 }
                 journal.apply(record);
                 Ok(())
@@ -206,7 +207,7 @@ impl Journal {
         self.sync()?;
         // The transcripts are in the coding agent's home directory. `owner` accesses them under the Unix account that owns them.
         for (name, length) in session_dir.owner.transcripts(self.kind, session_dir.coding_agent_home())? {
-            let mut end = self.offsets.get(&name).copied().unwrap_or(0);
+            let mut end = self.recorded_bytes.get(&name).copied().unwrap_or(0);
             if length <= end {
                 continue;
             }
@@ -235,7 +236,7 @@ impl Journal {
     /// is queued too. `end` is the offset after the line in `file`.
     fn add_transcript_line(&mut self, file: &str, end: u64, text: String) {
         let entries = self.reader.read(file, text.as_bytes());
-        self.offsets.insert(file.into(), end);
+        self.recorded_bytes.insert(file.into(), end);
         Record::Line { file: file.into(), end, text }.write(&mut self.unwritten);
         entries
             .into_iter()

@@ -108,12 +108,12 @@ pub(super) fn install_memory(
     // `local_change` is what this host has not uploaded yet. `local_memory` holds the text of the files that are in the folder
     // now. If a file can no longer be shared (see `shareable_text`), `local_memory` holds the text that was last shared.
     let (local_change, local_memory) = changed_memory(dir.clone(), record_path.clone(), Vec::new())?;
-    // A file that cannot be shared is the only copy of its text, so it is neither overwritten nor removed.
-    // The record file keeps the text that was last shared. That text is the basis for finding changes when the file becomes
-    // shareable again.
+    // A file that cannot be shared is the only copy of its text, so it must be neither overwritten nor removed. Leave it out of
+    // `stored.files` and `shareable`, which decide below what is written and what is removed.
     stored.files.retain(|name, _| !is_unshareable(&dir, name));
     let (unshareable, shareable): (Files, Files) =
         local_memory.files.into_iter().partition(|(name, _)| is_unshareable(&dir, name));
+    // For such a file, the record keeps the text that was last shared, to compare with when the file becomes shareable again.
     let files = stored.files.clone().into_iter().chain(unshareable).collect();
     let new_record = serde_json::to_vec(&StoredMemory { order: stored.order, files })?;
     // From here on, `stored` is what the folder must contain. The new record omits `local_change`, so that the next upload still

@@ -1,5 +1,5 @@
-//! Reports to the cluster what the sessions of this host have spent on model requests, and fetches how much they are allowed to
-//! spend.
+//! Reports to the cluster what the sessions of this host have spent on model requests, and fetches how much the sessions are
+//! allowed to spend.
 //!
 //! A session's coding agent runs in a *runner*, a process that the cluster has started. Its model requests go through the host's
 //! model proxy, a separate process. The proxy has a directory for each runner, called the runner's *route*. If the route is
@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 use super::{Error, Sessions, lock_ignoring_poison, now_ms, proxy, run_blocking};
 use crate::clock::boottime_ms;
 
-/// The longest time between two reports, and so the delay before a changed budget or price is noticed.
+/// The longest time between two reports. A changed budget or price reaches this host with the answer to the next report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the host agent checks whether a model request is waiting for a grant.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,8 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch of reports is complete once it has this size.
 const BATCH_BYTES: usize = 64 * 1024;
-/// A session that waits at a model provider's rate limit shows when the wait will end. That time is updated only if it has moved
-/// by at least this much, because each update is an entry in the Raft log.
+/// While a session waits at a model provider's rate limit, its status shows when the wait will end. Each update of the status
+/// costs an entry in the Raft log, so a change of the end time is ignored if it is smaller than this constant.
 const END_TIME_TOLERANCE_MS: u64 = 2000;
 
 #[derive(Debug)]
@@ -67,8 +67,8 @@ impl Meter {
         }
     }
 
-    /// Records the token counts from the session's transcripts. They serve as an estimate of the usage if the requests bypass the
-    /// proxy. This is called before the coding agent starts and after each of its turns. It blocks.
+    /// Records the token counts from the session's transcripts. The counts serve as an estimate of the usage if model requests
+    /// bypass the proxy. This function blocks. It is called before the coding agent starts and after each of the agent's turns.
     pub(super) fn record_transcript_usage(&self, runner: &str, summary: &SessionSummary) -> io::Result<()> {
         let usage = Usage {
             input: summary.input_tokens,
@@ -80,9 +80,10 @@ impl Meter {
             .inspect(|()| self.wake.notify_one())
     }
 
-    /// If the proxy is holding back a request of this runner, returns the activity, detail and end time to show for the session.
-    /// They replace the coding agent's own status, which only says that it is working. The activity is "parked" if a budget is
-    /// used up, and "throttled" at a rate limit. `shown_until_ms` is the end time that is currently shown.
+    /// If the proxy is holding back a request of this runner, returns the status to show for the session: an activity, an
+    /// explanation, and the time at which the wait ends (0 if unknown). The coding agent's own status would only say "working".
+    /// The activity is "parked" if a budget is used up, and "throttled" at a rate limit. `shown_until_ms` is the end time that is
+    /// currently shown.
     pub(super) fn held_request_status(
         &self,
         runner: &str,
@@ -203,8 +204,8 @@ fn build_batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
             ));
             bytes = 0;
         }
-        // `ports` holds the network ports that are reserved for each runner. A runner's entry is removed only when the host agent
-        // has finished all work for that runner.
+        // `ports` holds the network ports that are reserved for each runner. The host agent removes a runner's entry only after
+        // finishing all work for that runner, so a missing entry shows that the runner has ended.
         let has_ended = !lock_ignoring_poison(&sessions.ports).contains_key(&runner);
         let report = reporter
             .build_report(has_ended)

@@ -1,5 +1,5 @@
 //! Runs the sessions of coding agents, such as Claude Code, on this host. This code is part of the host agent, the daemon that
-//! supervises the host's *runners* (the commands that the cluster runs).
+//! supervises the host's *runners* (the programs that the cluster runs).
 //!
 //! A *session run* is one start of a session on this host, and is identified by its *epoch*. For each run, the host
 //! agent downloads the session's files and takes checkpoints (snapshots) of the work tree. It also copies the coding agent's
@@ -81,7 +81,7 @@ pub(crate) struct Sessions {
     accounts: Accounts,
     /// The current connection to a node.
     node_connection: watch::Sender<Option<quinn::Connection>>,
-    /// Set while the host is idle. It then asks the cluster less often which sessions were deleted.
+    /// Set while the host is idle. The host agent then makes fewer of its periodic queries for deleted sessions.
     should_reduce_traffic: AtomicBool,
     /// The sessions' summaries (activity, title and so on) that have not been sent to the cluster yet. A queued summary is called
     /// a note.
@@ -97,15 +97,15 @@ pub(crate) struct Sessions {
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The session runs whose coding agent is running, by session id.
     active_runs: Mutex<BTreeMap<String, Arc<SessionRun>>>,
-    /// The first port in the block of each unfinished session run, by runner.
+    /// Each unfinished session run has a block of ports. This maps the run's runner to the first port of the block.
     ports: Mutex<BTreeMap<String, u16>>,
     /// The rank of each unfinished session run, by runner. If memory runs short, the run with the lowest rank is *parked* first:
     /// it is stopped, and the cluster resumes the session later.
     parking_ranks: Mutex<BTreeMap<String, pressure::ParkingRank>>,
     /// The permits for [`Self::run_tree_job`].
     tree_jobs: Semaphore,
-    /// Prevents the removal of a session's directory while a new run saves its [`RunPlan`] (the data that the run needs to
-    /// start) there. The run takes the read lock, and the cleanup task takes the write lock.
+    /// A new run saves its [`RunPlan`] (the data that it needs to start) in the session's directory. This lock keeps the
+    /// directory from being removed meanwhile. The run takes the read lock, and the cleanup task takes the write lock.
     removal_lock: tokio::sync::RwLock<()>,
     /// The tasks that manage the session runs.
     session_runs: TaskTracker,
@@ -196,8 +196,8 @@ impl Sessions {
         start: &mut v1::RunnerStart,
     ) -> Result<Option<u32>, Error> {
         let account = self.unix_account_for(&start.person, start.isolated).await?;
-        // `point_at_proxy` replaces the real API keys with encrypted ones, so that model requests must go through this host's
-        // proxy. Both arms call it; the first does so through `begin_run`.
+        // Both arms call `point_at_proxy`, the first through `begin_run`. If the runner uses this host's model proxy, that call
+        // replaces the real API keys with encrypted ones, so that model requests must go through the proxy.
         match start.session.clone() {
             Some(spec) => self.begin_run(key, start, &spec, account.as_ref()).await?,
             None => drop(self.point_at_proxy(key, start, account.as_ref()).await?),
@@ -223,8 +223,8 @@ impl Sessions {
         account: Option<&Account>,
     ) -> Result<(), Error> {
         let session_dir = SessionDir::new(self.registry.data_dir(), &spec.id)?.for_account(account);
-        // An epoch is a position in the Raft log: the cluster's incarnation, which each restore or forced recovery raises, and a
-        // log index. The store needs the two packed into one number.
+        // An epoch has two parts: a Raft log index, and the cluster's incarnation (a counter that each restore or forced
+        // recovery raises). The store needs both parts packed into one number.
         let epoch = names::pack_epoch(key.epoch().into());
         let (port, is_new_run) = self.reserve_ports(key, &spec.id)?;
         let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
@@ -318,7 +318,7 @@ impl Sessions {
         Arc::clone(locks.entry(name.to_owned()).or_default())
     }
 
-    /// A client for the calls of one session run to the *gateway*, the node that this host is connected to.
+    /// Returns a client through which one session run calls the *gateway*, the node that this host is connected to.
     fn gateway(&self, session: &str, epoch: u64) -> GatewayClient {
         GatewayClient::new(self.node_connection.subscribe(), session, epoch)
     }

@@ -42,8 +42,8 @@ impl NoteQueue {
         let (wake_on_drop, handled) = oneshot::channel();
         let note = SessionNote {
             session: session.into(),
-            // An epoch is a position in the Raft log, and consists of two numbers. The `u64` packs them together, whereas the
-            // protobuf message has a field for each.
+            // An epoch consists of two numbers. The argument `epoch` packs them into one `u64`, whereas the protobuf message has a
+            // field for each.
             epoch: Some(names::unpack_epoch(epoch)),
             summary: Some(summary),
         };
@@ -70,7 +70,8 @@ pub(super) async fn send_queued_notes(sessions: Arc<Sessions>) {
     // empty and 0 here, because these calls are not made for one particular session.
     let gateway = sessions.gateway("", 0);
     loop {
-        // `pending_summaries` is the `NoteQueue`. The senders are dropped at the end of this iteration, after the call.
+        // `pending_summaries` is the `NoteQueue`. The senders in `_wake_on_drop` are dropped at the end of this iteration, so
+        // `submit` returns only after the call to the gateway.
         let (notes, _wake_on_drop) = sessions.pending_summaries.take_batch();
         if notes.is_empty() {
             sessions.pending_summaries.has_notes.notified().await;

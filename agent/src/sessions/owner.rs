@@ -1,7 +1,9 @@
-//! The operations that the host agent (this daemon) performs on files that a runner can change. A *runner* is a command that this
-//! host runs for the cluster, and each operation is called a *job*. If the runner is isolated under its own Unix account, a
-//! [`worker`](super::worker) process performs the job under that account, so that the runner gains no access by planting
-//! symlinks. Otherwise this process performs the job. All functions here block.
+//! The operations that the host agent (this daemon) performs on files that a runner can change. A *runner* is a program that this
+//! host runs for the cluster, and each operation is called a *job*. All functions here block.
+//!
+//! A runner can be isolated under a separate Unix account. Such a runner could plant a symlink to make the host agent touch files
+//! that the runner must not access. So a [`worker`](super::worker) process performs its jobs, under the runner's account. For any
+//! other runner, the host agent performs the jobs itself.
 //!
 //! Some jobs concern the coding agent, such as Claude Code, that the runner runs. In those jobs, `kind` says which coding agent
 //! it is, and `dir` is the directory with the coding agent's own files. A *session* is the coding agent's conversation together
@@ -135,7 +137,7 @@ pub(super) struct CheckpointSource {
     pub(super) base: Option<Checkpoint>,
     /// The newest checkpoint, whether permanent or temporary.
     pub(super) last: Option<Checkpoint>,
-    /// Changed files that contain one of these values are left out.
+    /// A changed file is left out of the checkpoint if it contains one of these values.
     pub(super) secrets: Vec<String>,
 }
 
@@ -173,7 +175,7 @@ fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
 }
 
 /// Lists the questions that the coding agent has asked a person. `known_keys` identifies the questions that the caller has
-/// already read.
+/// already read. These are listed too, but their text is left out.
 fn questions(kind: Kind, dir: PathBuf, known_keys: Vec<String>) -> Result<Vec<QuestionState>, Error> {
     Ok(questions::list(kind, &dir, &known_keys))
 }
@@ -187,8 +189,8 @@ fn forget_question(dir: PathBuf, question_key: String) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds a question to those that [`questions()`] lists. It tells people that the coding agent is waiting at a dialog that appears
-/// only on its terminal.
+/// Adds a question to those that [`questions()`] lists. The added question tells people that the coding agent is waiting at a
+/// dialog that appears only on its terminal.
 fn post_terminal_question(dir: PathBuf, description: String) -> Result<(), Error> {
     questions::post_terminal_question(&dir, &description).map_err(|error| Error::Failed(error.to_string()))
 }

@@ -1,7 +1,7 @@
 //! Prepares one run of a session, by bringing the conversation, the user's settings and the work tree to this host.
 //!
 //! A *session* is one conversation of a coding agent, such as Claude Code, together with its files. A *turn* is one message to
-//! the coding agent and all the work that it does in response. The coding agent runs as a *runner*, a command that the cluster
+//! the coding agent and all the work that it does in response. The coding agent runs as a *runner*, a program that the cluster
 //! supervises. Each start of the runner is a *run* of the session, and is identified by a number, its *epoch*. A session outlives
 //! its runners: if its runner has ended, resuming the session creates a new one.
 //!
@@ -9,8 +9,8 @@
 //! the files). The cluster's nodes keep both in their *store*. The preparation fills in the run's *plan*, a file that says how to
 //! start the coding agent.
 //!
-//! If the host agent (this daemon) is killed during the preparation, it starts over after its restart. Each step must therefore
-//! be safe to repeat.
+//! The host agent (this daemon) can be killed in the middle of a preparation. It then repeats the whole preparation when it
+//! restarts, so each step must be safe to repeat.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -158,7 +158,7 @@ impl Preparation<'_> {
     async fn prepare_tree(&mut self, journal: &Journal) -> Result<bool, Error> {
         let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
         // `workspace` says where the tree comes from. `Path` means that the session works directly in the project's directory.
-        // That is also the default here, unless the session runs under a separate Unix account (`plan.account`).
+        // `Unspecified` counts as `Path`, unless the session runs under a separate Unix account (`plan.account`).
         let uses_project_dir = workspace == Workspace::Path
             || (workspace == Workspace::Unspecified && self.plan.account.is_none());
         let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
@@ -183,8 +183,8 @@ impl Preparation<'_> {
         self.warn_of_lost_changes(journal);
         // Use the newest checkpoint if there is one. Otherwise the tree comes from the project's directory, or starts empty.
         match journal.newest_checkpoint.clone() {
-            // Only the session's first run creates its git branch. A first run already has a checkpoint if, for example, the
-            // session is a fork of another, or its files were uploaded by `launch --from`.
+            // Even a session's first run can have a checkpoint, for example if the session is a fork of another, or if
+            // `launch --from` uploaded its files. Only the first run creates the session's git branch.
             Some(newest) => {
                 self.restore(newest.checkpoint, previous_epoch.is_none().then_some(branch)).await?
             }
@@ -195,7 +195,7 @@ impl Preparation<'_> {
                 self.gateway
                     .status_writer
                     .write_line(&format!("this host has no {}: fetching it", project_dir.display()));
-                // `Borrow` asks the cluster for a checkpoint of the project's directory.
+                // `Borrow` asks the cluster for a checkpoint of the project's directory from another host.
                 let checkpoint: Checkpoint =
                     serde_json::from_slice(&self.gateway.call_with_retry(Call::Borrow(true)).await?.data)?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
@@ -206,7 +206,7 @@ impl Preparation<'_> {
                     checkpoint,
                 })));
             }
-            // Work directly in the project's directory if that was chosen above, or if a copy of it would contain credentials.
+            // Work directly in the project's directory if `workspace` says so, or if a copy of the directory would contain credentials.
             None if uses_project_dir || self.sessions.check_excludes_credentials(&project_dir).is_err() => {
                 self.plan.start.tree = project_dir;
                 return Ok(false);
@@ -225,7 +225,7 @@ impl Preparation<'_> {
                 })?;
             }
         }
-        // The project's configuration file in the tree can specify a setup step.
+        // The project's configuration file in the tree can name a shell command (`setup`) to run before the coding agent starts.
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         match run_blocking(move || owner.settings(tree)).await {
             Ok(settings) => self.plan.setup = settings.setup,
@@ -348,9 +348,9 @@ impl Preparation<'_> {
         let Some(previous_run) = journal.previous_run.as_ref().filter(|_| start.own_id.is_some()) else {
             return;
         };
-        // `plan.runner` is the runner's id followed by its epoch. `start.message` is the first message for the coding agent. If
-        // this run is a restart of the previous run's runner, the message has been sent already.
+        // `plan.runner` is the runner's id followed by its epoch, whereas `previous_run.runner` is only an id.
         let is_same_runner = self.plan.runner.starts_with(&previous_run.runner);
+        // `start.message` is the first message for the coding agent. A restarted runner has already sent it in an earlier run.
         if is_same_runner {
             start.message = None;
         }

@@ -1,4 +1,4 @@
-//! Handles memory pressure on this host. A *runner* is a command that the cluster runs on a host. A *session* is a conversation
+//! Handles memory pressure on this host. A *runner* is a program that the cluster runs on a host. A *session* is a conversation
 //! of a coding agent, such as Claude Code, that runs in a runner.
 //!
 //! When memory is low, the host agent (this daemon) tells the cluster, which then starts no new runners here. When memory is
@@ -33,8 +33,8 @@ const EXIT_REASON: &str = "memory_pressure";
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// Pressure is still reported for this long after memory was last low. The cluster first tries to resume a parked session within
-/// this time. This host is then still closed to new runners, so the attempt goes to another host.
+/// Pressure is still reported for this long after memory was last low. That keeps this host closed to new runners until after
+/// the cluster's first attempt to resume a parked session, so that the attempt goes to another host.
 const PRESSURE_DURATION: Duration = Duration::from_secs(10);
 /// How long to wait for a parked session to stop before parking the next session.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

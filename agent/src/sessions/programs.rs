@@ -35,8 +35,9 @@ fn find_executable(program: &str) -> Option<Executable> {
     })
 }
 
-/// Returns the features that can be determined without running a program. Two are fixed: the host agent can run coding-agent
-/// sessions, and it can read a project's `.stratavore.yaml`. The others name the installed coding agents, without their versions.
+/// Returns the features that can be determined without running a program. Two are always present: `sessions` says that the host
+/// agent can run coding-agent sessions, and `project-file` says that it can read a project's `.stratavore.yaml`. The other features
+/// name the installed coding agents, without their versions.
 pub(crate) fn basic_features() -> Vec<String> {
     let installed =
         stratavore_adapter::KNOWN_PROGRAMS.iter().filter(|program| find_executable(program).is_some());

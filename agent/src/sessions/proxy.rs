@@ -1,4 +1,4 @@
-//! Points *runners* (the commands that the cluster runs) at the model proxy. The proxy is a process on this host that forwards
+//! Points *runners* (the programs that the cluster runs) at the model proxy. The proxy is a process on this host that forwards
 //! the runners' requests to a model provider. It counts the usage, and hides the real API keys from the runners. This file also
 //! tells the proxy when a runner has ended.
 //!
@@ -20,7 +20,8 @@ use stratavore_journal::names;
 use stratavore_proto::v1;
 pub use stratavore_proxy::watchdog::SUBCOMMAND;
 use stratavore_proxy::{
-    Dir, Provider, Route, Variables, choose_accounts, is_credential_variable, take_explicit_logins, watchdog,
+    Dir, Provider, Route, Variables, choose_pool_logins, is_credential_variable, take_explicit_logins,
+    watchdog,
 };
 
 use super::owner::Access;
@@ -51,22 +52,22 @@ pub fn main() -> ExitCode {
     watchdog::main(must_refuse)
 }
 
-/// Whether the proxy must refuse the requests of a runner. It must if the runner has ended, or has passed its deadline for
-/// running without contact with the cluster (rule S8 in docs/protocol.md). This reads the files of the runner's *shim* (its
-/// supervising process), so it works while the host agent is down.
+/// Whether the proxy must refuse the requests of a runner. A runner's *deadline*, if it has one, limits how long it may run
+/// without contact with the cluster. The proxy refuses a runner that has ended or is past its deadline (rule S8 in docs/protocol.md).
+/// This function reads the files of the runner's *shim* (its supervising process), so it works while the host agent is down.
 fn must_refuse(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC_ROUTE_PREFIX) {
         return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
     }
     let runner_dir = dir.0.join("../runners").join(runner);
-    // A passed deadline is ignored if the shim writes elsewhere. That happens when the host agent's data directory was replaced
-    // by a copy: the shim keeps updating the original, so the deadline in the copy is out of date.
+    // If the host agent's data directory was replaced by a copy, the shim keeps writing to the original directory. The deadline
+    // in the copy is then out of date, so it is ignored.
     !runner_dir.exists()
         || matches!(exit::read(&runner_dir), Ok(Some(_)))
         || (deadline::has_passed(&runner_dir) && !shim_writes_elsewhere(&runner_dir))
 }
 
-/// If a runner needs the proxy, ensures that it is running and uses the same binary as this host agent.
+/// Ensures that the proxy is running and uses the same binary as this host agent. Does nothing if no runner needs the proxy.
 pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
     let _guard = lock_ignoring_poison(&STARTING);
     // Runners already have the proxy's port in their environment, so a new proxy must listen on the same port.
@@ -138,13 +139,13 @@ impl Client {
     }
 }
 
-/// A client's final environment, and the names of the logins in it that were taken from pools. Real keys can remain in it if the
-/// route is not proxied, or if the user gave them with `-e` (see `set_up_route`).
+/// A client's final environment, and the names of the variables that hold a login from a pool. Real keys can remain in the
+/// environment if the route is not proxied, or if the user gave them with `-e` (see `set_up_route`).
 type EnvAndPoolLogins = (Vec<v1::EnvVar>, Vec<String>);
 
 impl Sessions {
-    /// Sets up the runner's route if it needs one, and adapts the environment of `start` to it. Returns the names of the
-    /// variables that now hold a login from a pool. The call is idempotent.
+    /// Sets up the runner's route if it needs one, and changes `start.env` to use the route. Returns the names of the variables
+    /// that now hold a login from a pool. The call is idempotent.
     pub(super) async fn point_at_proxy(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -172,8 +173,8 @@ impl Sessions {
         Ok(logins)
     }
 
-    /// Sets up a route for `stratavore exec` if it needs one. Returns the command's environment, and a file that keeps the route
-    /// valid while it is open.
+    /// Sets up a route for `stratavore exec` if it needs one. Returns the command's environment, and a locked file. The route is
+    /// valid until that file is closed.
     pub(super) async fn point_exec_at_proxy(
         self: &Arc<Self>,
         client: Client,
@@ -220,14 +221,15 @@ impl Sessions {
     fn set_up_route(&self, client: Client) -> io::Result<EnvAndPoolLogins> {
         let (data, dir, known_provider) = (self.registry.data_dir(), &self.meter.dir, provider(client.kind));
         let mut env: Variables = client.env.iter().map(|var| (var.name.clone(), var.value.clone())).collect();
-        // A program without a known provider might ignore the proxy's URL. Unless it is isolated, it therefore gets the logins
-        // that the user gave with `-e` unchanged. They are taken out of `env` here, and put back at the end.
+        // A program without a known provider might ignore the proxy's URL, and would then need real keys. So the logins that the
+        // user gave with `-e` are taken out of `env` here, and put back unchanged at the end. This is not done for an isolated
+        // program, which must never get a real key.
         let explicit_logins = match (known_provider, &client.account) {
             (None, None) => take_explicit_logins(&mut env, client.explicit_logins()),
             _ => Variables::new(),
         };
         // This replaces each pool in `env` by one of its logins. "Accounts" here means provider accounts, not Unix accounts.
-        let pool_logins = choose_accounts(&mut env, &client.session);
+        let pool_logins = choose_pool_logins(&mut env, &client.session);
         let host_keys = if known_provider.is_some() {
             read_host_keys(&data.root().join(KEYS_DIRECTORY))?
         } else {
@@ -302,15 +304,18 @@ fn read_host_keys(dir: &Path) -> io::Result<Variables> {
         .collect()
 }
 
-/// If the coding agent's own settings select an endpoint or an HTTP proxy, returns this process's environment without the
-/// variables that point at the model proxy. This is called inside the runner, after those settings have been installed.
+/// A coding agent's own settings can bypass the model proxy, by selecting an API endpoint or an HTTP proxy. In that case, this
+/// function returns the current process's environment without the variables that point at the model proxy. It is called inside
+/// the runner, after the settings have been installed.
 pub(super) fn env_without_proxy(plan: &RunPlan) -> Option<Variables> {
     let known_provider = provider(plan.start.kind)?;
     let mut env = std::env::vars().collect();
-    // If `env` does not point at the model proxy, there is nothing to undo, and `?` returns `None`.
-    let original_env_had_endpoint = known_provider.had_endpoint_url(&env)?;
-    // An endpoint in the original environment takes precedence over one in the settings.
-    let settings_bypass_proxy = stratavore_adapter::has_own_route(&plan.start, original_env_had_endpoint);
+    // When `env` was pointed at the model proxy, its previous endpoint URL (if any) was saved in another variable. If `env` was
+    // never pointed at the proxy, there is nothing to undo, and `?` returns `None`.
+    let has_previous_endpoint = known_provider.had_endpoint_url(&env)?;
+    // That previous endpoint takes precedence over one in the settings.
+    let settings_bypass_proxy =
+        stratavore_adapter::has_own_endpoint_or_proxy(&plan.start, has_previous_endpoint);
     settings_bypass_proxy.then(|| {
         known_provider.undo_route(&mut env);
         env

@@ -30,12 +30,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The shortest time between two checks, so that a flood of wakeups costs little.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
-/// The delay before asking the node again, after it has returned no update or did not know a question.
+/// The delay before calling the cluster's node again, after the node has returned no updates or has not recognised a question.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The delay after an error, such as the cluster's refusal of a question.
 const ERROR_DELAY: Duration = Duration::from_secs(10);
-/// If a coding agent waits this long and the files contain no question, it is assumed to show a dialog that appears only on its
-/// terminal.
+/// Some dialogs of a coding agent appear only on its terminal, and not in the files. Such a dialog is assumed to be open once the
+/// coding agent has waited this long with no question in the files.
 const DIALOG_DELAY: Duration = Duration::from_secs(10);
 /// The time limit for sending the last receipts after the coding agent has ended.
 const LAST_RECEIPTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -161,7 +161,7 @@ impl Forwarder<'_> {
     }
 
     /// Runs a blocking operation on the coding agent's home directory, as the Unix account that owns the files.
-    async fn with_files<T: Send + 'static>(
+    async fn run_as_file_owner<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Owner, std::path::PathBuf) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
@@ -191,7 +191,7 @@ impl Forwarder<'_> {
                     key.clone(),
                     Answer { choice: update.choice.map(|index| index as usize), text: update.text },
                 );
-                self.with_files(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
+                self.run_as_file_owner(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
             }
             self.sent.entry(key).and_modify(|sent| sent.is_delivered = true);
         }
@@ -202,7 +202,8 @@ impl Forwarder<'_> {
     async fn forward_changes(&mut self) -> Result<(), Error> {
         let (kind, keys) = (self.session_run.plan.start.kind, Vec::from_iter(self.sent.keys().cloned()));
         let sent_keys = keys.clone();
-        let mut states = self.with_files(move |owner, dir| owner.questions(kind, dir, sent_keys)).await?;
+        let mut states =
+            self.run_as_file_owner(move |owner, dir| owner.questions(kind, dir, sent_keys)).await?;
         let vanished_keys: Vec<_> =
             keys.into_iter().filter(|key| states.iter().all(|state| state.key != *key)).collect();
         states.extend(vanished_keys.into_iter().map(|key| QuestionState {
@@ -210,13 +211,14 @@ impl Forwarder<'_> {
             question: None,
             receipt: Some(Receipt::Withdrawn),
         }));
-        // `is_running` must be checked after the files were read. A coding agent that is being stopped drops its questions. They
-        // must not count as withdrawn or answered, because the cluster closes them itself when the run ends.
+        // A coding agent that is being stopped drops its questions. They must not count as withdrawn or answered, because the
+        // cluster closes them itself when the run ends. `is_running` is checked after the files were read, so that it also
+        // detects a stop that began during the read.
         let is_running = self.session_run.is_running();
         let mut outcome = self.detect_dialog(is_running && states.is_empty()).await;
         for QuestionState { key, question, receipt } in states {
-            // Whether the receipt proves a real answer, so that it cannot be a side effect of stopping the coding agent. `Taken`
-            // means that the inbox's answer took effect.
+            // Whether the receipt proves that the question was answered. Any other receipt might be a side effect of stopping the
+            // coding agent. `Taken` means that the inbox's answer took effect.
             let proves_answer = |receipt: &Receipt| match receipt {
                 Receipt::Taken => true,
                 Receipt::Terminal { choice, text } => !choice.is_empty() || !text.is_empty(),
@@ -244,7 +246,7 @@ impl Forwarder<'_> {
         if let Some(waiting_for) =
             waiting_for.filter(|_| self.dialog_since.is_some_and(|since| since.elapsed() > DIALOG_DELAY))
         {
-            self.with_files(move |owner, dir| owner.post_terminal_question(dir, waiting_for)).await?;
+            self.run_as_file_owner(move |owner, dir| owner.post_terminal_question(dir, waiting_for)).await?;
             self.wake.notify_one();
         }
         Ok(())
@@ -303,7 +305,7 @@ impl Forwarder<'_> {
         let receipt = QuestionReceipt { key: key.clone(), outcome: outcome.into(), choice, text };
         Box::pin(self.session_run.gateway.call_with_retry(Call::Receipt(receipt))).await?;
         self.remove_sent(&key);
-        self.with_files(move |owner, dir| owner.forget_question(dir, key)).await
+        self.run_as_file_owner(move |owner, dir| owner.forget_question(dir, key)).await
     }
 
     fn remove_sent(&mut self, key: &str) {

@@ -1,4 +1,4 @@
-//! Lets a *runner* (a command that the cluster runs on this host) call the cluster's API without credentials of its own.
+//! Lets a *runner* (a program that the cluster runs on this host) call the cluster's API without credentials of its own.
 //! `stratavore mcp` uses this when it is started inside a runner. The host agent, which is this daemon, accepts the runner's
 //! gRPC calls on a local socket, checks which runner is calling, and forwards the calls to a node together with the runner's
 //! id. The node decides what that runner is allowed to request.

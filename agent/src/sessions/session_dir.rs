@@ -1,7 +1,7 @@
-//! A session's directory on a host, and the plan that the directory holds for each run of the session.
+//! A session's directory on a host. For each run of the session, the directory holds a *plan*: what the run needs to start.
 //!
 //! A *session* is one conversation with a coding agent, such as Claude Code. A *run* is one start of the session, and is
-//! identified by a number, its *epoch*. A *runner* is the command that the cluster launches to carry out a run. A run's
+//! identified by its *epoch*. A *runner* is the program that the cluster launches to carry out a run. A run's
 //! *journal* is an append-only log of the conversation and of the *checkpoints*, which are snapshots of the work tree. The
 //! *host agent* (this daemon) uploads journals and checkpoints to the *session store*, the replicated storage on the cluster's
 //! nodes.
@@ -49,9 +49,10 @@ pub(super) struct SessionDir {
 /// What a run of a session needs to start, and how far it has got. It contains no secret.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct RunPlan {
-    /// The runner's id and this run's epoch, as [`RunnerKey`] prints them.
+    /// The runner's id and this run's epoch, as [`RunnerKey`] prints them: `ID-INCARNATION.INDEX`.
     pub(super) runner: String,
-    /// The same epoch as in `runner`. There it is a pair of integers; here the pair is packed into one.
+    /// This run's epoch, packed into one number. The high bits are the cluster's incarnation (a counter that each restore or forced
+    /// recovery raises). The low bits are the index of the Raft log entry that placed the runner.
     pub(super) epoch: u64,
     pub(super) project: String,
     /// The project's directory.
@@ -177,7 +178,6 @@ impl SessionDir {
     /// The path at which the runner reads the plan.
     pub(super) fn published_plan_path(&self, epoch: u64) -> PathBuf {
         match self.owner.account() {
-            // `published_files_dir` is the directory for the published files.
             Some(account) => account.published_files_dir(&self.session).join(format!("{epoch}.json")),
             None => self.plan_path(epoch),
         }
@@ -190,7 +190,7 @@ impl SessionDir {
         accounts
     }
 
-    /// Removes this session's files from the Unix accounts of its isolated runners. This function blocks the thread.
+    /// Removes the files that this session has under the Unix accounts of its isolated runners. This function blocks the thread.
     pub(super) fn remove_files_of_unix_accounts(&self) -> Result<(), Error> {
         self.accounts().iter().try_for_each(|account| {
             Owner::for_account(Some(account)).remove(account.session_dir(&self.session))
@@ -274,8 +274,9 @@ impl SessionDir {
 }
 
 /// Writes the copy of a plan for an isolated runner, and creates the `.said` file. The runner's account `uid` owns both files.
-/// Operations on the session's files run as that account and write progress messages to the `.said` file, so the account needs
-/// write access to that file. The account cannot write to the directory, so it cannot replace the files with symlinks.
+/// The account needs write access to the `.said` file, because operations on the session's files run as that account and write
+/// their progress messages there. The account cannot write to the directory that holds the two files, so it cannot replace them
+/// with symlinks.
 fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
     let (root_user, account_group) = (0, uid);
     account::create_owned_dir(&path.with_file_name(""), (root_user, account_group), 0o750)?;

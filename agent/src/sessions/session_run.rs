@@ -6,8 +6,8 @@
 //! (snapshots of the work tree). The fourth forwards the coding agent's questions to the people who answer them.
 //!
 //! A turn is one message from the user and all the work that follows from it. The runner is a supervised process that waits
-//! until the run is prepared, and then starts the coding agent. A run's epoch is its identifying number, and its plan says what
-//! the run needs to start and how far it has got. A run is reported as *closed* when this host has nothing more to store for it.
+//! until the run is prepared, and then starts the coding agent. A run's *epoch* is the number that identifies the run. A *plan*
+//! ([`RunPlan`]) records the run's settings and progress. A run is reported as *closed* when this host has nothing more to store for it.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -34,8 +34,8 @@ use crate::ledger::read_unstarted_exit;
 use crate::shim::exit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Changes to only the token counts and the coding agent's last sentence are reported at most this often during a turn, because
-/// each report is an entry in the Raft log.
+/// Each report of the summary costs an entry in the Raft log. So while the coding agent works, the summary is reported at most this
+/// often if nothing has changed except the token counts and the coding agent's last sentence.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// While the coding agent is idle, only its background processes can change the work tree, so the interval between checkpoints is
@@ -69,8 +69,8 @@ pub(crate) struct SessionRun {
 pub(super) struct JournalView {
     pub(super) length: u64,
     pub(super) summary: SessionSummary,
-    /// Whether the coding agent was within a turn at the last poll for which `SessionRun::is_running` was true. This is `None`
-    /// before the first such poll.
+    /// Whether the coding agent is within a turn, or `None` if that is not known yet. The value is no longer updated once the
+    /// coding agent is being stopped or has ended.
     pub(super) busy: Option<bool>,
     /// The turn of the newest permanent checkpoint. A checkpoint within a turn is not permanent: the next checkpoint replaces it.
     checkpointed_turn: u32,
@@ -83,8 +83,8 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
     let lock = sessions.lock_of(&session_dir.session);
     let runner = plan.runner.clone();
     if plan.start.kind != Kind::Command {
-        // If memory runs short, the run with the lowest rank is evicted first. Eviction is one kind of *parking*: the run is
-        // stopped, and the cluster resumes the session later. Only coding agents are ranked, not plain commands.
+        // If memory runs short, the run with the lowest rank is *parked* first: it is stopped, and the cluster resumes the session
+        // later. Plain commands get no rank.
         let rank = ParkingRank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
         lock_ignoring_poison(&sessions.parking_ranks).insert(runner.clone(), rank);
     }
@@ -266,7 +266,7 @@ impl SessionRun {
     async fn poll_coding_agent(self: &Arc<Self>) -> Result<(), Error> {
         self.with_journal(|run, journal| {
             let Self { sessions, session_dir, plan, secrets, .. } = run;
-            // `owner` reads the coding agent's status as the Unix account that owns the files.
+            // `owner` does the reading with the permissions of the Unix account that owns the files.
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
             let appended = journal.append_new_transcript_lines(session_dir, secrets);
             let (activity, detail, until_ms) = match journal.reader.activity(&status) {
@@ -437,15 +437,16 @@ impl SessionRun {
                 voluntary_exit.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
             let busy = lock_ignoring_poison(view).busy.filter(|_| voluntary_exit.is_none());
             let in_turn = journal.reader.summary().in_turn;
-            // Record whether a turn was interrupted, so that the next run can continue it. In a terminal, `busy` overrules the
-            // transcript's `in_turn`, because pressing Esc can end a turn without adding a transcript line.
+            // In a terminal, pressing Esc can end a turn without adding a transcript line. So there `busy` overrules `in_turn`,
+            // which comes from the transcript.
             let is_idle_terminal = busy == Some(false) && plan.start.mode == Mode::Terminal;
-            // The run was started with a message, but has not completed any turn. That also counts as an interruption.
+            // A run also counts as interrupted if it was started with a message and has not completed any turn.
             let has_unprocessed_message =
                 plan.start.message.is_some() && journal.turns == journal.turns_before;
             let was_interrupted = !exited_by_itself
                 && !is_idle_terminal
                 && (busy == Some(true) || in_turn || has_unprocessed_message);
+            // Record whether a turn was interrupted, so that the next run can continue that turn.
             let end = Record::End { cut: was_interrupted, by_itself: exited_by_itself };
             if journal.has_end { Ok(()) } else { journal.append([end]) }
         })

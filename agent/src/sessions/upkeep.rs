@@ -36,12 +36,12 @@ const IDS_PER_CALL_MAX: usize = 10_000;
 
 /// Runs until the host agent exits.
 ///
-/// A *feature* is a word that names an ability of this host, such as an installed coding agent. The host agent announces
-/// `initial_features` whenever it connects to a node. The cluster then forgets any features that this task has reported, so the
-/// task reports them again.
+/// A *feature* is a word that names an ability of this host, such as an installed coding agent. This task keeps the
+/// cluster's list of the host's features up to date. Each new connection to a node resets that list to `initial_features`, which
+/// were found at startup, so the task then reports the current features again if they differ.
 pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) {
-    // The gateway is the node that this host is connected to. These calls concern no particular run, so the session id and the
-    // epoch are left empty.
+    // The gateway is the node that this host is connected to. The loop below asks it nothing about a particular run, so the
+    // client gets an empty session id and epoch 0.
     let (gateway, mut connection) = (sessions.gateway("", 0), sessions.node_connection.subscribe());
     let (mut reported_features, mut last_eviction_at, mut sessions_to_compare) =
         (initial_features.clone(), Instant::now(), Vec::new());
@@ -83,8 +83,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             }
         }
         // The cluster might have been restored from a backup while the host was disconnected, and the store might then lack data.
-        // So each new connection causes all sessions to be compared with the store (rule S6 in docs/protocol.md). A running
-        // session stays on the list until it has ended.
+        // So each new connection causes all sessions to be compared with the store (rule S6 in docs/protocol.md).
+        // `upload_unless_busy` does the comparing. A running session stays in `sessions_to_compare` until it has ended.
         if is_new_connection {
             sessions_to_compare.clone_from(&session_dirs);
         }
@@ -109,7 +109,7 @@ impl Sessions {
             (SessionDir::new(self.registry.data_dir(), session)?, self.registry.data_dir().clone());
         // `run_tree_job` runs a blocking operation on a whole directory tree, and limits how many of those run at once.
         self.run_tree_job(move || {
-            // A runner is the command that the cluster has started for a run. Its directory holds the terminal output.
+            // A runner is the program that the cluster has started for a run. Its directory holds the terminal output.
             for runner_key in session_dir.read_plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
                 session_dir::force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
             }
@@ -166,7 +166,8 @@ impl Sessions {
         }
     }
 
-    /// Uploads the parts of a session's finished runs that the store lacks (rule S6). The caller holds the session's lock.
+    /// Uploads the parts of a session's finished runs that the store lacks (rule S6), and takes their final checkpoints where
+    /// needed. The caller holds the session's lock.
     pub(super) async fn upload_missing_runs(self: &Arc<Self>, session_dir: &SessionDir) -> Result<(), Error> {
         // A run that is not `ready` never got as far as starting the coding agent.
         let plans: Vec<_> =
@@ -194,8 +195,8 @@ impl Sessions {
             // `stored` is cleared on disk first, so that the upload is retried if the host agent restarts before it is done.
             session_dir.save(&RunPlan { stored: false, ..plan.clone() }).await.ok();
             let mut adjusted_plan = plan.clone();
-            // Clearing the path of the work tree prevents a new checkpoint. That is necessary if a later run has worked in the
-            // tree, or if `check_excludes_credentials` finds that the tree would include credentials.
+            // After the upload, a run that was not yet `stored` gets a final checkpoint of its work tree. That must not happen if a
+            // later run has worked in the tree, or if the tree contains credentials. Clearing the path makes `has_tree` false below.
             if !last_epoch_per_tree.contains(&plan.epoch)
                 || self.check_excludes_credentials(&plan.start.tree).is_err()
             {
@@ -240,7 +241,7 @@ impl Sessions {
         }
         let last_epoch_per_tree = last_epoch_per_tree(&plans);
         for plan in plans {
-            // Only a work tree that the session owns is removed, and so needs a checkpoint. A user's own directory stays.
+            // A work tree that the session owns will be removed, so it needs a checkpoint first. A user's own directory stays.
             if last_epoch_per_tree.contains(&plan.epoch)
                 && session_dir.for_account(plan.account.as_ref()).owns_tree(&plan.start.tree)
             {

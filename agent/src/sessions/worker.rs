@@ -1,4 +1,4 @@
-//! A *worker* is a process through which the host agent accesses the files of an isolated runner. A runner is a command that this
+//! A *worker* is a process through which the host agent accesses the files of an isolated runner. A runner is a program that this
 //! host runs for the cluster, and it is *isolated* if it runs under a different Unix account than the agent. The worker runs
 //! under the runner's account. A runner therefore gains no access by planting symlinks, git configuration or hooks for the worker
 //! to follow.
@@ -54,7 +54,8 @@ impl Workers {
         Self { account, idle: Mutex::default() }
     }
 
-    /// Runs a job and blocks until it is done. The timeout is needed because the account's runners can suspend a worker.
+    /// Runs a job and blocks until it is done. A runner has the same Unix account as the worker, so it could suspend the worker
+    /// with a signal. `timeout` limits the wait in that case.
     pub(super) fn call(&self, job: &str, arguments: Value, timeout: Duration) -> Result<Outcome, Error> {
         let to_error = |error| {
             Error::Failed(format!("the files of account {} cannot be reached: {error}", self.account.name()))
@@ -158,16 +159,16 @@ pub fn main() -> ExitCode {
 
 fn serve() -> io::Result<()> {
     let uid = std::env::args().nth(2).and_then(|uid| uid.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
-    // This process has inherited the agent's protection from the OOM killer. It gives up that protection and takes the OOM score
-    // of an ordinary runner, because a runner could make it use much memory by creating huge files.
+    // A runner could create huge files to make this worker use a lot of memory. So the worker gives up the protection from the
+    // OOM killer that it has inherited from the agent, and takes the OOM score of an ordinary runner.
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     account::switch_user(uid)?;
     // Some jobs carry the values of secrets, so that the worker can leave those values out when it saves a copy of a runner's
     // files. Other processes of the account must therefore not be able to read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // The worker exits as soon as the agent closes the socket, even in the middle of a job. After a restart, the agent repeats an
-    // unfinished job, and expects that no old worker is still working on it.
+    // A restarted agent repeats an unfinished job, and expects that no old worker is still running that job. So the worker exits
+    // as soon as the agent's end of the socket closes, even in the middle of a job.
     std::thread::Builder::new().spawn(|| {
         while poll(&mut [PollFd::new(&io::stdin(), PollFlags::RDHUP)], None).is_err() {}
         std::process::exit(0)

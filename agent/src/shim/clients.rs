@@ -1,5 +1,5 @@
 //! Manages the connections to a shim's socket: accepts them, sends the runner's output to them, and drops the closed ones. A
-//! *runner* is a command that the cluster runs. Its *shim* is the process that owns the runner's terminal, and keeps running
+//! *runner* is a program that the cluster runs. Its *shim* is the process that owns the runner's terminal, and keeps running
 //! when the host agent (the daemon on each host) restarts.
 //!
 //! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that is allowed to
@@ -107,7 +107,7 @@ impl Shim {
         if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
             self.set_driver(None);
         }
-        // A viewer has left, so the shim might now be idle. Schedule the release of the memory pages that hold the shim's code.
+        // A viewer has left, so the shim might now be idle. To save memory, it will soon release the pages that hold its own code.
         self.idle_cleanup_at = Some(boottime_ms() + IDLE_CLEANUP_MS);
         self.notify_watchers();
         self.serve_viewers();

@@ -1,7 +1,7 @@
 //! The logic of a runner's deadline (rules P5, P10, P11 in docs/protocol.md). This module reads no clock and sets no timer; the
 //! caller does both.
 //!
-//! A *runner* is a command that this host runs for the cluster. It must be dead by its deadline, because after that the cluster
+//! A *runner* is a program that this host runs for the cluster. It must be dead by its deadline, because after that the cluster
 //! might start it on another host. The host agent (the host's daemon) keeps postponing the deadline while it is in contact with
 //! the cluster.
 //!
@@ -18,7 +18,7 @@ const NS_PER_MS: u64 = 1_000_000;
 /// The deadline of one runner, as its shim counts down to it.
 #[derive(Debug, Clone, Copy)]
 pub struct Countdown {
-    /// The host agent's message that contains the deadline, in ns of CLOCK_BOOTTIME. The value 0 means that there is no deadline.
+    /// The host agent's message that contains the deadline. Its `deadline_ns` is in ns of CLOCK_BOOTTIME, and 0 means no deadline.
     lease: wire::Lease,
     /// The time between the start of the stop sequence and the deadline.
     grace_ms: u64,
@@ -56,8 +56,8 @@ impl Countdown {
         true
     }
 
-    /// The time for the kernel timer that kills the shim itself if the runner is still alive at the deadline (rule P11), in ns of
-    /// CLOCK_BOOTTIME. `None` if there is no deadline.
+    /// When the kernel timer must fire, in ns of CLOCK_BOOTTIME, or `None` if there is no deadline. The timer is the last resort
+    /// for a runner that is still alive at the deadline. It kills the shim, and the shim's death kills the runner (rule P11).
     #[must_use]
     pub const fn kernel_timer_ns(&self) -> Option<u64> {
         if self.lease.deadline_ns == 0 || self.disarmed { None } else { Some(self.lease.deadline_ns) }

@@ -1,4 +1,4 @@
-//! Enforces the deadline of a *runner* (a command that the cluster runs). The runner must be dead by its deadline, because the
+//! Enforces the deadline of a *runner* (a program that the cluster runs). The runner must be dead by its deadline, because the
 //! cluster is then free to start it elsewhere (rules P5, P10, P11 in docs/protocol.md). The deadline is part of the runner's
 //! *lease*, its permission to run, which the host agent keeps extending.
 //!
@@ -61,8 +61,8 @@ impl Deadline {
         self.timer.set(self.countdown.kernel_timer_ns())
     }
 
-    /// Writes the deadline to its file. The shim does not call this before the command has started, because creating a file can
-    /// block for milliseconds, which would delay the start.
+    /// Writes the deadline to its file. Creating a file can block for milliseconds, which would delay the command's start. So the
+    /// shim calls this only after the command has started.
     pub(super) fn write_file(&mut self) {
         // 0 means that there is no deadline.
         let deadline_ns = self.lease().deadline_ns;
@@ -119,7 +119,7 @@ impl Deadline {
     }
 }
 
-/// The failure of a start whose deadline was too close; the command was not executed.
+/// The failure to report when the command was not executed because the deadline was too close.
 pub(super) fn too_late_failure() -> StartFailure {
     StartFailure::new(REASON, TOO_LATE.into())
 }

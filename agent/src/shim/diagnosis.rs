@@ -14,8 +14,8 @@ use super::wire::Order;
 /// The number of bytes at the start of a file in which the kernel looks for the `#!` line.
 const SHEBANG_BYTES_MAX: u64 = 256;
 
-/// The paths at which to look for the program. A name with a slash is itself the only path. Any other name is looked for in each
-/// directory of the command's PATH.
+/// The paths at which to look for the program. If the program's name contains a slash, that name is the only path. Any other name
+/// is looked for in each directory of the command's PATH.
 pub(super) fn candidate_paths(order: &Order) -> Vec<PathBuf> {
     let program = program_name(order);
     if program.contains('/') {
@@ -46,7 +46,7 @@ pub(super) fn describe_exec_error(order: &Order, error: &io::Error) -> (&'static
         return (
             reason,
             format!(
-                "{name}: {error}; with --isolation user it must be installed where every user can run it"
+                "{name}: {error}; with `--isolation user`, it must be installed where every user can run it"
             ),
         );
     }
@@ -108,7 +108,7 @@ pub(super) fn describe_workdir_error(order: &Order, error: &io::Error) -> (&'sta
     )
 }
 
-/// The message for any other error while creating the process.
+/// The message for a system error while the command's process is being created.
 pub(crate) fn describe_system_error(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::WouldBlock => {

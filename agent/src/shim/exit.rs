@@ -1,9 +1,9 @@
-//! The *exit record*: a file that says how a runner (a command that the cluster runs) ended. It is in the runner's directory and
+//! The *exit record*: a file that says how a runner (a program that the cluster runs) ended. It is in the runner's directory and
 //! takes one disk block. That block is allocated before the command starts, so that the result can be written even if the disk is
 //! full.
 //!
 //! The format is `magic | u32 length | u32 checksum | protobuf message`. The message is the runner's final [`EpochStatus`]; an
-//! *epoch* is one start of a runner. The file is written in place and then synced.
+//! *epoch* is one run of a runner. The file is written in place and then synced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};

@@ -1,8 +1,8 @@
 //! `shim.json`, the file in a runner's directory that identifies the runner's processes.
 //!
-//! A *runner* is a command that the cluster runs on this host. Its *shim* is the process that owns its terminal, and keeps
-//! running when the *agent*, the cluster's daemon on this host, exits. The shim writes the file before the command is executed,
-//! so the agent can always find a running command.
+//! A *runner* is a program that the cluster runs on this host. Its *shim* is the process that owns its terminal. The *agent*
+//! is the cluster's daemon on this host. A shim keeps running when the agent exits. The shim writes the file before the command is
+//! executed, so the agent can always find a running command.
 
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::epoch::{Epoch, RunnerKey};
 
-/// The disk space that [`preallocate_file`] allocates for the file. The content usually needs a tenth of it.
+/// The disk space that [`preallocate_file`] allocates for `shim.json`. The content usually needs a tenth of it.
 const RESERVED_BYTES: u64 = 4096;
 
 /// Name of the file that a running shim holds locked.
@@ -126,8 +126,8 @@ impl Identity {
     }
 }
 
-/// Creates the file and allocates its disk space in advance, so that a disk that fills up later cannot stop the runner's start
-/// half-way. The file stays empty, which means that no command has run here.
+/// Creates `shim.json` and allocates its disk space in advance, so that [`Identity::write`] succeeds even if the disk fills up while
+/// the runner is starting. The file is left empty. An empty file means that the runner's command has not been executed.
 ///
 /// # Errors
 /// File system errors.

@@ -1,4 +1,4 @@
-//! Passes the input of users and scripts to the program of a *runner*, a command that the cluster runs. This file is part of the
+//! Passes the input of users and scripts to the program of a *runner*, a program that the cluster runs. This file is part of the
 //! *shim*, the process that owns one runner's terminal. A *viewer* is a client that is attached to that terminal, and the
 //! *driver* is the one viewer that is allowed to type.
 //!

@@ -1,4 +1,4 @@
-//! The listening sockets of a *shim*. A shim is the process that owns the terminal of one *runner*, a command that the cluster
+//! The listening sockets of a *shim*. A shim is the process that owns the terminal of one *runner*, a program that the cluster
 //! runs. The host agent (the daemon on this host) connects to these sockets to talk to the shim.
 //!
 //! The *primary* socket is in the host agent's socket directory, and is created before the command starts. The system might empty

@@ -1,4 +1,4 @@
-//! The *shim*: the process that supervises one *runner*, a command that the cluster runs on this host. The shim owns the runner's
+//! The *shim*: the process that supervises one *runner*, a program that the cluster runs on this host. The shim owns the runner's
 //! terminal, output log, emulated screen and process tree. It outlives the host agent, the daemon that starts it.
 //!
 //! The shim is the same binary as the host agent, but has no async runtime: one thread runs one `poll` loop. It reads an
@@ -75,7 +75,7 @@ pub const SOCKET_PATH_MAX: usize = 108;
 /// How this process was started.
 #[derive(Debug)]
 enum Origin {
-    /// Exec'd by the host agent, which waits for it.
+    /// Exec'd by the host agent, which waits for this process to exit.
     Spawned,
     /// Forked by the zygote, whose command line this process still has. The `CommandLineMemory` is used to overwrite that command
     /// line, so that `ps` shows this process as a shim.
@@ -224,8 +224,8 @@ fn run_shim(
     let signals = fork::signal_fd()?;
     let prepared = prepare(&order, dir);
     if prepared.is_err() {
-        // The host agent might retry this start. Remove the cgroup now. Otherwise the next shim could reuse it just before this
-        // shim's guardian kills everything in it.
+        // The host agent might retry this start. If the cgroup still existed, the next shim could reuse it just before this
+        // shim's guardian kills everything in it. So remove the cgroup now.
         fence.remove();
         remove_socket(&order);
     }
@@ -365,7 +365,8 @@ fn remove_socket(order: &Order) {
     drop(std::fs::remove_file(&order.socket));
 }
 
-/// Builds the content of `shim.json`. `child` is the pid of the forked command.
+/// Builds the content of `shim.json`. `child` is the pid of the shim's child: the command, or the init process of the command's
+/// PID namespace.
 fn build_identity(order: &Order, child: i32, fence_kind: fence::Kind) -> Identity {
     let pid = rustix::process::getpid().as_raw_pid();
     // The epoch identifies this start of the runner. It consists of an incarnation (a counter that each restore or forced

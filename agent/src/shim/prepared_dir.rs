@@ -1,4 +1,4 @@
-//! Prepares a directory for a runner (one command that the cluster runs) in advance, so that the runner starts sooner. Before the
+//! Prepares a directory for a runner (one program that the cluster runs) in advance, so that the runner starts sooner. Before the
 //! command starts, several files must exist for its *shim*, the process that owns the runner's terminal. This module creates
 //! them, empty. Creating a file can block for milliseconds on the file system's journal, whereas opening an existing file does
 //! not.
@@ -19,7 +19,7 @@ use super::log::{self, writer::LogWriter};
 /// Fails on a file system error. The files that were already created are not removed.
 pub fn create(dir: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(dir)?;
-    // These calls are made only for the files that they create.
+    // Each of these calls creates a file as a side effect. The values that they return are not needed.
     super::open_lock(dir)?;
     identity::preallocate_file(dir)?;
     ExitFile::create(dir)?;

@@ -2,8 +2,9 @@
 //! program's terminal and outlives the host agent (the daemon on this host).
 //!
 //! An [`Order`] is the host agent's request to start the program. The *fence* keeps the program's processes together, so that all
-//! can be killed. It is either a cgroup, called the *leaf*, or a PID namespace whose pid 1 is our own *init* process. If neither
-//! is available, the fence is called *weak*.
+//! can be killed. The fence is either a cgroup (called the *leaf*) or a PID namespace. In such a namespace, pid 1 is a Stratavore
+//! process, the *init*, and the program is its child. If neither a cgroup nor a namespace is available, the fence is called
+//! *weak*.
 
 use std::collections::VecDeque;
 use std::ffi::CString;
@@ -74,7 +75,7 @@ pub(super) struct StartFailure {
     /// `program_missing`, `workdir_missing` or `start_failed`.
     pub(super) reason: &'static str,
     pub(super) message: String,
-    /// Whether creating the namespace failed; the caller can then try again without one.
+    /// Whether the PID namespace could not be created. The caller can then try again without a namespace.
     pub(super) is_namespace_error: bool,
 }
 
@@ -283,7 +284,7 @@ impl Program {
             ShimEnds::Tty { master, .. } => rustix::termios::tcgetpgrp(master).ok(),
             ShimEnds::Pipes { .. } => None,
         };
-        // Use the program's own group if there is no terminal, or if its foreground group is in another PID namespace.
+        // Use the program's own group if there is no terminal, or if the terminal's foreground group is in another PID namespace.
         if let Some(group) = foreground.or_else(|| Pid::from_raw(self.program_pid)) {
             rustix::process::kill_process_group(group, Signal::INT).ok();
         }
@@ -403,7 +404,8 @@ fn open_v1_cgroups(order: &Order) -> io::Result<Vec<OwnedFd>> {
     dirs.map(|dir| open(dir).map(OwnedFd::from)).collect()
 }
 
-/// The lines for `uid_map` and `gid_map` of a user namespace, which map this process's ids to themselves.
+/// The lines for a user namespace's `uid_map` and `gid_map`. They give this process the same uid and gid inside the namespace as
+/// outside.
 fn id_maps() -> (Vec<u8>, Vec<u8>) {
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     (format!("{uid} {uid} 1").into_bytes(), format!("{gid} {gid} 1").into_bytes())

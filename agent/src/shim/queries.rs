@@ -5,7 +5,7 @@
 //! Clients can attach to the program's terminal, and the one that is allowed to type is the *driver*. The built-in terminal
 //! emulator answers some queries immediately. Others are relayed to the driver's real terminal, and are answered a round trip
 //! later. Answers must still arrive in query order, because a program typically ends a series of queries with one that every
-//! terminal supports. When that answer arrives, the program treats all its unanswered queries as unsupported.
+//! terminal supports. Once this last query is answered, the program treats all its unanswered queries as unsupported.
 
 use std::collections::VecDeque;
 
@@ -40,7 +40,8 @@ pub(super) enum QueryAction {
 /// The queue of queries that have not been answered or relayed yet.
 #[derive(Debug)]
 pub(super) struct Queries {
-    /// What the emulator made of each query: an answer, a query to relay, or a query to relay together with a fallback answer.
+    /// One [`Reply`] for each query. Despite the name, it is not always an answer: the emulator can also decide that the query must
+    /// be relayed, with or without a fallback answer.
     waiting: VecDeque<Reply>,
     /// The id of the last query that was relayed.
     last_query_id: u64,

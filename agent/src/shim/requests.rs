@@ -1,4 +1,4 @@
-//! Handles the requests that arrive on a shim's socket. A *runner* is a command that the cluster runs. Its *shim* is the
+//! Handles the requests that arrive on a shim's socket. A *runner* is a program that the cluster runs. Its *shim* is the
 //! process that owns the runner's terminal, and keeps running when the host agent (the daemon on each host) restarts.
 //!
 //! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that is allowed to
@@ -52,7 +52,7 @@ impl Shim {
                 shim.reply_done(index);
             }),
             kind::GET_SCREEN_TEXT => self.send_screen_text(index),
-            // These two carry input from a client that is not attached. The second kind is safe to resend.
+            // The next two kinds carry input from a client that is not attached. `SEND_INPUT_ONCE` is safe to resend.
             kind::SEND_INPUT => self.decode_then(index, body, Self::handle_send_input),
             kind::SEND_INPUT_ONCE => self.decode_then(index, body, Self::handle_send_input_once),
             kind::DISMISS => self.handle_dismiss(index),
@@ -87,7 +87,7 @@ impl Shim {
         let welcome = wire::Welcome {
             protocol,
             status: Some(self.state.record().clone()),
-            // See `set_lease`.
+            // The lease is the deadline by which the runner must be stopped if its host loses contact with the cluster.
             lease: Some(self.deadline.lease()),
         };
         self.clients[index].push(wire::frame(kind::WELCOME, &welcome));
@@ -97,7 +97,7 @@ impl Shim {
         self.clients[index].push(wire::raw_frame(kind::DONE, &[]));
     }
 
-    /// Makes the connection a viewer. A new driver's window size is applied first, so that its snapshot already has that size.
+    /// Makes the connection a viewer. A new driver's window size is applied first, so that the driver's snapshot has that size.
     fn attach(&mut self, index: usize, attach: wire::Attach) {
         let options = attach.open.unwrap_or_default();
         let name: String =
@@ -105,8 +105,9 @@ impl Shim {
         if self.clients[index].viewer.is_some() {
             return self.clients[index].refuse("bad_request", "this connection is attached already");
         }
-        // A viewer with `observe` never drives, and a new viewer with `steal` takes the role from the current driver. A viewer
-        // whose input id is known is reconnecting. It becomes the driver again, unless another viewer has taken that role.
+        // A viewer that sets the option `observe` never becomes the driver. A new viewer that sets `steal` replaces the current
+        // driver. If the shim knows the input id, the viewer is not new but reconnecting. A reconnecting viewer becomes the driver
+        // again, unless another viewer has taken that role.
         let is_reconnecting = self.accepted_input.count_of(&options.input_id).is_some();
         let is_driver_role_free =
             self.driver.is_none() || (is_reconnecting && self.driver_input_id() == Some(&options.input_id));
@@ -148,8 +149,8 @@ impl Shim {
         self.notify_watchers();
     }
 
-    /// Creates a viewer. It starts at the requested offset in the stored output, if that is possible. Otherwise it starts with a
-    /// snapshot, or at the end of the output if the viewer is raw or the runner has no terminal.
+    /// Creates a viewer. It starts at the requested offset in the stored output, if that is possible. Otherwise a raw viewer, or
+    /// any viewer of a runner without a terminal, starts at the end of the output. Other viewers start with a snapshot.
     fn new_viewer(&self, options: &v1::AttachOpen, name: String) -> Viewer {
         let (log_end, has_terminal) = (self.log.end_offset(), self.screen.is_some());
         let from_log =

@@ -1,5 +1,5 @@
-//! The event loop of a *shim*. A *runner* is one command that the cluster runs, and its shim is the process that owns its
-//! terminal. The shim keeps running when the *host agent*, this machine's daemon, restarts. The loop has one thread and one
+//! The event loop of a *shim*. A *runner* is one program that the cluster runs, and its shim is the process that owns its
+//! terminal. The shim outlives restarts of the *host agent*, which is this machine's daemon. The loop has one thread and one
 //! `poll` call, and allocates almost nothing while idle. After the runner has ended, the shim stays until the host agent
 //! *dismisses* it (tells it to exit).
 //!
@@ -77,8 +77,8 @@ pub(super) struct Shim {
     is_host_shutting_down: bool,
     /// The time at which a dismissed shim stops waiting for its viewers.
     pub(super) linger_until: u64,
-    /// The time at which the shim releases the memory pages that hold its code (see [`IDLE_CLEANUP_MS`]). It then also opens a
-    /// second socket, in case the first is deleted.
+    /// The time at which the shim releases the memory pages that hold its code (see [`IDLE_CLEANUP_MS`]). At that time the shim
+    /// also opens a fallback socket, in case its main socket is deleted.
     pub(super) idle_cleanup_at: Option<u64>,
     output_buffer: Vec<u8>,
 }
@@ -142,8 +142,7 @@ impl Shim {
     /// # Errors
     /// Only when `poll` itself fails.
     pub(super) fn run(&mut self, signals: &OwnedFd, mut listeners: Listeners) -> io::Result<()> {
-        // The exit of a command that ended before the first poll is not missed: its SIGCHLD is waiting in the signalfd
-        // `signals`.
+        // The command might have ended already. Its SIGCHLD then waits in the signalfd `signals`, so the first poll sees it.
         while !self.can_exit() {
             let ready = self.wait(signals, &listeners)?;
             for stream in &ready.outputs {
@@ -242,8 +241,9 @@ impl Shim {
         loop {
             match fork::try_reap_child() {
                 WaitResult::Ended(pid, exit) if pid == self.program.child_pid => {
-                    // With a PID namespace, this child is the init process, which reports the command's exit status. If there is
-                    // no report, the init process was killed together with the command, so its own exit status is used.
+                    // Without a PID namespace, this child is the command. With one, it is the init process, which reports the
+                    // command's exit status. An init process that was killed together with the command sends no report, so the
+                    // init process's own exit status is used.
                     self.read_init_report();
                     self.command_exit = self.command_exit.or(Some(exit));
                 }
@@ -271,7 +271,7 @@ impl Shim {
         }
     }
 
-    /// Reads the command's exit status from the init process, if there is one. The report is read only once.
+    /// Reads the init process's report of the command's exit status. Does nothing if there is no init process, or on later calls.
     fn read_init_report(&mut self) {
         let Some(report) = &self.program.init_report else { return };
         let mut bytes = [0; 64];
@@ -344,7 +344,7 @@ impl Shim {
     fn finish(&mut self, leftovers: Vec<String>) {
         self.stop_sequence.mark_done();
         self.deadline.disarm();
-        // With the shim's handle to the terminal's slave side closed, reading reaches end of file after the last output.
+        // Close the shim's handle to the terminal's slave side, so that the reads below reach end of file after the last output.
         self.program.close_slave();
         for stream in [Stream::Out, Stream::Err] {
             while self.read_output(stream) > 0 {}

@@ -1,4 +1,4 @@
-//! Builds the status report of a *runner*, a command that the cluster runs on this host. The report is a `v1::Observation`. It
+//! Builds the status report of a *runner*, a program that the cluster runs on this host. The report is a `v1::Observation`. It
 //! holds the runner's state, its exit status, and a revision number, `rev`, that rises with each change of state.
 //!
 //! This file is part of the *shim*, the process that owns one runner's terminal. The shim keeps running when the host agent
@@ -84,8 +84,8 @@ impl RunnerReport {
 
     /// Records that the command could not be started.
     pub fn mark_failed(&mut self, reason: &str, message: String, now_unix_ms: u64) {
-        // `record` must fit in one disk block. Its `message` is truncated when it is written, but `detail` is not, so `detail` is
-        // truncated here.
+        // `self.record` must fit in one disk block. The code that writes the record truncates `record.message` but not
+        // `exit.detail`, so `detail` is truncated here.
         let detail = message[..message.floor_char_boundary(super::exit::TEXT_BYTES_MAX)].to_owned();
         self.record.message = message;
         let exit = v1::Exit { reason: reason.to_owned(), detail, ..Default::default() };
@@ -155,8 +155,7 @@ impl RunnerReport {
 mod tests {
     use super::*;
 
-    /// A new report, in state `starting`.
-    fn state() -> RunnerReport {
+    fn starting_report() -> RunnerReport {
         RunnerReport::starting("r".into(), None, "boot".into())
     }
 
@@ -172,14 +171,14 @@ mod tests {
 
     #[test]
     fn exit_codes_and_signals_are_told_apart() {
-        let mut exited = state();
+        let mut exited = starting_report();
         exited.mark_ended(outcome(7 << 8), 10, 0);
         let exit = observation(&exited).exit.as_ref().unwrap();
         assert_eq!(
             (exit.code, exit.signal, exit.reason.as_str(), exit.user_cpu_ms),
             (Some(7), None, "exited", 5)
         );
-        let mut killed = state();
+        let mut killed = starting_report();
         killed.mark_ended(outcome(9), 10, 0);
         let exit = observation(&killed).exit.as_ref().unwrap();
         assert_eq!((exit.code, exit.signal, exit.reason.as_str()), (None, Some(9), "signaled"));
@@ -187,7 +186,7 @@ mod tests {
 
     #[test]
     fn the_first_stop_reason_is_kept_and_every_change_of_state_raises_the_revision() {
-        let mut report = state();
+        let mut report = starting_report();
         report.mark_stopping("host_stopped");
         report.mark_stopping("later");
         report.mark_ended(outcome(15), 3, 0);
@@ -198,7 +197,7 @@ mod tests {
 
     #[test]
     fn an_oom_kill_is_reported_as_the_reason() {
-        let mut report = state();
+        let mut report = starting_report();
         report.mark_ended(Outcome { oom_killed: true, ..outcome(9) }, 0, 0);
         assert_eq!(observation(&report).reason, "oom");
         assert_eq!(observation(&report).state, i32::from(v1::RunnerState::Failed));

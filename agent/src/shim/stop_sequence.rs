@@ -1,4 +1,4 @@
-//! The sequence of signals that stops a runner (a command that the cluster runs, with all its child processes): SIGINT, SIGTERM
+//! The sequence of signals that stops a runner (a program that the cluster runs, with all its child processes): SIGINT, SIGTERM
 //! and SIGKILL, with a grace period after each of the first two. The sequence ends when no process of the runner's process tree
 //! remains, or at a timeout.
 //!

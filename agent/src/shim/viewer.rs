@@ -1,4 +1,4 @@
-//! One client's connection to the socket of a *shim*, the process that owns one runner's terminal. A *runner* is a command that
+//! One client's connection to the socket of a *shim*, the process that owns one runner's terminal. A *runner* is a program that
 //! the cluster runs. A client that is attached to the terminal is a *viewer*.
 //!
 //! A slow viewer never stalls the runner: when the viewer's queue is full, new output is not queued for it. The viewer later
@@ -35,8 +35,8 @@ pub(super) struct Client {
     front_frame_sent_bytes: usize,
     /// How many bytes in `queue` have not been sent.
     queued_bytes: usize,
-    /// The queued bytes up to the end of the last snapshot. They do not count towards [`QUEUE_MAX`], since a snapshot alone can
-    /// exceed that limit.
+    /// How many unsent bytes in `queue` belong to the last snapshot or precede it. They do not count towards [`QUEUE_MAX`], since
+    /// a snapshot alone can exceed that limit.
     snapshot_backlog: usize,
     /// Whether the client and the shim have agreed on a protocol version.
     pub(super) is_version_agreed: bool,
@@ -53,8 +53,8 @@ pub(super) struct Client {
     pub(super) is_closed: bool,
 }
 
-/// Tracks how many bytes of a viewer's input have reached the runner. The shim sends this count to the viewer, which keeps its
-/// input for resending until the count covers it.
+/// Tracks how many bytes of a viewer's input have reached the runner. The shim sends this count to the viewer as an
+/// acknowledgement. The viewer keeps the input that is not acknowledged yet, so that it can send that input again.
 #[derive(Debug)]
 pub(super) struct CountedInput {
     /// The id under which the shim keeps the count. The viewer sends the same id when it reconnects, so that the count continues.
@@ -137,9 +137,10 @@ impl Client {
         is_catching_up || !self.queue.is_empty()
     }
 
-    /// Queues a frame that must not be skipped. If too much is queued already, this disconnects the client instead. The limit
-    /// is higher for a viewer than for other clients. It leaves room for output, a snapshot and the optional frames of
-    /// [`Self::push_unless_backlogged`], so that those alone never disconnect a viewer.
+    /// Queues a frame that must not be skipped. If too much is queued already, this disconnects the client instead.
+    ///
+    /// A viewer has a higher limit than other clients. Output, a snapshot and the optional frames of
+    /// [`Self::push_unless_backlogged`] together stay below that limit, so they alone never disconnect a viewer.
     pub(super) fn push(&mut self, frame: Vec<u8>) {
         let limit = if self.viewer.is_some() { 4 * QUEUE_MAX + self.snapshot_backlog } else { 2 * QUEUE_MAX };
         if self.queued_bytes > limit {

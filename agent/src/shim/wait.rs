@@ -1,6 +1,6 @@
 //! The `poll` call in a shim's event loop: which descriptors it waits for, and for how long.
 //!
-//! A *runner* is one program that the cluster runs. Its *shim* is the process that owns its terminal, and the shim's *clients*
+//! A *runner* is one program that the cluster runs. A *shim* is the process that owns a runner's terminal. The shim's *clients*
 //! are the processes that connect to the shim's sockets.
 
 use std::io;
@@ -87,10 +87,10 @@ impl Shim {
         let linger_deadline = self.dismissed.then_some(self.linger_until);
         // The times, in ms since boot, at which the event loop has something to do.
         let wake_times = [
-            // The next step in stopping the runner, or else the end of the wait for clients.
+            // If the runner is being stopped, the next step of that. Otherwise, the end of the wait for clients.
             self.stop_sequence.deadline().or(linger_deadline),
-            // The next step in stopping the runner before its deadline. The deadline keeps being extended unless the host loses
-            // contact with the cluster.
+            // A runner can have a deadline by which it must be dead, so that the cluster may start it elsewhere. The host agent
+            // keeps extending that deadline while it has contact with the cluster. This is the next step in enforcing it.
             self.deadline.wake_ms(),
             // The shim releases memory that it no longer needs.
             self.idle_cleanup_at,

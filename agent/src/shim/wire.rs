@@ -1,12 +1,12 @@
 //! The protocol between a shim and the host agent. The *agent* is the daemon on each host. A *shim* is the process that owns the
-//! terminal of one *runner*, a command that the cluster runs. The agent sends the start request ([`Order`]) to the shim's stdin.
-//! After that, the two exchange frames on a Unix socket.
+//! terminal of one *runner*, a program that the cluster runs. The agent sends the start request ([`Order`]) to the shim's stdin.
+//! The shim starts the runner's process, called the *command* here. After that, agent and shim exchange frames on a Unix socket.
 //!
 //! A shim keeps running while the agent is upgraded, so this protocol has its own version number and grows by addition only. A
 //! frame is `u32 length (little endian, kind included) | u8 kind | body`. The body of an input or output frame is raw bytes; the
 //! rarer frames carry protobuf messages.
 //!
-//! An *epoch* is one start of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the
+//! An *epoch* is one run of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the
 //! one viewer that is allowed to type. The *fence* is a cgroup or PID namespace that holds all of a runner's processes, so that
 //! they can be killed together.
 
@@ -29,7 +29,7 @@ pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// small.
 pub const ORDER_BYTES_MAX: usize = 1024 * 1024;
 
-/// The most output bytes in one frame. The shim reads at most this much from the command at once.
+/// The most output bytes in one frame. The shim reads at most this much of the command's output at once.
 pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
 
 /// The size of a frame's header, which holds the length and the kind.
@@ -58,11 +58,12 @@ pub mod kind {
     /// postponing the deadline while it has contact with the cluster's leader.
     pub const SET_LEASE: u8 = 12;
     /// Input that is safe to resend, as `u64 offset | bytes`. The viewer gives an input id when it attaches. The shim counts the
-    /// bytes that it has accepted under that id, across reconnections, and uses the offset to skip repeated ones. If the shim
-    /// counts a viewer's input, [`ATTACHED`] carries the count so far. Otherwise the viewer must not send this frame.
+    /// bytes that it has accepted under that id, across reconnections, and uses the offset to skip repeated bytes.
+    /// [`ATTACHED`] carries the count so far. If it carries no count, the shim does not count this viewer's input, and the viewer
+    /// must not send `COUNTED_INPUT`.
     pub const COUNTED_INPUT: u8 = 13;
-    /// Like [`SEND_INPUT`], but takes effect only once for each request id; answered with [`INPUT_COUNT`]. A shim from before
-    /// this kind was added refuses it, and the agent then falls back to [`SEND_INPUT`].
+    /// Like [`SEND_INPUT`], but takes effect only once for each request id; answered with [`INPUT_COUNT`]. An older shim does not
+    /// know this kind and refuses it. The agent then falls back to [`SEND_INPUT`].
     pub const SEND_INPUT_ONCE: u8 = 14;
     /// The driver's terminal has answered a [`QUERY`]. Sent only to a shim that has sent a query.
     pub const QUERY_ANSWERED: u8 = 15;
@@ -114,8 +115,8 @@ impl Stream {
     }
 }
 
-/// The request to start a runner. The shim reads it from stdin until end of file. It is not passed in the shim's arguments, where
-/// other users could see the environment that it contains.
+/// The request to start a runner. The shim reads it from stdin until end of file. The request contains the command's
+/// environment, so it is not passed in the shim's arguments, which other users can see.
 #[derive(Clone, PartialEq, Message)]
 pub struct Order {
     #[prost(string, tag = "1")]
@@ -203,7 +204,7 @@ pub struct FenceSettings {
     /// The cgroup v2 directory to create for the runner, or empty for none.
     #[prost(string, tag = "1")]
     pub cgroup: String,
-    /// Whether to use a PID namespace if the runner gets no such cgroup.
+    /// Whether to use a PID namespace if the runner gets no v2 cgroup.
     #[prost(bool, tag = "2")]
     pub pid_namespace: bool,
     /// Whether to create that namespace inside a user namespace. This is necessary if the agent does not run as root.
@@ -328,7 +329,7 @@ pub struct Readiness {
     /// Set when the shim itself could not start; nothing runs.
     #[prost(string, tag = "2")]
     pub error: String,
-    /// Whether this epoch has been started before: another shim has locked its directory, or the directory has an exit record.
+    /// Whether this epoch has been started before: the epoch's directory is locked by another shim, or has an exit record.
     #[prost(bool, tag = "3")]
     pub already_started: bool,
 }

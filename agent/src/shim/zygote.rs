@@ -1,8 +1,8 @@
-//! The *zygote*: a small, single-threaded process that forks a shim for each runner. A *runner* is a command that the cluster
+//! The *zygote*: a small, single-threaded process that forks a shim for each runner. A *runner* is a program that the cluster
 //! runs, and its *shim* is the process that owns its terminal. The host agent (Stratavore's daemon) starts the zygote once.
 //!
-//! The agent can also spawn a shim by executing the binary. Such a shim spends most of its startup on exec, dynamic linking and
-//! relocations, which a forked shim skips.
+//! The agent can also *spawn* a shim, by executing the `stratavore-agent` binary again. A spawned shim spends most of its startup
+//! on exec, dynamic linking and relocations. A forked shim skips these steps.
 //!
 //! The zygote's stdout is a listening socket, and the zygote forks one shim for each connection to it. The connection carries the
 //! start request ([`Order`]) and the answer ([`Readiness`]), exactly as stdin and stdout of a spawned shim do. When the agent
@@ -32,9 +32,9 @@ use super::wire::{Order, Readiness};
 /// The first argument of `stratavore-agent` that selects the zygote.
 pub const SUBCOMMAND: &str = "zygote";
 
-/// The zygote's second argument, the path of its socket, is padded to this length. The padding makes room for a forked shim to
-/// overwrite the inherited command line in place (see [`CommandLineMemory::overwrite`]). The new text contains a runner id (10
-/// characters), two numbers of up to 20 digits and two separators.
+/// The length to which the zygote's second argument, the path of its socket, is padded. A forked shim overwrites the inherited
+/// command line in place (see [`CommandLineMemory::overwrite`]), so that command line must be long enough for the shim's own. The
+/// shim's last argument consists of a runner id (10 characters), two numbers of up to 20 digits and two separators.
 const PADDED_ARGUMENT_BYTES: usize = 64;
 
 /// The entry point of `stratavore-agent zygote`.

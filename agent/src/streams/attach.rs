@@ -1,4 +1,4 @@
-//! Serves one *viewer*, a client that is attached to the terminal of a *runner* (a command that the cluster runs). The viewer's
+//! Serves one *viewer*, a client that is attached to the terminal of a *runner* (a program that the cluster runs). The viewer's
 //! input goes to the runner's *shim*, the process that owns the terminal. The terminal's output goes back to the viewer.
 
 use quinn::RecvStream;
@@ -25,8 +25,8 @@ pub(super) async fn serve(
     // The epoch identifies one start of the runner.
     let runner_key = parse_runner_key(&attach_stream.runner, attach_stream.epoch.as_ref())?;
     let open_request = attach_stream.open.unwrap_or_default();
-    // Setting the priority fails only if the stream is already closed. The first write reports that, so the error is ignored
-    // here.
+    // Setting the priority fails only if the stream is already closed. The error can be ignored, because the first write will
+    // then fail too.
     let _closed = writer.send.set_priority(PRIORITY_ATTACH);
     let attach_result = match registry.client(&runner_key) {
         Some(client) => client.attach(open_request.clone(), &attach_stream.viewer).await,
@@ -34,7 +34,7 @@ pub(super) async fn serve(
     };
     let Attachment { requests, mut responses } = match attach_result {
         Ok(attachment) => attachment,
-        // The shim is gone, so the runner has ended. The module `ended` serves its output from the output log.
+        // The shim is gone, so the runner has ended. Serve the runner's output from the output log.
         Err(ClientError::Gone) => {
             return ended::serve(&runner_key, open_request.from_offset, writer, registry.data_dir()).await;
         }

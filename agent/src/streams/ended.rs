@@ -1,6 +1,6 @@
-//! Serves a *viewer*, a client that attaches to the terminal of a *runner* (a command that the cluster runs), when the runner has
-//! already ended. The viewer gets the recorded output and then the exit status, as if it had been attached from the start. This
-//! matters for a command that ends before anyone can attach.
+//! Serves the viewers of a runner that has already ended. A *runner* is a program that the cluster runs, and a *viewer* is a
+//! client that attaches to the runner's terminal. The viewer gets the recorded output and then the exit status, as if it had been
+//! attached from the start. This matters for a command that ends before anyone can attach.
 //!
 //! The exit status comes from the *exit record*, a file that says how the runner ended. It is normally written by the *shim*, the
 //! process that owned the runner's terminal.
@@ -92,8 +92,8 @@ async fn send(writer: &mut Writer, message: Response) -> Result<(), StreamFailur
     writer.write(Reply::Attach(v1::AttachResponse { message: Some(message) })).await
 }
 
-/// Reads the runner's exit record. If the runner ended without ever starting, the record is in a different file. The result is an
-/// `Observation`, a report on the runner's state that includes the exit status.
+/// Reads the runner's exit record. A runner that ended without ever starting has its record in a separate file, which is tried
+/// first. The result is an `Observation`, a report on the runner's state that includes the exit status.
 fn read_exit_record(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     read_unstarted_exit(dir, key).or_else(|| exit::read(&dir.epoch_dir(key)).ok()??.observation)
 }

@@ -1,6 +1,6 @@
 //! Serves the QUIC streams that the gateway opens to this host on behalf of users. The *gateway* is the node that this host is
 //! connected to. It opens one stream for each request, and one for each *viewer*: a client that is attached to a runner's
-//! terminal. A *runner* is one command that the cluster runs. Most requests are passed on to the runner's *shim*, the process
+//! terminal. A *runner* is one program that the cluster runs. Most requests are passed on to the runner's *shim*, the process
 //! that owns that terminal.
 //!
 //! The streams are independent of each other and of the control stream, which carries the host agent's own messages. A stream
@@ -57,11 +57,12 @@ pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions
     }
 }
 
-/// Returns the stream limit for `request`: the request is refused if more streams than this, of any kind, are open. The limits
-/// differ by kind, so that read-only streams cannot use up the room for interactive streams, and interactive streams cannot use
-/// up the room for short requests and refusals.
+/// Returns the limit for this kind of request: it is refused if more streams than that are open, counting streams of all kinds.
+///
+/// Requests that only watch (following a log, or viewing a terminal without typing) have the lowest limits, so that some streams
+/// always remain for one-time log reads, tunnels and interactive viewers. The limits for those three are below [`STREAMS_MAX`], so
+/// that some streams remain for answering short requests and for sending refusals.
 fn stream_limit(request: Option<&Request>) -> usize {
-    // The first two kinds are the read-only ones: following a log, and watching a terminal without typing.
     match request {
         Some(Request::Logs(logs)) if logs.read.as_ref().is_some_and(|read| read.follow) => 192,
         Some(Request::Attach(attach)) if attach.open.as_ref().is_some_and(|open| open.observe) => 208,
@@ -127,7 +128,7 @@ async fn serve_logs(
     if !dir.is_dir() {
         return Err(StreamFailure::not_found(&key));
     }
-    // A runner that ended without ever starting has no output.
+    // If this epoch ended before its command was started, there is no output.
     if read_unstarted_exit(registry.data_dir(), &key).is_some() {
         return Ok(());
     }
@@ -191,7 +192,7 @@ async fn serve_input(
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
     let client = shim_client(&input.runner, input.epoch.as_ref(), registry)?;
-    // Only one viewer at a time can type into a terminal. With `steal`, the sender takes that role from the current viewer.
+    // Only one viewer at a time can type into a terminal. With `steal`, the sender takes over from the viewer that is typing.
     let v1::InputStream { data, steal, viewer, request_id, .. } = input;
     // A request id lets the client retry without the input arriving twice.
     // `taken` is how many bytes the runner has received under this request id, or `None` if the shim did not count them.

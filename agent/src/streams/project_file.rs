@@ -1,5 +1,5 @@
 //! Reads `.stratavore.yaml` from a directory of this host. The file holds a project's settings, such as its quotas. A cluster
-//! node asks the host agent for the file when a user launches a runner (a command that the cluster runs) in that directory.
+//! node asks the host agent for the file when a user launches a runner (a program that the cluster runs) in that directory.
 
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -19,8 +19,8 @@ pub(super) async fn serve(
     writer: &mut Writer,
     sessions: &Sessions,
 ) -> Result<(), StreamFailure> {
-    // These are the host agent's own data directory and `agent.accounts_dir`. The latter holds the home directories and session
-    // files of the Unix accounts under which isolated runners run.
+    // The private directories are the host agent's data directory and the one set by `agent.accounts_dir`. An *isolated* runner
+    // runs under its owner's own Unix account. `accounts_dir` holds the home directories and session files of those accounts.
     let private_dirs = sessions.private_dirs();
     let reply =
         tokio::task::spawn_blocking(move || read_project_file(request.directory.as_ref(), &private_dirs))
@@ -28,8 +28,8 @@ pub(super) async fn serve(
     writer.write(Reply::ProjectFile(reply.map_err(|_| StreamFailure::Closed)?)).await
 }
 
-/// Reads the file in `directory`. The reply is empty if `directory` is missing or is inside one of `private_dirs`, which the host
-/// agent refuses to read on behalf of a user.
+/// Reads `.stratavore.yaml` in `directory`. The reply is empty if `directory` is missing, relative, or inside one of
+/// `private_dirs`. The host agent refuses to read those private directories on behalf of a user.
 fn read_project_file(directory: &Path, private_dirs: &[PathBuf]) -> v1::ProjectFileReply {
     let opened =
         rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());

@@ -93,8 +93,8 @@ pub(super) async fn serve(
         Some(Purpose::Exec(exec)) => {
             drop(dir_guard);
             // The command might call a language model through a proxy on this host, which holds the real API keys. The proxy
-            // accepts the command's requests only while this process holds a lock on a file. `_proxy_route_lock` holds that
-            // lock until the command has ended.
+            // accepts the command's requests only while `_proxy_route_lock`, a file lock, is held. So keep the lock until the
+            // command has ended.
             let Exec { command, uid, proxy_route_lock: _proxy_route_lock } =
                 session_run.prepare_exec(exec.command, tunnel).await?;
             exit = run_command((command, uid), exec.size, writer, reader).await?;
@@ -213,8 +213,8 @@ async fn run_command(
     Ok(v1::Exit { code: status.code(), signal: status.signal(), ..v1::Exit::default() })
 }
 
-/// Sends what `from` yields to the user. Once `command_exited` is cancelled, a silence of [`DRAIN_TIMEOUT`] counts as the end
-/// of the output.
+/// Reads `from`, and sends the data to the user. The token `command_exited` is cancelled when the command exits. After that, a
+/// silence of [`DRAIN_TIMEOUT`] counts as the end of the output.
 async fn forward_output(
     from: Option<impl AsyncRead + Unpin>,
     stderr: bool,

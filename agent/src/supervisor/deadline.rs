@@ -1,16 +1,17 @@
 //! Computes each runner's *deadline*: the time at which it must be dead unless the host hears from the Raft leader again. A
-//! *runner* is a command that the cluster runs.
+//! *runner* is a program that the cluster runs.
 //!
 //! The host agent (the daemon on each host) periodically renews the host's *lease*, the time for which the cluster counts the
 //! host as present. The leader answers each renewal with a *grant*, and deadlines are counted from the newest grant. Without
 //! contact with the leader, a runner with the policy `stop` is stopped after a time called its *hold*, and one with the policy
 //! `keep` keeps running. The runner's *shim*, the process that owns its terminal, enforces the deadline.
 //!
-//! Grants normally only *raise* deadlines (move them later). The exception is a *bounding grant*, which *lowers* them to the
-//! normal hold. Deadlines exceed the normal hold in two cases: cluster maintenance extends all holds, and a cluster's only host
-//! has no deadlines at all. The leader sends a bounding grant when the maintenance ends, or when a second host joins.
+//! Grants normally only *raise* deadlines (move them later). In two cases, a grant allows more than the normal hold: cluster
+//! maintenance extends all holds, and the runners in a single-host cluster have no deadlines at all. When the
+//! maintenance ends, or a second host joins, the leader sends a *bounding grant*. Such a grant *lowers* the deadlines to what the
+//! normal hold allows.
 //!
-//! Grants are valid for one *host epoch*, which lasts from the host's admission until the leader declares its runners dead.
+//! Grants are valid for one *host epoch*, which lasts from the host's admission until the leader declares the host's runners dead.
 //!
 //! [`Core`] is the state of the *supervisor*, the part of the agent that decides what to start and stop. The functions here do no
 //! I/O: they add effects to `out`, and their caller executes those.
@@ -26,7 +27,7 @@ use crate::epoch::RunnerKey;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// The percentage of its hold after which a runner must be dead. The leader waits for 101 % of the hold before it declares the
+/// A runner must be dead once this percentage of its hold has passed. The leader waits for 101 % of the hold before it declares the
 /// runner dead, so the scheme tolerates a drift of 1 % in both the host's clock and the leader's (rule P5 in docs/protocol.md).
 const USABLE_HOLD_PERCENT: u64 = 99;
 
@@ -104,7 +105,7 @@ impl DisconnectPolicy {
     }
 }
 
-/// The deadline and the policy that a shim reports having. Despite the name, this is not the host's lease.
+/// The deadline and the policy that a shim reports having.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeadlineAndPolicy {
     pub deadline: Deadline,
@@ -113,8 +114,9 @@ pub struct DeadlineAndPolicy {
 
 /// The newest grant of the current host epoch.
 ///
-/// A grant can extend the holds, through `hold_extension_ns` or `unbounded`. If the grant answers a renewal that was sent before
-/// the latest bounding grant arrived, its extension is out of date. The agent then sets these two fields to 0 and `false`.
+/// A grant can extend the holds, through `hold_extension_ns` or `unbounded`. Grants can arrive out of order, so a late one might
+/// still carry an extension that a bounding grant has ended. The agent therefore sets these two fields to 0 and `false` if this
+/// grant answers a renewal that was sent before the latest bounding grant arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptedGrant {
     /// When the agent sent the renewal that this grant answers, in ns of CLOCK_BOOTTIME. Deadlines are counted from this time.
@@ -153,8 +155,7 @@ fn hold_ns(policy: DisconnectPolicy, lease_ns: u64) -> u64 {
     policy.hold_ms.saturating_mul(NS_PER_MS).max(lease_ns)
 }
 
-/// What the supervisor knows about the deadline of one runner. Despite the name, this is not the host's lease: `entry.lease` is
-/// this per-runner state, whereas `core.lease` and `lease_ns` refer to the host's lease.
+/// What the supervisor knows about the deadline of one runner.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DeadlineState {
     /// `None` until the start request or the shim has supplied the policy.
@@ -225,11 +226,11 @@ pub(super) fn raise_all_deadlines(core: &mut Core, grant: &AcceptedGrant, out: &
 
 fn raise(key: &RunnerKey, entry: &mut RunnerEntry, grant: &AcceptedGrant, out: &mut Effects) {
     let Some(deadline) = granted_deadline(entry, grant) else { return };
-    let lease = &mut entry.lease;
-    let target = lease.target.map_or(deadline, |target| target.max(deadline));
-    lease.target = Some(target);
-    if lease.is_worth_sending(target, grant.lease_ns) {
-        lease.sent = Some(target);
+    let deadline_state = &mut entry.deadline_state;
+    let target = deadline_state.target.map_or(deadline, |target| target.max(deadline));
+    deadline_state.target = Some(target);
+    if deadline_state.is_worth_sending(target, grant.lease_ns) {
+        deadline_state.sent = Some(target);
         out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: false });
     }
 }
@@ -240,16 +241,17 @@ pub(super) fn apply_bounding_grant(core: &mut Core, grant: &AcceptedGrant, out: 
         if entry.phase == Phase::Starting {
             // The shim is still starting, possibly with a later deadline from an earlier grant. `on_deadline_reported` lowers that
             // deadline as soon as the shim answers; until then `is_bounded` is false for this runner.
-            entry.lease.target = entry.lease.policy.map(|policy| grant.first_deadline(policy));
+            entry.deadline_state.target =
+                entry.deadline_state.policy.map(|policy| grant.first_deadline(policy));
             continue;
         }
         let Some(deadline) = granted_deadline(entry, grant) else { continue };
-        let lease = &mut entry.lease;
-        let lower = lease.sent.is_none_or(|sent| deadline < sent)
-            || lease.confirmed.is_none_or(|confirmed| deadline < confirmed);
-        lease.target = Some(deadline);
-        if lower || lease.is_worth_sending(deadline, grant.lease_ns) {
-            lease.sent = Some(deadline);
+        let deadline_state = &mut entry.deadline_state;
+        let lower = deadline_state.sent.is_none_or(|sent| deadline < sent)
+            || deadline_state.confirmed.is_none_or(|confirmed| deadline < confirmed);
+        deadline_state.target = Some(deadline);
+        if lower || deadline_state.is_worth_sending(deadline, grant.lease_ns) {
+            deadline_state.sent = Some(deadline);
             out.push(Effect::SetDeadline { key: key.clone(), deadline, lower });
         }
     }
@@ -260,18 +262,24 @@ fn granted_deadline(entry: &RunnerEntry, grant: &AcceptedGrant) -> Option<Deadli
     if entry.phase != Phase::Live {
         return None;
     }
-    let policy = entry.lease.policy?;
+    let policy = entry.deadline_state.policy?;
     // Two more kinds of runner count as `keep`. One is an *orphaned* runner: the cluster was restored from a backup and does not
     // know the runner (rule P14). The other is a runner whose processes might outlive its shim (rule P11).
     let keep = policy.keep || entry.orphaned || entry.report.fence == FENCE_WEAK;
-    Some(grant.deadline(DisconnectPolicy { keep, ..policy }, entry.lease.acknowledged || entry.orphaned))
+    Some(
+        grant.deadline(
+            DisconnectPolicy { keep, ..policy },
+            entry.deadline_state.acknowledged || entry.orphaned,
+        ),
+    )
 }
 
 /// Whether every runner that might be running either has a confirmed, finite deadline or counts as `keep` and needs none (rule
 /// P13). Once that is so, the agent confirms to the leader that the bounding grant has taken effect.
 pub(super) fn are_all_bounded(core: &Core) -> bool {
     let mut running = core.runners.values().filter(|entry| entry.might_be_running());
-    running.all(|entry| entry.orphaned || entry.report.fence == FENCE_WEAK || entry.lease.is_bounded())
+    running
+        .all(|entry| entry.orphaned || entry.report.fence == FENCE_WEAK || entry.deadline_state.is_bounded())
 }
 
 /// The deadline to start a runner with (rule P10). `None` if it must not start now: the request names a host epoch other than the
@@ -291,7 +299,7 @@ pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Dea
         .then_some(deadline)
 }
 
-/// Handles a shim's report of its deadline and policy. It comes when the agent takes over a running shim, or in answer to
+/// Handles a shim's report of its deadline and policy. The report comes when the agent takes over a running shim, or in answer to
 /// [`Effect::SetDeadline`]. `reported` is `None` if the shim did not answer.
 pub(super) fn on_deadline_reported(
     core: &mut Core,
@@ -301,25 +309,27 @@ pub(super) fn on_deadline_reported(
 ) {
     let is_bounding_grant_in_force = core.lease.is_bounding();
     let Some(entry) = core.runners.get_mut(key) else { return };
-    let lease = &mut entry.lease;
+    let deadline_state = &mut entry.deadline_state;
     let Some(reported) = reported else {
         // Assume that the deadline did not arrive, so that the next grant sends it again.
-        lease.sent = lease.confirmed;
+        deadline_state.sent = deadline_state.confirmed;
         return;
     };
-    lease.confirmed = Some(reported.deadline);
-    lease.policy.get_or_insert(reported.policy);
-    match lease.target {
+    deadline_state.confirmed = Some(reported.deadline);
+    deadline_state.policy.get_or_insert(reported.policy);
+    match deadline_state.target {
         // The shim's deadline is later than the bounding grant allows, because the shim's start began before that grant was
         // applied.
         Some(target) if is_bounding_grant_in_force && reported.deadline > target => {
-            lease.sent = Some(target);
+            deadline_state.sent = Some(target);
             out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: true });
         }
         // The shim's deadline is earlier than the target. Record it as the last one sent, so that the target is sent again.
-        Some(target) if reported.deadline < target => lease.sent = Some(reported.deadline),
-        Some(target) => lease.target = Some(target.max(reported.deadline)),
-        None => (lease.target, lease.sent) = (Some(reported.deadline), Some(reported.deadline)),
+        Some(target) if reported.deadline < target => deadline_state.sent = Some(reported.deadline),
+        Some(target) => deadline_state.target = Some(target.max(reported.deadline)),
+        None => {
+            (deadline_state.target, deadline_state.sent) = (Some(reported.deadline), Some(reported.deadline))
+        }
     }
     if let Some(grant) = core.lease.newest_grant {
         raise_one(core, key, &grant, out);
@@ -329,24 +339,24 @@ pub(super) fn on_deadline_reported(
 /// Records the revision of the first `running` report. Until the cluster acknowledges that report, even a `keep` runner has a
 /// deadline.
 pub(super) fn record_first_running_report(entry: &mut RunnerEntry) {
-    if entry.phase == Phase::Live && entry.lease.running_rev.is_none() {
-        entry.lease.running_rev = Some(entry.report.rev);
+    if entry.phase == Phase::Live && entry.deadline_state.running_rev.is_none() {
+        entry.deadline_state.running_rev = Some(entry.report.rev);
     }
 }
 
 /// Handles the cluster's acknowledgement that it has committed the reports about `key` up to revision `rev`.
 pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
-    let lease = &mut entry.lease;
-    if lease.acknowledged || lease.running_rev.is_none_or(|running| rev < running) {
+    let deadline_state = &mut entry.deadline_state;
+    if deadline_state.acknowledged || deadline_state.running_rev.is_none_or(|running| rev < running) {
         return;
     }
-    lease.acknowledged = true;
-    let is_keep = lease.policy.is_some_and(|policy| policy.keep);
+    deadline_state.acknowledged = true;
+    let is_keep = deadline_state.policy.is_some_and(|policy| policy.keep);
     if is_keep {
         // A `keep` runner has no deadline from now on, whether or not another grant arrives (rule P5).
         let (deadline, key) = (Deadline::NEVER, key.clone());
-        (lease.target, lease.sent) = (Some(deadline), Some(deadline));
+        (deadline_state.target, deadline_state.sent) = (Some(deadline), Some(deadline));
         out.push(Effect::SetDeadline { key, deadline, lower: false });
     } else if let Some(grant) = core.lease.newest_grant {
         raise_one(core, key, &grant, out);

@@ -1,18 +1,18 @@
-//! Applies the cluster's desired state to the runners on this host. A *runner* is a command that the cluster runs. This code is
+//! Applies the cluster's desired state to the runners on this host. A *runner* is a program that the cluster runs. This code is
 //! part of the *supervisor*, which starts and stops runners inside the host agent, the daemon on each host.
 //!
-//! A *desired set* is a list, sent by a cluster node, of the runners that should run or stop on this host; each item is an
-//! *order*. A *full* set lists all runners of the host, and any other set lists only changes.
+//! A *desired set* is a list, sent by a cluster node, of the runners on this host. Each item is an *order*: `Run`, `Stop`, or
+//! `Gone` (the cluster no longer has the runner on this host). A *full* set lists all runners of the host, and any other set
+//! lists only changes.
 //!
 //! Each set carries the *index* of the state that it was built from. An index is a pair: the cluster's *incarnation* (a number
 //! that each restore from a backup raises) and a position in the Raft log. An *epoch* is one start of a runner. It is identified
-//! by the index at which the cluster assigned the runner to a host, so the type [`Epoch`] is used for both indexes and epochs. A
-//! [`RunnerKey`] is a runner's id plus an epoch.
+//! by the index at which the cluster assigned the runner to a host. A [`RunnerKey`] is a runner's id plus an epoch.
 //!
 //! Before it starts a runner, the agent records a *start intent*: it creates the runner's directory, and syncs the set's index
 //! to disk. Then it spawns the *shim*, the process that owns the runner's terminal. A start also needs a *lease*, the cluster's
-//! time-limited permission for this host to run runners. An epoch is *settled* once the cluster has acknowledged that it has
-//! ended.
+//! time-limited permission for this host to run runners. An epoch is *settled* once it has ended and the cluster has acknowledged
+//! the end.
 //!
 //! `Core` is the supervisor's state. The functions here do no I/O: they change the core and append the work to be done to `out`.
 //! `core.runners` has an entry for each epoch on this host that is not settled. `core.seen` is the highest index of any set so
@@ -28,7 +28,7 @@ use super::effect::Effect;
 use super::entry::{DesiredState, Phase, REASON_NOT_WANTED, RunnerEntry};
 use super::halt::{self, stop_if_requested};
 use super::{Core, Effects, STARTS_MAX};
-use crate::epoch::{Epoch, RunnerKey};
+use crate::epoch::{RunnerKey, StatePosition};
 
 /// Reason shown while a start waits for disk space.
 pub(super) const REASON_DISK_FULL: &str = "disk_full";
@@ -36,7 +36,7 @@ pub(super) const REASON_DISK_FULL: &str = "disk_full";
 /// Handles one frame of a desired set. A set can span several frames, of which all but the last have `more` set. `core.seen`
 /// advances only with the last frame.
 pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effects) {
-    let Some(index) = desired.index.as_ref().map(Epoch::from) else {
+    let Some(index) = desired.index.as_ref().map(StatePosition::from) else {
         warn!("a desired set without index is ignored");
         return;
     };
@@ -51,8 +51,8 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
     let is_stale = index < core.seen;
     let mut set = core.partial_desired_list.take().unwrap_or_default();
     for mut order in desired.runners {
-        // `ran` says that the cluster has seen this epoch running here. A stale set, one that is older than a set already
-        // applied, is trusted neither for this flag nor to start runners.
+        // `ran` says that the cluster has seen this epoch running here. A set is *stale* if a newer one was already applied. In a
+        // stale set, this flag is ignored, and so are orders to start runners.
         order.ran &= !is_stale;
         match RunnerKey::from_wire(&order.runner, order.epoch.as_ref()) {
             Ok(key) => {
@@ -78,10 +78,10 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
     let has_index_advanced = index > core.seen;
     core.seen = core.seen.max(index);
     if has_index_advanced || !set.intents.is_empty() {
-        // A restarted agent assumes that an epoch at or below the persisted index has already run, if it has no record of it. A
-        // *postponed* start (one that must be retried, for example because the disk is full) might have no record yet. So the
-        // persisted index is `core.seen`, lowered if necessary to stay below the epoch of every postponed start.
-        out.push(Effect::RecordIntents { keys: set.intents, seen: core.seen_index_to_persist() });
+        // A restarted agent refuses to start an unknown epoch at or below the persisted index, because that epoch might have run
+        // already. A *postponed* start (one that must be retried, for example because the disk is full) might have no record yet.
+        // So the persisted index is `core.seen`, lowered if necessary to stay below the epoch of every postponed start.
+        out.push(Effect::RecordIntents { keys: set.intents, seen: core.seen_position_to_persist() });
     }
 }
 
@@ -150,8 +150,8 @@ fn on_order(
     }
 }
 
-/// Ends the epoch as failed if it has not started yet. This is for starts that an earlier incarnation ordered, which will never
-/// get a lease. Reporting the failure lets the cluster assign the runner to a host again (rule P30 in docs/protocol.md).
+/// Ends the epoch as failed if it has not started yet. This is for starts that an earlier incarnation ordered. Such a start will
+/// never get a lease. Reporting the failure lets the cluster assign the runner to a host again (rule P30 in docs/protocol.md).
 fn fail_if_unstarted(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     let is_waiting = |entry: &&mut RunnerEntry| {
         matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded)
@@ -164,8 +164,8 @@ fn fail_if_unstarted(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     }
 }
 
-/// Whether all that this host has of `key` is a start intent that was found on disk when the agent started, and was never
-/// executed. Such an entry has no `start_request`, the part of an order that says what to run.
+/// Whether this host has only a start intent for `key`: the agent found the intent on disk at startup, and has never executed it.
+/// The entry of such an epoch has no `start_request`, the part of an order that says what to run.
 fn is_unexecuted_intent(core: &Core, key: &RunnerKey) -> bool {
     core.runners
         .get(key)
@@ -183,17 +183,17 @@ fn on_order_for_known_epoch(
     out: &mut Effects,
 ) {
     let Some(entry) = core.runners.get_mut(key) else { return };
-    // An *orphaned* epoch is one that the cluster does not know. An order to run or stop the epoch shows that it does.
+    // An *orphaned* epoch is one that the cluster does not know. An order to run or stop the epoch shows that the cluster knows
+    // it.
     if want != DesiredState::Gone {
         entry.orphaned = false;
     }
-    // The desired state only moves forward: from `Run` to `Stop` to `Gone`, which means that the cluster no longer has the
-    // epoch on this host.
+    // The desired state only moves forward: from `Run` to `Stop` to `Gone`.
     entry.desired_state.escalate(want);
     if entry.desired_state == DesiredState::Run {
         let Some(start) = start else { return };
         // The policy says how long the runner keeps running when this host loses contact with the cluster.
-        entry.lease.policy.get_or_insert_with(|| DisconnectPolicy::from_start_request(&start));
+        entry.deadline_state.policy.get_or_insert_with(|| DisconnectPolicy::from_start_request(&start));
         let is_waiting =
             matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded);
         // After a restart, the agent might not know whether it had spawned the shim. The order is kept in case the shim still
@@ -208,9 +208,9 @@ fn on_order_for_known_epoch(
             entry.phase = Phase::RecordingIntent;
             intents.push(key.clone());
         }
-        // The new start request replaces any earlier one, which might no longer be valid. A request becomes invalid when the
-        // cluster *fences* this host, that is, gives up on it after a long silence. When the host returns, the cluster repeats
-        // the order with a new request (rule P10).
+        // A start request becomes invalid when the cluster *fences* this host, that is, gives up on it after a long silence. When
+        // the host returns, the cluster repeats the order with a new request (rule P10). So the new request replaces any earlier
+        // one.
         entry.start_request = Some(Box::new(start));
         return;
     }
@@ -277,9 +277,9 @@ fn on_order_for_unknown_epoch(
 }
 
 /// Stops the epochs that a full set does not list. Epochs newer than the set's `index` are left alone, because the sender
-/// cannot know them. Epochs of an earlier incarnation are marked as *orphaned* and keep running, since a cluster that was
-/// restored from a backup might simply not know them (rule P14).
-fn stop_unlisted(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Effects) {
+/// cannot know them. A cluster that was restored from a backup might not know the epochs of an earlier incarnation either. Those
+/// epochs are marked as *orphaned* and keep running (rule P14).
+fn stop_unlisted(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: StatePosition, out: &mut Effects) {
     let unlisted: Vec<RunnerKey> =
         core.runners.keys().filter(|key| !listed.contains(key) && key.epoch() <= index).cloned().collect();
     for key in unlisted {
@@ -323,7 +323,7 @@ pub(super) fn retry_postponed(core: &mut Core, out: &mut Effects) {
         }
     }
     if !keys.is_empty() {
-        out.push(Effect::RecordIntents { keys, seen: core.seen_index_to_persist() });
+        out.push(Effect::RecordIntents { keys, seen: core.seen_position_to_persist() });
     }
 }
 
@@ -350,7 +350,7 @@ pub(super) fn start_waiting_runners(core: &mut Core, out: &mut Effects) {
         core.starting_count += 1;
         if let Some(entry) = core.runners.get_mut(&key) {
             entry.phase = Phase::Starting;
-            entry.lease.record_start(deadline);
+            entry.deadline_state.record_start(deadline);
         }
         out.push(Effect::Spawn { key, start, deadline });
     }
@@ -364,6 +364,7 @@ mod tests {
     use super::super::world::{identity, runner_key};
     use super::super::{Inventory, on_runner};
     use super::*;
+    use crate::epoch::Epoch;
 
     #[test]
     fn p02_a_runner_that_ran_before_the_data_directory_was_restored_is_not_started_again() {
@@ -433,7 +434,7 @@ mod tests {
         let desired = v1::Desired { index, runners: vec![order], full: true, ..Default::default() };
         on_desired(&mut core, desired, &mut out);
         // The agent then finds no trace of a shim, which postpones the start.
-        on_runner(&mut core, &key, RunnerEvent::StartDeferred { cause: "no trace".into() }, &mut out);
+        on_runner(&mut core, &key, RunnerEvent::ShimStartFailed { cause: "no trace".into() }, &mut out);
         out.clear();
         retry_postponed(&mut core, &mut out);
         assert!(matches!(&out[..], [Effect::RecordIntents { keys, .. }] if *keys == [key]), "{out:?}");

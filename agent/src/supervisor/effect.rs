@@ -1,7 +1,7 @@
 //! The messages between the two halves of the host agent. The *core* makes decisions without doing I/O, and returns them as
-//! effects. The *shell* executes the effects, and reports the results back as events.
+//! effects. The event loop executes the effects, and reports the results back as events.
 //!
-//! - A *runner* is a command that the cluster runs on this host.
+//! - A *runner* is a program that the cluster runs on this host.
 //! - An *epoch* is one start of a runner. A [`RunnerKey`] names a runner and one of its epochs.
 //! - A *shim* is the process that owns one runner's terminal and outlives the agent.
 //! - A *start intent* is the directory of an epoch. The agent creates it before spawning the shim, to record that it means to
@@ -12,19 +12,18 @@
 use stratavore_proto::v1;
 
 use super::deadline::{Deadline, DeadlineAndPolicy};
-use crate::epoch::{Epoch, RunnerKey};
+use crate::epoch::{RunnerKey, StatePosition};
 
-/// One instruction to the shell. The effects that one call into the core returns are executed in order.
+/// One instruction to the event loop. The effects that one call into the core returns are executed in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Send a message on the current link. Without a link the message is dropped, so only periodic messages are sent this way.
     Send(Box<v1::agent_message::Message>),
-    /// Create a start intent for each key. Then sync `seen` to disk: the position in the Raft log up to which the agent has seen
-    /// start requests. (The type [`Epoch`] is used for any position in that log.) Answered for each key by
-    /// [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
-    RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
+    /// Create a start intent for each key, and then sync `seen` to disk. `seen` is the position in the Raft log up to which the
+    /// agent has seen start requests. Answered for each key by [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
+    RecordIntents { keys: Vec<RunnerKey>, seen: StatePosition },
     /// Start the shim, with a first `deadline` (see [`Effect::SetDeadline`]). Answered by [`RunnerEvent::Observed`],
-    /// [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::StartDeferred`].
+    /// [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::ShimStartFailed`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
     /// Send the shim a deadline: the time by which it must have killed its runner (rules P5, P11 in docs/protocol.md). The shim
     /// always accepts a deadline that is later than its current one, but accepts an earlier deadline only if `lower` is set (rule
@@ -34,8 +33,8 @@ pub enum Effect {
     Stop { key: RunnerKey, force: bool, reason: String },
     /// Record on disk that this epoch ends without ever having started. Answered by [`RunnerEvent::EndedUnstarted`].
     EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
-    /// The cluster has acknowledged the runner's end: let the shim exit, and mark the directory as acknowledged. The output stays
-    /// readable.
+    /// The cluster has acknowledged the runner's end: let the shim exit, and mark the epoch's directory as acknowledged. The
+    /// runner's output stays readable.
     DismissShim { key: RunnerKey },
     /// Remove the start intent of a runner that is no longer wanted.
     DiscardIntent { key: RunnerKey },
@@ -61,12 +60,12 @@ pub struct FailoverRequest {
 /// Why the agent looks for another node. In every case it uses the current link until another is established (rule P17).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverCause {
-    /// The node does not answer lease renewals. The failover is cancelled if an answer still arrives before the agent has sent
-    /// its first message on a new connection. The silent node is dialled again along with the others, because it might have been
-    /// restarted, and QUIC is slow to notice that the old connection is dead.
+    /// The node does not answer lease renewals. A late answer cancels the failover, unless the agent has already sent its first
+    /// message on a new connection. The silent node might only have been restarted, in which case QUIC is slow to notice that the
+    /// old connection is dead. So the agent dials that node again, along with the other nodes.
     Unresponsive,
-    /// The node has no leader and advises the agent to use another node. The agent switches only when another node has answered a
-    /// lease renewal.
+    /// The node knows of no Raft leader, and advises the agent to use another node. The agent switches only when another node has
+    /// answered a lease renewal.
     NoLeader,
     /// The node is about to close the link.
     NodeStopping,
@@ -76,7 +75,7 @@ pub enum FailoverCause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HaltCause {
     /// Someone ran `stratavore-agent stop --runners` on this host.
-    HostStopped,
+    StopCommand,
     /// The machine is shutting down. Runners that are allowed to move continue on other hosts.
     HostShutdown,
     /// The cluster removed this host (rule P18).
@@ -88,14 +87,14 @@ impl HaltCause {
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::HostStopped => "host_stopped",
+            Self::StopCommand => "host_stopped",
             Self::HostShutdown => "host_shutdown",
             Self::Removed => "host_removed",
         }
     }
 }
 
-/// What the shell learnt about one runner.
+/// What the event loop learnt about one runner.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunnerEvent {
     /// The start intent exists, and the position `seen` of [`Effect::RecordIntents`] has been synced to disk.
@@ -107,12 +106,12 @@ pub enum RunnerEvent {
     /// The connection to a running shim was lost and re-established.
     Reconnected(v1::Observation),
     /// The shim reports its current deadline, and whether its runner keeps running or stops when the host loses contact with the
-    /// leader. [`DeadlineAndPolicy`] holds these two facts; it is not the host's lease. The value is `None` if the shim did not answer.
+    /// leader. The value is `None` if the shim did not answer.
     DeadlineReported(Option<DeadlineAndPolicy>),
     /// It is now recorded on disk that the epoch has ended without ever having started.
     EndedUnstarted(v1::Observation),
     /// The shim could not be started for lack of a resource (disk, processes). Nothing runs, and the core tries again later.
-    StartDeferred { cause: String },
+    ShimStartFailed { cause: String },
     /// The exit record that [`Effect::RereadExit`] asked for.
     ExitReread(v1::Observation),
 }

@@ -1,5 +1,5 @@
 //! What the supervisor keeps in memory about one epoch: its phase, its desired state and its latest report. A *runner* is a
-//! command that the cluster runs, and an *epoch* is one start of it. The *supervisor* is the part of the host agent (the daemon
+//! program that the cluster runs, and an *epoch* is one start of it. The *supervisor* is the part of the host agent (the daemon
 //! on each host) that decides what to start and stop.
 //!
 //! A *shim* is the process that owns one runner's terminal and outlives the host agent. Before the host agent spawns a shim, it
@@ -19,8 +19,8 @@ pub(crate) enum Phase {
     Postponed,
     /// The start intent is being written to disk.
     RecordingIntent,
-    /// The start intent is on disk. The runner waits for a lease, for other starts to finish, or for the cluster to resend the
-    /// start request.
+    /// The start intent is on disk. The runner waits for a lease, for other starts to finish, or for the cluster to send the
+    /// start request again. (A host agent that has restarted finds the intent on disk, but no longer has the request.)
     IntentRecorded,
     /// The shim is being started.
     Starting,
@@ -86,8 +86,8 @@ pub(crate) struct RunnerEntry {
     pub(crate) orphaned: bool,
     /// Highest revision that the cluster has acknowledged.
     pub(super) acked_rev: u64,
-    /// What is known about the runner's deadline, the time at which it stops unless its lease is renewed.
-    pub(super) lease: DeadlineState,
+    /// What is known about the runner's deadline, the time at which the runner stops unless the host's lease is renewed.
+    pub(super) deadline_state: DeadlineState,
 }
 
 impl RunnerEntry {
@@ -95,7 +95,7 @@ impl RunnerEntry {
     pub(crate) fn new(key: &RunnerKey, phase: Phase, start: Option<Box<v1::RunnerStart>>) -> Self {
         let report = blank_report(key, v1::RunnerState::Starting);
         // The `DisconnectPolicy` says whether the runner stops or keeps running when the host loses contact with the cluster.
-        let lease = start
+        let deadline_state = start
             .as_deref()
             .map(|start| DeadlineState::with_policy(DisconnectPolicy::from_start_request(start)))
             .unwrap_or_default();
@@ -108,7 +108,7 @@ impl RunnerEntry {
             failed_starts: 0,
             orphaned: false,
             acked_rev: 0,
-            lease,
+            deadline_state,
         }
     }
 
@@ -124,11 +124,11 @@ impl RunnerEntry {
             failed_starts: 0,
             orphaned: false,
             acked_rev: 0,
-            lease: DeadlineState::default(),
+            deadline_state: DeadlineState::default(),
         };
-        // A runner's `DisconnectPolicy` applies only after the cluster has acknowledged its first `Running` report. Until then,
-        // the runner stops if the lease runs out (rule P10). If the runner is live, this report counts as that first report, so
-        // record its revision.
+        // Until the cluster acknowledges a runner's first `Running` report, the runner stops if the lease runs out, whatever its
+        // `DisconnectPolicy` says (rule P10). If the runner is live, `report` counts as its first `Running` report. Record the
+        // revision, so that the acknowledgement can be recognized.
         record_first_running_report(&mut entry);
         entry
     }

@@ -1,5 +1,5 @@
 //! Tests of how the supervisor handles a fence (rule P3 in docs/protocol.md) and a failover to another node (rule P17). The
-//! *supervisor* is the part of the host agent that starts and stops *runners*, the commands that the cluster runs on the host.
+//! *supervisor* is the part of the host agent that starts and stops *runners*, the programs that the cluster runs on the host.
 //!
 //! A host counts as present while it keeps renewing a lease with the cluster. A *host epoch* is one unbroken period of such
 //! renewals. After a long silence of the host, the leader ends the host epoch with a *fence*: a declaration that certain runners

@@ -1,4 +1,4 @@
-//! Stops one runner (a command that this host runs for the cluster), or *halts* the host. In a halt, all runners are stopped and
+//! Stops one runner (a program that this host runs for the cluster), or *halts* the host. In a halt, all runners are stopped and
 //! then the host agent (Stratavore's daemon on this host) exits. A halt is caused by `stratavore-agent stop --runners`, a
 //! shutdown of the machine, or the host's removal from the cluster (rule P18 in docs/protocol.md).
 //!
@@ -22,7 +22,7 @@ pub(super) struct Halt {
 }
 
 /// Begins a halt: stops every runner and starts no new ones. [`Effect::Exit`] follows when nothing is running. This works without
-/// a connection to the cluster. If the host is removed during a halt, the removal becomes the halt's cause.
+/// a connection to the cluster. If the cluster removes the host during a halt, the removal becomes the halt's cause.
 pub fn on_halt(core: &mut Core, cause: HaltCause, reason: &str, out: &mut Effects) {
     match &mut core.halt {
         Some(halt) if cause == HaltCause::Removed && !halt.exit_emitted => halt.cause = cause,
@@ -39,8 +39,10 @@ pub fn on_halt(core: &mut Core, cause: HaltCause, reason: &str, out: &mut Effect
     exit_if_halt_is_done(core, out);
 }
 
-/// During a halt, emits [`Effect::Exit`] once, when every runner has ended. At a shutdown of the machine, a connected agent first
-/// waits for the cluster to acknowledge that each runner has ended, so that the runners can be restarted elsewhere without delay.
+/// Emits [`Effect::Exit`] if a halt is in progress and every runner has ended. The effect is emitted only once.
+///
+/// The cluster can restart a runner elsewhere without delay only if it knows that the runner has ended. So if the machine is
+/// shutting down, a connected agent also waits until the cluster has acknowledged the end of each runner.
 pub(super) fn exit_if_halt_is_done(core: &mut Core, out: &mut Effects) {
     let Some(halt) = core.halt.as_mut().filter(|halt| !halt.exit_emitted) else { return };
     // A runner is removed from `core.runners` when the cluster acknowledges that it has ended. `lease.is_link_up()` is true while the
@@ -69,8 +71,9 @@ pub(super) fn stop_if_requested(core: &mut Core, key: &RunnerKey, out: &mut Effe
             entry.sent_stop_force = Some(force);
             out.push(Effect::Stop { key: key.clone(), force, reason });
         }
-        // Nothing to do now. A starting runner is stopped as soon as its shim answers. An ended runner keeps its entry until the
-        // cluster acknowledges that it has ended, because the cluster must know this before it starts a replacement (rule P8).
+        // Nothing to do now. A starting runner is stopped as soon as its shim answers. A runner that is `Live` here has already been
+        // sent a stop request. The cluster must learn of a runner's end before it starts a replacement (rule P8), so an ended runner
+        // stays in `core.runners` until the cluster acknowledges the end.
         Phase::Starting | Phase::Live | Phase::EndingUnstarted | Phase::Ended => {}
     }
 }

@@ -1,21 +1,21 @@
 //! Renews the host's *lease*, by which the host agent shows the cluster that the host is alive (rules P5, P13 in
 //! docs/protocol.md). Also schedules the other periodic messages on the *link*, the agent's connection to a node.
 //!
-//! *Runners* are the commands that the cluster runs on this host. If the renewals stop, the Raft leader eventually declares the
+//! *Runners* are the programs that the cluster runs on this host. If the renewals stop, the Raft leader eventually declares the
 //! runners dead, and might start them elsewhere. A runner therefore has a *deadline*, at which it is killed unless the lease is
 //! renewed. The leader's answer to a renewal is a *grant*, from which the `deadline` module computes new deadlines.
 //!
 //! A grant is valid if it echoes a renewal that this process sent, on any link, under the current boot id and *host epoch*. A
 //! host epoch lasts from the time at which the cluster accepts the host until the leader declares the host's runners dead.
 //!
-//! A deadline normally allows a runner its *hold*, the time for which it may keep running without a new grant. Some grants
-//! *extend* the deadlines: they add time on top of the hold. During cluster maintenance, the extension is a fixed time. If this
-//! is the cluster's only host, the extension has no limit. A *bounding grant* ends an extension, and carries a *phase number*
-//! that identifies the grant. Once all runners have normal deadlines again, the agent confirms this to the leader by putting that
-//! number in its renewals.
+//! A runner's *hold* is the time for which it may keep running without a new grant. A *normal* deadline allows the runner just
+//! its hold. Some grants *extend* the deadlines: they add time on top of the hold. During cluster maintenance, the extension is a
+//! fixed time. If this is the cluster's only host, the extension has no limit. A *bounding grant* ends an extension, and is
+//! identified by a *phase number*. Once all runners have normal deadlines again, the agent confirms this to the leader by putting
+//! the phase number in its renewals.
 //!
-//! A grant can allow an *idle* host, one without runners, to send nothing for a while. A request to start a runner ends that
-//! pause.
+//! A grant can allow an *idle* host, one without runners, to *pause*: to send nothing for a while. A request to start a runner
+//! ends the pause.
 
 use std::collections::VecDeque;
 
@@ -39,23 +39,23 @@ const RESYNC_DEFAULT_MS: u64 = 30_000;
 /// A shorter period from the node is raised to this.
 const PERIOD_MIN_MS: u64 = 50;
 
-/// How many unanswered renewals are remembered; a grant for an older renewal is ignored. At the default periods, this many
-/// renewals take longer than a lease lasts, so the lease from an ignored grant would already be over.
+/// How many unanswered renewals are remembered; a grant for an older renewal is ignored. At the default periods, sending this
+/// many renewals takes longer than a lease lasts, so the lease from an ignored grant would already be over.
 const PENDING_MAX: usize = 16;
 
 /// Another node is tried after this many unanswered renewals, and again each time that number doubles (rule P17).
 const UNANSWERED_MAX: u32 = 2;
 
-/// An idle host's pause begins when the grant arrives, but at most this long after the renewal was sent. Counting from the
-/// arrival saves work on the nodes: the leader sends grants in batches, so the pauses of many hosts end together, and a node
-/// wakes only once for all their renewals.
+/// An idle host's pause begins when the grant arrives, but at most this long after the renewal was sent. Beginning at the arrival
+/// saves work on the nodes. The leader sends grants in batches, so the pauses of many hosts end together, and a node wakes only
+/// once for all their renewals.
 const PAUSE_START_DELAY_MAX_NS: u64 = 250 * NS_PER_MS;
 
 /// The agent's view of its lease, and when the current link's periodic messages are due.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) host_epoch: Option<Epoch>,
-    /// The time from the last answered renewal to its grant.
+    /// The time from sending the last answered renewal to receiving its grant.
     pub(super) last_rtt_us: u64,
     /// The newest grant of the current host epoch. No runner starts without one (rule P10).
     pub(super) newest_grant: Option<AcceptedGrant>,
@@ -164,8 +164,9 @@ impl Lease {
         if has_runners { next_ns } else { next_ns.max(timers.idle_until_ns) }
     }
 
-    /// After a pause, the newest grant can be so old that a new runner would soon reach its deadline. The runner is then started
-    /// only if at least the returned margin remains until that deadline; otherwise the start waits for the next grant.
+    /// Returns how much time must remain until a new runner's deadline for the runner to start on an idle host. After a pause,
+    /// the newest grant can be so old that the runner would soon reach its deadline. With less than this margin left, the start
+    /// waits for the next grant.
     ///
     /// The margin is two renewal periods, so that the runner survives if a leader election delays the next grant. Returns `None`
     /// if the newest grant did not allow a pause.
@@ -271,9 +272,8 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
 }
 
 impl Lease {
-    /// Stores `grant` as the newest grant. If it extends deadlines, the extension applies only if the renewal was sent after the
-    /// last bounding grant arrived. The answer to an earlier renewal might carry the very extension that the bounding grant ended
-    /// (rule P13).
+    /// Stores `grant` as the newest grant. If its renewal was sent before the last bounding grant arrived, `grant` might still
+    /// carry the extension that the bounding grant ended. Any extension in such a grant is therefore ignored (rule P13).
     fn accept_grant(&mut self, grant: &v1::Grant, sent_ns: u64, now_ns: u64) -> AcceptedGrant {
         // Normal deadlines are counted from the send time of the newest renewal that has been answered.
         let newest_sent_ns =

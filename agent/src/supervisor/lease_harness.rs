@@ -1,6 +1,6 @@
 //! Test harness for leases. It simulates the Raft leader, a host with its own clock, and the messages in flight between them.
 //!
-//! A *runner* is a command that the cluster runs on the host, and its *shim* is the process that owns its terminal. The host's
+//! A *runner* is a program that the cluster runs on the host, and its *shim* is the process that owns its terminal. The host's
 //! *lease* is the time for which the host counts as present. The host agent (the daemon on the host) renews the lease
 //! periodically, and the leader answers each renewal with a *grant*. From each grant the host agent's *supervisor* ([`Core`], the
 //! code under test) derives a deadline for every runner. A shim kills its runner at that deadline.
@@ -10,9 +10,9 @@
 //! it dead and start it elsewhere.
 //!
 //! There are two special kinds of grant. The only host of a cluster gets *unbounded* grants, which set no deadlines. During
-//! maintenance, hosts get *widened* grants, which extend every hold. When grants return to normal, the shims still have no
-//! deadline or an extended one. A numbered *bounding phase* then begins, and lasts until the host confirms that every shim has a
-//! deadline of the normal length.
+//! maintenance, hosts get *extended* grants, which extend every hold. When grants return to normal, a shim might still lack a
+//! deadline, or still have an extended one. The leader then announces a numbered *bounding phase*, which lasts until the host
+//! confirms that every shim has a deadline of the normal length.
 //!
 //! An `Epoch` is a Raft log index together with the cluster's *incarnation*, a restore counter that is always 1 here. A
 //! `RunnerKey` is a runner's id and the `Epoch` at which the runner was placed on the host.
@@ -32,8 +32,8 @@ use crate::epoch::{Epoch, RunnerKey};
 
 pub(super) const NS_PER_MS: u64 = 1_000_000;
 pub(super) const LEASE_MS: u64 = 15_000;
-/// How much a widened grant adds to every hold.
-pub(super) const WIDEN_MS: u64 = 60_000;
+/// How much an extended grant adds to every hold.
+pub(super) const EXTENSION_MS: u64 = 60_000;
 
 /// The leader's side, on its own clock in ms.
 #[derive(Debug, Default)]
@@ -42,9 +42,10 @@ pub(super) struct Leader {
     /// When the last renewal was received.
     pub(super) received_ms: Option<u64>,
     pub(super) unbounded: bool,
-    pub(super) widened: bool,
-    /// The number of the bounding phase that the host has yet to confirm. Until it does, its shims might have extended deadlines
-    /// or none. This is already set while grants are unbounded or widened, but only normal grants announce the phase to the host.
+    pub(super) is_extended: bool,
+    /// The number of the bounding phase that the host has yet to confirm. Until the host confirms, its shims might have extended
+    /// deadlines or none. The leader picks the number in advance, while grants are still unbounded or extended. It sends the number
+    /// to the host only in normal grants.
     pub(super) bounding_phase: Option<u64>,
     /// The runners that the host has reported as running, each with that report's sequence number (`rev`).
     pub(super) running: BTreeMap<RunnerKey, u64>,
@@ -53,7 +54,7 @@ pub(super) struct Leader {
 impl Leader {
     pub(super) fn on_renewal(&mut self, renewal: &v1::Renewal) -> v1::Grant {
         self.received_ms = Some(self.now_ms);
-        let is_normal = !self.unbounded && !self.widened;
+        let is_normal = !self.unbounded && !self.is_extended;
         // The host confirms a bounding phase by sending its number in `bounded_phase`.
         if is_normal && self.bounding_phase == Some(renewal.bounded_phase) {
             self.bounding_phase = None;
@@ -63,7 +64,7 @@ impl Leader {
             renewal: Some(renewal.clone()),
             unbounded: self.unbounded,
             bounding: phase.is_some(),
-            widen_ms: if self.widened { WIDEN_MS } else { 0 },
+            widen_ms: if self.is_extended { EXTENSION_MS } else { 0 },
             phase: phase.unwrap_or(0),
             // How long a host without runners may wait before its next renewal.
             idle_renew_ms: 10_000,
@@ -83,7 +84,7 @@ impl Leader {
         // A runner's own policy applies only once the leader knows that the runner is running. Until then, its hold is the length
         // of one lease.
         let hold_ms = if is_known_running { policy.hold_ms } else { LEASE_MS };
-        let widen_ms = if self.widened { WIDEN_MS } else { 0 };
+        let widen_ms = if self.is_extended { EXTENSION_MS } else { 0 };
         // The leader waits 1 % longer, because the host's clock might be slower.
         self.now_ms > received_ms + (hold_ms + widen_ms) * 101 / 100
     }
@@ -116,8 +117,8 @@ pub(super) struct Harness {
     pub(super) last_log_index: u64,
     /// How many shims have reached their deadline and were killed.
     pub(super) expired_shims: usize,
-    /// The highest number given to a bounding phase so far. It starts at 1, because that number is reserved for the phase that
-    /// follows unbounded grants, even in a test that has none.
+    /// The highest number given to a bounding phase so far. It starts at 1 in every test, because 1 is reserved for the phase
+    /// that follows unbounded grants.
     pub(super) bounding_phase_count: u64,
 }
 
@@ -235,8 +236,8 @@ impl Harness {
         self.report_shim(&key);
     }
 
-    /// Tells the supervisor the shim's state and deadline. On a real host this happens after the host agent has connected to the
-    /// shim or sent it a deadline.
+    /// Reports the shim's state and deadline to the supervisor. On a real host this happens after the host agent has connected to
+    /// the shim or sent it a deadline.
     pub(super) fn report_shim(&mut self, key: &RunnerKey) {
         let Some(shim) = self.shims.get(key).copied() else { return };
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
@@ -300,7 +301,7 @@ impl Harness {
             .keys()
             .map(|key| v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) })
             .collect();
-        // The `Inventory` is what a new host agent finds on disk. `seen` is the newest log position that the old one had seen.
+        // The `Inventory` is what a new host agent finds on disk. `seen` is the newest log position that the old agent saw.
         let seen = Epoch::new(1, self.last_log_index);
         self.core = Core::new(identity(), Inventory { seen, reports: observed, ..Inventory::default() });
         // Messages on their way to the crashed process are lost. Messages on their way to the leader still arrive.

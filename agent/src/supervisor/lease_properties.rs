@@ -1,7 +1,7 @@
 //! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). A host's *lease* is the time for which the Raft leader
-//! counts the host as present. A *runner* is a command that the cluster runs on the host. The tests check that a runner is really
-//! dead whenever the leader is allowed to *fence* it (declare it dead and start it elsewhere). They delay, reorder, repeat and
-//! lose messages, crash the *host agent* (the daemon on the host), and let the host's clock run up to 1 % faster or slower than
+//! counts the host as present. A *runner* is a program that the cluster runs on the host. The tests check that a runner is really
+//! dead whenever the leader is allowed to *fence* it (declare it dead and start it elsewhere). The tests delay, reorder, repeat
+//! and lose messages, crash the *host agent* (the daemon on the host), and let the host's clock run up to 1 % faster or slower than
 //! the leader's.
 //!
 //! The host agent renews the lease periodically, and the leader answers each renewal with a *grant*. From each grant the host
@@ -9,11 +9,15 @@
 //! terminal. Without contact with the leader, a `stop` runner is killed after a time called its *hold*, and a `keep` runner keeps
 //! running.
 //!
-//! There are two special kinds of grant. During announced maintenance of the cluster, grants are *widened*: they extend all
-//! holds. If the cluster has only one host, grants are *unbounded*: they set no deadlines. When grants return to normal, the
-//! leader sends *bounding* grants, which shorten the deadlines again. The host counts as *bounded* once it has confirmed that its
-//! shims have the shorter deadlines. Each such return is a numbered *bounding phase*. The leader's `bounding_phase` is the number
-//! that the host has yet to confirm, or `None` once the host is bounded. It is already set while grants are widened or unbounded.
+//! There are two special kinds of grant. During announced maintenance of the cluster, grants are *extended*: they extend all
+//! holds. If the cluster has only one host, grants are *unbounded*: they set no deadlines.
+//!
+//! When grants return to normal, the shims still have extended deadlines or none. So a numbered *bounding phase* begins, in which
+//! the leader marks its grants as *bounding* and the host agent shortens the deadlines. The host then confirms the phase's number,
+//! and from then on counts as *bounded*. The leader fences runners only on a bounded host.
+//!
+//! The leader chooses the phase's number in advance, as soon as grants become extended or unbounded. It keeps the number in its
+//! field `bounding_phase` until the host confirms it. So that field is `None` only for a bounded host.
 //!
 //! The code under test is the *supervisor*, the part of the host agent that manages runners. A [`Harness`] simulates the leader,
 //! the network and the shims around it.
@@ -42,7 +46,7 @@ const BOUNDED: bool = false;
 const KEEP: bool = true;
 const STOP: bool = false;
 
-/// One step of a test. A `usize` is an index, modulo the length, into the list of pending shims, deadlines or messages.
+/// One step of a test. A `usize` field selects one of the pending shims, deadlines or messages: it is an index that wraps around.
 #[derive(Debug, Clone)]
 enum Action {
     /// This many milliseconds pass.
@@ -139,11 +143,10 @@ fn perform(harness: &mut Harness, action: Action) {
         Action::CrashHostAgent => harness.crash(),
         Action::SecondHostJoins => harness.leader.unbounded = false,
         Action::Maintenance(on) => {
-            if !harness.leader.unbounded && harness.leader.widened != on {
-                harness.leader.widened = on;
-                // The leader picks a new phase number both when maintenance begins and when it ends. So the host stops counting
-                // as bounded before a widened grant can extend its deadlines. The leader sends the number to the host only after
-                // the maintenance has ended.
+            if !harness.leader.unbounded && harness.leader.is_extended != on {
+                harness.leader.is_extended = on;
+                // The host must stop counting as bounded before it gets an extended grant. So the leader sets a new
+                // `bounding_phase` when maintenance begins, as well as when it ends. The host learns the number only after the end.
                 harness.bounding_phase_count += 1;
                 harness.leader.bounding_phase = Some(harness.bounding_phase_count);
             }
@@ -156,8 +159,8 @@ fn perform(harness: &mut Harness, action: Action) {
 fn p13_a_runner_that_starts_as_maintenance_ends_gets_a_normal_deadline_before_the_host_counts_as_bounded() {
     use Action::{Advance, DeliverToHost, DeliverToLeader, Launch, Maintenance, StartShim, Tick};
     let mut harness = Harness::new(SLOW_CLOCK, BOUNDED);
-    // The runner gets its deadline from a widened grant, and its shim starts after the bounding grant has arrived.
-    let issue_widened_grant =
+    // The runner gets its deadline from an extended grant, and its shim starts after the bounding grant has arrived.
+    let issue_extended_grant =
         [Maintenance(true), Advance(1), Tick, Advance(1), DeliverToLeader(0), Maintenance(false)];
     let start_runner_late = [
         Advance(2100),
@@ -169,7 +172,8 @@ fn p13_a_runner_that_starts_as_maintenance_ends_gets_a_normal_deadline_before_th
         DeliverToHost(0),
         StartShim(0),
     ];
-    for action in issue_widened_grant.into_iter().chain(start_runner_late).chain([Tick, DeliverToLeader(0)]) {
+    for action in issue_extended_grant.into_iter().chain(start_runner_late).chain([Tick, DeliverToLeader(0)])
+    {
         perform(&mut harness, action);
     }
     for _ in 0..60 {
@@ -258,8 +262,8 @@ fn harness_with_runner(keep: bool, hold_ms: u64, unbounded: bool) -> (Harness, R
 #[test]
 fn p5_a_stop_runner_lives_for_its_hold_and_a_keep_runner_has_no_deadline() {
     let (harness, key) = harness_with_runner(STOP, 100_000, BOUNDED);
-    // A new runner's deadline is only one lease away, until the leader acknowledges the runner's first report. That has already
-    // happened here, so the deadline is one hold away, minus 1 % to allow for a slow host clock.
+    // The deadline is one hold away, minus 1 % to allow for a slow host clock. (It was only one lease away until the leader
+    // acknowledged the runner's first report, which happened in `harness_with_runner`.)
     assert_eq!(harness.shims[&key].deadline.ns(), harness.host_now_ns + 99_000 * NS_PER_MS);
     let (harness, key) = harness_with_runner(KEEP, 100_000, BOUNDED);
     assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
@@ -297,8 +301,8 @@ fn p10_until_its_first_report_is_acknowledged_a_runner_lives_for_one_lease_only(
     }
 }
 
-/// A *host epoch* identifies one admission of the host to the cluster. Like every epoch, it is a position in the Raft log: an
-/// `index`, and an `incarnation` that is always 1 here.
+/// A *host epoch* identifies one admission of the host to the cluster. An `Epoch` is a pair: an `index` in the Raft log, and the
+/// cluster's `incarnation`, a restore counter that is always 1 here.
 #[test]
 fn p10_a_start_request_for_another_host_epoch_is_not_executed() {
     let mut harness = Harness::new(EXACT_CLOCK, UNBOUNDED);

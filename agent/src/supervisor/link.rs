@@ -2,7 +2,7 @@
 //! agent's first message (the *hello*), checks the node's answer (the *welcome*), and dispatches every later message from the
 //! node. The functions update `Core`, the agent's state, and append the actions to carry out to `out`.
 //!
-//! - A *runner* is one command that the cluster runs. The agent sends the cluster a *report* (`v1::Observation`) of each runner's
+//! - A *runner* is one program that the cluster runs. The agent sends the cluster a *report* (`v1::Observation`) of each runner's
 //!   state. Each new version of a report has a higher *revision* (`rev`). A runner's *epoch* identifies one start of the runner.
 //! - A host's *lease* is the time for which the cluster counts the host as present. The agent keeps renewing the lease over the
 //!   link. `core.lease` tracks both the lease and whether the link is up.
@@ -77,10 +77,9 @@ impl Core {
             runners: truncate_to_frame(self.runner_reports()),
             host_epoch: self.lease.host_epoch.map(Into::into),
             version: self.identity.version.clone(),
-            // After a restore, nodes of the old incarnation might still be running and starting runners on this host. The host
-            // must not take orders from two incarnations. So the caller normally replaces this 0 with the incarnation that the
-            // host has been taking orders from. Nodes of a later incarnation then refuse the hello. Once the old nodes have been
-            // silent for a while, the caller sends 0 instead, which lets a node of any incarnation accept the hello.
+            // The incarnation that this host takes orders from; nodes of a later one refuse the hello. 0 lets any node accept it.
+            // The caller normally fills in the incarnation, because the host must not take orders from two: after a restore, the
+            // old nodes might still be starting runners here. Once they have been silent for a while, the caller leaves it at 0.
             follows: 0,
         }
     }

@@ -1,23 +1,24 @@
-//! The *core* of the host agent, the daemon that runs the cluster's commands (*runners*) on this machine. The core decides which
+//! The *core* of the host agent, the daemon that runs the cluster's programs (*runners*) on this machine. The core decides which
 //! runners to start and stop. It does no I/O, but produces [`Effect`]s that describe the I/O to be done.
 //!
-//! The *shell* (`crate::shell`) does the I/O. It calls [`on_message`], [`on_runner`], [`on_link`], [`on_tick`],
+//! The event loop (`crate::event_loop`) does the I/O. It calls [`on_message`], [`on_runner`], [`on_link`], [`on_tick`],
 //! [`on_disk_status`] and [`on_halt`], and executes the effects that they append to `out`.
 //!
-//! A *report* (`v1::Observation`) tells the cluster the state of one runner. The shell fetches reports with
+//! A *report* (`v1::Observation`) tells the cluster the state of one runner. The event loop fetches reports with
 //! [`Core::take_queued_reports`] whenever the *link*, the connection to a node, has capacity. Only the latest report about each
 //! runner is kept, so reports cannot pile up.
 //!
-//! An *epoch* is one start of a runner. It is identified by the index of the Raft entry that assigned the runner to this host.
-//! Despite its name, the type `Epoch` can hold any Raft index. A [`RunnerKey`] is a runner's id together with an epoch. Every
-//! request to start or stop a runner, and every report, carries such a key and is safe to repeat.
+//! An *epoch* is one start of a runner. It is identified by the *position* of the Raft entry that assigned the runner to this
+//! host. A position is a pair: the cluster's *incarnation* (a number that each restore from a backup raises) and a log index. A
+//! [`RunnerKey`] is a runner's id together with an epoch. Every request to start or stop a runner, and every report, carries such
+//! a key and is safe to repeat.
 //!
 //! A *shim* is the process that owns a runner's terminal. Before the agent spawns a shim, it writes a *start intent* to disk, a
 //! record that it is about to start that epoch. An epoch that has ended is never started again (rule P2 in docs/protocol.md). The
 //! agent reports the end until the cluster acknowledges it; from then on the epoch is *settled*.
 //!
-//! Nodes send lists of the runners that should run here, the *desired* runners. Each list states the Raft index at which it was
-//! made. A runner that is missing from a list is stopped, unless the list is too old to know of its assignment (rule P14).
+//! Nodes send lists of the runners that should run here, the *desired* runners. Each list states the position at which it was
+//! made. A runner that is missing from a full list is stopped, unless the list is older than the runner's assignment (rule P14).
 
 mod deadline;
 mod desired;
@@ -57,7 +58,7 @@ pub use halt::on_halt;
 pub use link::{LinkEvent, on_link, on_message};
 pub use runner::on_runner;
 
-use crate::epoch::{Epoch, RunnerKey};
+use crate::epoch::{RunnerKey, StatePosition};
 use entry::{Phase, RunnerEntry};
 use lease::Lease;
 
@@ -78,12 +79,12 @@ const LEFTOVERS_MAX: usize = 8;
 /// The maximum number of characters of each text in a report.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// If a list of reports is larger than this when encoded, its reports are shortened. The rest of the frame is left for the other
-/// fields of the message.
+/// If a list of reports is larger than this when encoded, its reports are shortened. The limit leaves a quarter of the frame for
+/// the other fields of the message.
 const LIST_BYTES_MAX: usize = FRAME_BYTES_MAX * 3 / 4;
 
-/// The maximum number of characters of each text in a shortened report. A reason begins with a code, such as `disk_full`, and
-/// this length is enough to keep that code.
+/// The maximum number of characters of each text in a shortened report. A report's `reason` begins with a code, such as
+/// `disk_full`, and this length is enough to keep that code.
 const SHORTENED_TEXT_CHARS_MAX: usize = 32;
 
 /// The effects that the `on_*` functions produce.
@@ -104,13 +105,13 @@ pub struct Identity {
 /// What the agent has found in its data directory at startup. Each epoch has its own directory there.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
-    /// The highest Raft index that the previous agent process had seen and synced to disk.
-    pub seen: Epoch,
+    /// The highest position that the previous agent process had seen and synced to disk.
+    pub seen: StatePosition,
     /// Reports about the epochs that have a shim, or whose end is not acknowledged.
     pub reports: Vec<v1::Observation>,
     /// The epochs that have a start intent, but whose shim never started.
     pub not_started: Vec<RunnerKey>,
-    /// The epochs whose state is not known yet, because a shim might be starting. The shell keeps checking them.
+    /// The epochs whose state is not known yet, because a shim might be starting. The event loop keeps checking them.
     pub undetermined: Vec<RunnerKey>,
     /// The settled epochs whose directory is still on disk.
     pub settled: Vec<RunnerKey>,
@@ -120,13 +121,12 @@ pub struct Inventory {
 #[derive(Debug)]
 pub struct Core {
     identity: Identity,
-    /// The Raft index of the newest list of desired runners that has arrived. Besides the index, an `Epoch` holds the cluster's
-    /// *incarnation*, a number that rises whenever the cluster is restored from a backup. A list from an earlier incarnation is
-    /// refused (rule P1).
-    seen: Epoch,
-    /// The agent refuses to start an unknown epoch at or below this index, because it might have already run that epoch and
-    /// removed its directory. The known epochs are those in `runners` and `settled`.
-    forgotten_up_to: Epoch,
+    /// The position of the newest list of desired runners that has arrived. A list from an earlier incarnation than this
+    /// position's is refused (rule P1).
+    seen: StatePosition,
+    /// An epoch at or below this position might have already run here and had its directory removed. So the agent refuses to
+    /// start such an epoch if it is unknown, that is, in neither `runners` nor `settled`.
+    forgotten_up_to: StatePosition,
     /// The epochs that are not settled.
     runners: BTreeMap<RunnerKey, RunnerEntry>,
     /// The settled epochs whose directory is still on disk.
@@ -192,9 +192,9 @@ impl Core {
         }
     }
 
-    /// The Raft index of the newest list of desired runners that has arrived.
+    /// The position of the newest list of desired runners that has arrived.
     #[must_use]
-    pub const fn seen(&self) -> Epoch {
+    pub const fn seen(&self) -> StatePosition {
         self.seen
     }
 
@@ -269,9 +269,9 @@ impl Core {
         self.dirty.insert(key.clone());
     }
 
-    /// The value to save on disk as the highest Raft index seen. It is kept below the epoch of every postponed start, because
-    /// after a restart the saved value becomes `forgotten_up_to`, which would forbid those starts.
-    fn seen_index_to_persist(&self) -> Epoch {
+    /// The value of `seen` to save on disk. After a restart the saved value becomes `forgotten_up_to`, which forbids starts at or
+    /// below it. Postponed starts must remain possible, so the value is kept below all their epochs.
+    fn seen_position_to_persist(&self) -> StatePosition {
         let postponed = self.runners.iter().filter(|(_, entry)| entry.phase == Phase::Postponed);
         let lowest = postponed.map(|(key, _)| key.epoch().previous()).min();
         lowest.map_or(self.seen, |lowest| lowest.min(self.seen))
@@ -309,8 +309,9 @@ fn truncate_texts(report: &mut v1::Observation) {
     }
 }
 
-/// Reduces a report to what the cluster needs for its decisions: the runner's state, the reason codes, and one leftover. One is
-/// enough, because the cluster does not start the runner again as long as there is any leftover (rule P15).
+/// Reduces a report to what the cluster needs for its decisions: the runner's state, the reason codes, and one leftover (a
+/// process that could not be killed). One is enough, because any leftover keeps the cluster from starting the runner again (rule
+/// P15).
 fn shorten(report: &mut v1::Observation) {
     truncate_chars(&mut report.reason, SHORTENED_TEXT_CHARS_MAX);
     if let Some(exit) = &mut report.exit {

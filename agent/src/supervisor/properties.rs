@@ -1,5 +1,5 @@
 //! Property tests of the supervisor, the part of the host agent that decides when to start and stop runners. The *host agent* is
-//! the daemon on each host, and a *runner* is a command that it runs for the cluster. The tests apply random launches, stops,
+//! the daemon on each host, and a *runner* is a program that it runs for the cluster. The tests apply random launches, stops,
 //! crashes, power cuts, lagging nodes and full disks. `World` simulates the host and the cluster.
 //!
 //! A *desired set* is a list that a node sends to the host. Each item is an *order* to run or stop a runner. A *full* set lists
@@ -18,9 +18,10 @@ use crate::epoch::RunnerKey;
 #[derive(Debug, Clone)]
 enum Action {
     Launch,
-    /// The cluster orders the selected runner to stop or to be removed. If the flag is set, the runner gets no grace period.
+    /// The cluster orders the host to stop the selected runner (`Want::Stop`), or to stop it and then forget it (`Want::Gone`).
+    /// If the flag is set, the runner gets no grace period.
     OrderStop(usize, v1::Want, bool),
-    /// Delivers a desired set that is marked as a list of changes, not as full.
+    /// Delivers the same orders as `DeliverFullSet`, but with the `full` flag off, so the host treats them as a partial update.
     DeliverChanges,
     DeliverFullSet,
     /// Delivers only the first message of a full set that is split into several. Then either the connection breaks or a complete
@@ -197,9 +198,9 @@ proptest! {
         }
         world.disconnect();
         world.start_failure = None;
-        world.halt(HaltCause::HostStopped);
+        world.halt(HaltCause::StopCommand);
         while world.step() {}
-        prop_assert_eq!(world.exit_cause, Some(HaltCause::HostStopped));
+        prop_assert_eq!(world.exit_cause, Some(HaltCause::StopCommand));
         prop_assert!(world.running_epochs().is_empty());
     }
 }

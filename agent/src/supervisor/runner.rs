@@ -1,4 +1,4 @@
-//! Part of the host agent's *supervisor*, which decides when to start and stop *runners* (the commands that the cluster runs on
+//! Part of the host agent's *supervisor*, which decides when to start and stop *runners* (the programs that the cluster runs on
 //! this host). This file updates the supervisor's state ([`Core`]) when the I/O layer reports an event about a runner, and when
 //! the cluster acknowledges a report.
 //!
@@ -41,7 +41,7 @@ pub fn on_runner(core: &mut Core, key: &RunnerKey, event: RunnerEvent, out: &mut
         // The shim has reported the runner's *deadline*: the time by which the shim ends the runner unless this host hears from
         // the cluster again.
         RunnerEvent::DeadlineReported(reported) => deadline::on_deadline_reported(core, key, reported, out),
-        RunnerEvent::StartDeferred { cause } => on_shim_start_failed(core, key, &cause, out),
+        RunnerEvent::ShimStartFailed { cause } => on_shim_start_failed(core, key, &cause, out),
         RunnerEvent::ExitReread(report) => on_exit_reread(core, key, report),
     }
     // During a *halt*, the host agent stops all runners and exits after the last one has ended.
@@ -110,8 +110,8 @@ fn on_report(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, out:
     entry.phase = if ended { Phase::Ended } else { Phase::Live };
     entry.report = report;
     entry.start_request = None;
-    // Some runners may keep running while this host cannot reach the cluster. Such a runner still starts with a deadline. The
-    // deadline is removed once the cluster acknowledges the runner's first `running` report, so remember that report's revision.
+    // A new runner starts with a short deadline. That deadline is extended or removed once the cluster acknowledges the runner's
+    // first `running` report, so remember that report's revision.
     deadline::record_first_running_report(entry);
     if changed {
         core.mark_dirty(key);
@@ -127,7 +127,7 @@ fn on_report(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, out:
     }
 }
 
-/// Reports again that a settled runner has ended. This happens when the cluster asks about such a runner. It is no longer in
+/// Reports the end of a settled runner again, because the cluster has asked about that runner. A settled runner is no longer in
 /// `core.runners`, so the I/O layer has reread its final report from disk.
 fn on_exit_reread(core: &mut Core, key: &RunnerKey, mut report: v1::Observation) {
     if !is_end_report(&report) || !core.settled.remove(key) {

@@ -1,15 +1,16 @@
 //! An in-memory host and cluster for the tests of the supervisor ([`Core`]). The supervisor is the part of the host agent (the
-//! daemon on a host) that decides which runners to start and stop. A *runner* is a command that the cluster runs. This file
+//! daemon on a host) that decides which runners to start and stop. A *runner* is a program that the cluster runs. This file
 //! simulates the runners' directories, a node of the cluster, crashes of the host agent and power cuts.
 //!
-//! An *epoch* is one start of a runner, and is identified by the Raft position at which the runner was placed on the host.
-//! Despite its name, the type [`Epoch`] is just a Raft position, and is also used for positions that identify no start.
+//! A *Raft position* is a pair: the cluster's *incarnation* (a number that each restore or forced recovery raises) and an index
+//! in the Raft log. An *epoch* is one run of a runner, and is identified by the Raft position at which the runner was placed on
+//! the host.
 //!
 //! An *intent* is an epoch's empty directory, which the agent creates before it starts the runner. A [`RunnerKey`] names one
 //! epoch of one runner. A *report* (`v1::Observation`) gives an epoch's state; a report with a higher `rev` is newer.
 //!
 //! A *desired set* is a node's list of the runners that should run or stop on this host; each item is an *order*. The host's
-//! *seen index* is the highest Raft index among the desired sets that it has applied.
+//! *seen index* is the highest Raft position among the desired sets that it has applied.
 //!
 //! The agent opens each connection with a *hello* message, and the node accepts the connection with a *welcome*. The agent then
 //! sends periodic *renewals* to keep its lease (the time for which the cluster counts the host as present). Each is answered with
@@ -26,7 +27,7 @@ use super::{
     Core, Effect, Effects, HaltCause, Identity, Inventory, LinkEvent, RunnerEvent, blank_report,
     on_disk_status, on_halt, on_link, on_message, on_runner, on_tick,
 };
-use crate::epoch::{Epoch, RunnerKey};
+use crate::epoch::{Epoch, RunnerKey, StatePosition};
 
 /// The contents of a runner's directory.
 #[derive(Debug, Clone)]
@@ -62,7 +63,7 @@ pub(super) struct World {
     pub(super) effects: VecDeque<Effect>,
     pub(super) dirs: BTreeMap<RunnerKey, Dir>,
     /// The seen index that was last synced to disk.
-    pub(super) durable_seen: Epoch,
+    pub(super) durable_seen: StatePosition,
     /// The epochs whose intent could not be recorded: either the directory could not be created, or the seen index on disk could
     /// not be raised to the epoch.
     failed_intents: BTreeSet<RunnerKey>,
@@ -110,7 +111,7 @@ impl World {
             core: Core::new(identity(), Inventory::default()),
             effects: VecDeque::new(),
             dirs: BTreeMap::new(),
-            durable_seen: Epoch::default(),
+            durable_seen: StatePosition::default(),
             failed_intents: BTreeSet::new(),
             disk_full: false,
             start_failure: None,
@@ -163,7 +164,7 @@ impl World {
     }
 
     /// The cluster's current Raft position.
-    pub(super) fn position(&self) -> Epoch {
+    pub(super) fn position(&self) -> StatePosition {
         Epoch::new(self.incarnation, self.index)
     }
 
@@ -389,7 +390,7 @@ impl World {
 
     /// Creates the runners' directories and then syncs the seen index, as `crate::ledger` does. If `should_sync` is false, it
     /// stops between the two steps, as in a crash.
-    pub(super) fn record_intents(&mut self, keys: Vec<RunnerKey>, seen: Epoch, should_sync: bool) {
+    pub(super) fn record_intents(&mut self, keys: Vec<RunnerKey>, seen: StatePosition, should_sync: bool) {
         for key in &keys {
             if self.disk_full {
                 self.failed_intents.insert(key.clone());
@@ -419,7 +420,7 @@ impl World {
     fn spawn(&mut self, key: &RunnerKey) {
         if let Some(cause) = self.start_failure.clone() {
             return self.feed_supervisor(|core, out| {
-                on_runner(core, key, RunnerEvent::StartDeferred { cause }, out)
+                on_runner(core, key, RunnerEvent::ShimStartFailed { cause }, out)
             });
         }
         assert!(

@@ -114,7 +114,7 @@ impl World {
                 let host = host.or_else(|| drawn_host(state, whom, |_| true));
                 host.map(|host| Command::DrainHost(DrainHost { host: host.to_string() }))
             }
-            ActKind::RemoveHost if state.present_host_count() > 1 => drawn_host(state, whom, |_| true)
+            ActKind::RemoveHost if state.registered_host_count() > 1 => drawn_host(state, whom, |_| true)
                 .map(|host| Command::RemoveHost(RemoveHost { host: host.to_string(), force: true })),
             ActKind::Maintenance => {
                 let for_ms = if how.is_multiple_of(3) { 0 } else { 2_000 + how % 40_000 };

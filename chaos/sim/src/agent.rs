@@ -1,4 +1,4 @@
-//! Simulates the agent process around the product's decision logic (`Core`), like `agent/src/shell` does in
+//! Simulates the agent process around the product's decision logic (`Core`), like `agent/src/event_loop` does in
 //! the product: it executes the core's effects and feeds their results back, and makes no decisions. A shim
 //! is the small process that supervises one runner and outlives the agent. The agent keeps a directory on
 //! disk for each runner, and after a restart it uses these to reconnect to (adopt) the shims. A mutant is a
@@ -364,7 +364,7 @@ impl World {
             Some(dir) if dir.identity.is_some() => {
                 Some(RunnerEvent::Observed(self.without_shim(machine, key)))
             }
-            _ => Some(RunnerEvent::StartDeferred { cause: "the shim left no trace".to_owned() }),
+            _ => Some(RunnerEvent::ShimStartFailed { cause: "the shim left no trace".to_owned() }),
         };
         if let Some(event) = event {
             self.at_agent(machine, MS, SimEvent::FromShim(key.clone(), Box::new(event)));

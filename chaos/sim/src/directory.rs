@@ -99,7 +99,7 @@ impl World {
         let safe_to_copy = !start_pending
             && !self.has_unreported_start(machine)
             && state.is_version_at_least(VERSION_6)
-            && state.present_host_count() > 1;
+            && state.registered_host_count() > 1;
         if safe_to_copy && host.powered && !host.retired && !host.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {

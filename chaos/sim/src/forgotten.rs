@@ -2,7 +2,7 @@
 //! in docs/protocol.md). No node admits them. They keep dialling and keep their runners, the cluster waits
 //! for them before it restarts runners, and eventually an operator lets them join again.
 
-use stratavore_model::command::{Joiner, NoteForgotten, RedeemToken};
+use stratavore_model::command::{Joiner, RecordForgottenHost, RedeemToken};
 use stratavore_model::query::{Admission, check_admission};
 use stratavore_model::{
     Actor, Command, Entry, Epoch, HostId, Role, RunnerId, SpkiHash, State, TokenRecord, TokenState, VERSION_6,
@@ -39,7 +39,7 @@ impl World {
             return;
         }
         let (actor, at) = (Actor::Node(node_id(node)), self.wall_of_node(node));
-        let command = Command::NoteForgotten(NoteForgotten { host, spki });
+        let command = Command::RecordForgottenHost(RecordForgottenHost { host, spki });
         let entry = Entry { actor, request_id: None, at, term: None, command };
         self.propose(node, entry, Done::Forgotten(host, spki));
     }

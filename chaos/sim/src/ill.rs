@@ -36,8 +36,8 @@ impl World {
         };
         let state = &self.log.mirror;
         let replaceable = |host: &HostRecord| {
-            let known = host.state != HostState::Removed && !host.unlisted;
-            known && host.lease.bound == LeaseBound::Bounded && host.fence.is_strong()
+            let known = host.state != HostState::Removed && !host.is_runner_list_missing;
+            known && host.lease.bound == LeaseBound::Bounded && host.kill_mechanism.is_strong()
         };
         let candidates = self.machines.iter().enumerate().filter(|(_, machine)| {
             !machine.retired && !machine.cloned && state.host(machine.host).is_some_and(replaceable)
@@ -83,7 +83,7 @@ impl World {
         // On a machine that stays off, only an operator can confirm that unkillable processes are gone.
         let has_leftovers = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
         let replaceable = replaceable && !(has_leftovers && self.is_off(host.id));
-        (should_run && replaceable && !host.unlisted && self.now > due).then_some(since)
+        (should_run && replaceable && !host.is_runner_list_missing && self.now > due).then_some(since)
     }
 
     /// Finds runners that wait although a suitable host has a free slot. This judges as a user would, without

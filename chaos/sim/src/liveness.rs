@@ -167,7 +167,7 @@ impl World {
         let HostRecord { name, cloned, .. } = self.log.mirror.host(host)?;
         // The runner may be running on the other machine, until a person declares that there is none (rule
         // P8).
-        if *cloned && runner.on_disconnect == OnDisconnect::Keep && runner.marks.boot.is_some() {
+        if *cloned && runner.on_disconnect == OnDisconnect::Keep && runner.run_details.boot.is_some() {
             return None;
         }
         if !runner.is_live() {

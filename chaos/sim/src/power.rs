@@ -96,7 +96,7 @@ impl World {
 
     /// The cause with which runners end at a shutdown.
     fn shutdown(&self) -> HaltCause {
-        if self.is(Mutant::ShutdownIsAWish) { HaltCause::HostStopped } else { HaltCause::HostShutdown }
+        if self.is(Mutant::ShutdownIsAWish) { HaltCause::StopCommand } else { HaltCause::HostShutdown }
     }
 
     pub(super) fn halt(&mut self, machine: usize) {

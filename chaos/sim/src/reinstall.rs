@@ -17,7 +17,7 @@ impl World {
         let machine = self.machine_of(target);
         let subject = &self.machines[machine];
         let present = self.log.mirror.host(subject.host).is_some_and(|host| host.state != HostState::Removed);
-        if !present || subject.retired || subject.cloned || self.log.mirror.present_host_count() < 2 {
+        if !present || subject.retired || subject.cloned || self.log.mirror.registered_host_count() < 2 {
             return;
         }
         let (name, host) = (subject.name.clone(), subject.host.to_string());

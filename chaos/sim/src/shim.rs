@@ -157,7 +157,7 @@ impl World {
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.alive) else { return };
         if shim.countdown.is_kill_due(now_ns) {
             let cause = "the deadline of its lease passed before the command could start".to_owned();
-            self.notify_agent(machine, key, RunnerEvent::StartDeferred { cause });
+            self.notify_agent(machine, key, RunnerEvent::ShimStartFailed { cause });
             self.machines[machine].shims.remove(key);
             return;
         }

@@ -384,7 +384,7 @@ impl Steady {
             return Err(format!("{table:?} has {count} rows, and may have {most}"));
         }
         // Expired request ids are trimmed at least once an hour.
-        let oldest = state.oldest_dedup_row().map_or(0, |row| state.now().since(row.time_for_trimming()));
+        let oldest = state.oldest_dedup_row().map_or(0, |row| state.now().since(row.retention_start()));
         if oldest > DEDUP_KEPT_MS + 2 * HOUR * 1000 {
             return Err(format!("a request of {} hours ago is remembered", oldest / HOUR / 1000));
         }

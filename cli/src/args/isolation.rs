@@ -1,5 +1,5 @@
 //! The `--isolation` option, which chooses the Unix user under which a launched command runs. This module also converts the
-//! option for requests and for output.
+//! option's value to its protobuf form, and names the value in JSON output.
 
 use clap::ValueEnum;
 use stratavore_proto::v1;

@@ -117,8 +117,8 @@ pub(crate) fn coding_agent_parser() -> impl TypedValueParser<Value = Kind> {
         .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
 }
 
-/// Returns `name` for clap's `env` attribute, or `None` if that variable is set but empty. Compose files and systemd units pass
-/// unset variables as empty strings, and clap would treat those as values.
+/// Returns `name`, the name of an environment variable, for clap's `env` attribute. Returns `None` if the variable is set but
+/// empty. Docker Compose files and systemd units pass unset variables as empty strings, and clap would treat those as values.
 pub(crate) fn env_name_unless_empty(name: &'static str) -> Option<&'static str> {
     std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }

@@ -14,8 +14,8 @@ pub(super) fn request_id_at(unix_ms: u64) -> Uuid {
     Uuid::new_v7(Timestamp::from_unix(NoContext, since_1970.as_secs(), since_1970.subsec_nanos()))
 }
 
-/// Warns that this machine's clock differs from the cluster's. The warning covers both cases, because only the user can know
-/// which clock is right.
+/// Warns that this machine's clock differs from the cluster's. The warning says how to correct either clock, because only the
+/// user can know which one is wrong.
 pub(super) fn warn_of_skew(cluster_ms: u64) {
     let local_ms = jiff::Timestamp::now().as_millisecond();
     let ahead_ms = local_ms.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));

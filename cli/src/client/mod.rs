@@ -330,8 +330,8 @@ impl Client {
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
     ) -> std::result::Result<Channel, AttemptError> {
         let mut stream = Some(TokioIo::new(stream));
-        // The connector hands out the existing stream once. When that stream is lost, the client drops the channel and connects
-        // again.
+        // The connector can hand out `stream` only once, so tonic cannot reconnect. When the connection is lost, `Client` drops the
+        // channel and makes a new one.
         let connector = tower::service_fn(move |_| {
             let stream = stream.take().ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotConnected));
             async move { stream }
@@ -391,7 +391,7 @@ fn is_permanent(refusal: &TlsRefusal) -> bool {
 fn untrusted_node_failure(endpoint: &str, refusal: &TlsRefusal) -> Failure {
     Failure::new(Exit::Permission, format!("cannot talk to the cluster at {endpoint}"))
         .cause(refusal.to_string())
-        .next(
+        .advise(
             "check your saved logins with `stratavore context list`, or ask for a token \
             (`stratavore token create --role user`) and run `stratavore login`",
         )
@@ -402,10 +402,10 @@ fn untrusted_node_failure(endpoint: &str, refusal: &TlsRefusal) -> Failure {
 fn identity_rejected_failure(refusal: &TlsRefusal) -> Failure {
     Failure::new(Exit::Permission, "the cluster does not accept this context's identity")
         .cause(refusal.to_string())
-        .next("ask for a new token (`stratavore token create --role user`) and run `stratavore login`")
+        .advise("ask for a new token (`stratavore token create --role user`) and run `stratavore login`")
 }
 
-/// Whether a node sent this status. A status that tonic created locally from a transport error has a source error.
+/// Whether a node sent this status. tonic also creates statuses locally, from transport errors, but only those have a `source()`.
 pub(crate) fn is_from_node(status: &Status) -> bool {
     status.source().is_none()
 }

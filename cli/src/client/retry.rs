@@ -150,8 +150,8 @@ impl Retry {
                     };
                 }
                 self.might_have_reached_node = true;
-                // This can be true only if the host is disconnected, because for any other failure `host_timeout_start` was set
-                // to `elapsed` above.
+                // Give up if the host has been disconnected for too long. No other failure can trigger this timeout, because for
+                // those `host_timeout_start` was set to `elapsed` above.
                 if elapsed >= self.host_timeout_start + HOST_TIMEOUT {
                     return Decision::Fail(Failure::from_status(&status, &self.operation));
                 }
@@ -198,16 +198,16 @@ impl Retry {
             let failure = Failure::new(Exit::Unreachable, error);
             return failure
                 .cause(format!("no node replied: {}", self.last_error))
-                .next(self.unreachable_advice);
+                .advise(self.unreachable_advice);
         }
         let waited = humantime::format_duration(self.timeout);
         match &self.call {
             Call::Read | Call::Resume => Failure::new(Exit::Timeout, error)
                 .cause(format!("no answer within {waited}: {}", self.last_error))
-                .next("stratavore status (works even without a quorum), or repeat with a longer --timeout"),
+                .advise("stratavore status (works even without a quorum), or repeat with a longer --timeout"),
             Call::Mutation { request_id } => Failure::new(Exit::Timeout, error)
                 .cause(format!("not confirmed within {waited}, the outcome is unknown: {}", self.last_error))
-                .next(format!(
+                .advise(format!(
                     "repeat with --request-id {request_id}; the request then takes effect at most once"
                 )),
         }

@@ -101,8 +101,8 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
         since_unix_ms: filter.range.since_unix_ms(),
         until_unix_ms: to_request_time(filter.until),
     };
-    // A node can return fewer entries than requested. Each further request continues where the page so far stops: at its
-    // `next` event id when paging forwards, or at its `previous` event id when paging backwards.
+    // A node can return fewer entries than requested, so filling one page can take several requests. `so_far` is the partly
+    // filled page. A request continues from the event id `so_far.next`, or from `so_far.previous` when paging backwards.
     let page = Page::fill(paging.limit, async |so_far, page_size| {
         let (after, before) = (so_far.next.or(first_request.after), so_far.previous.or(first_request.before));
         let request = ListAuditRequest { after, before, page_size, ..first_request.clone() };
@@ -148,14 +148,14 @@ async fn verify(app: &App, range: AuditRange) -> Result<ExitCode> {
         let source = view::audit::source_name(&result.source);
         return Err(Failure::new(Exit::Tampered, format!("the audit chain breaks at event {event_id} in {source}"))
             .cause(&broken.what)
-            .next("compare the event with a backup; to check the events after it, run `stratavore audit verify --since TIME`"));
+            .advise("compare the event with a backup; to check the events after it, run `stratavore audit verify --since TIME`"));
     }
     // A broken chain matters more than an error of the stream, so that error is reported only now.
     stream_result?;
     if results.is_empty() {
         return Err(Failure::new(Exit::Generic, format!("cannot {VERIFY_OPERATION}"))
             .cause("the node ended the stream before the check was complete")
-            .next("try again"));
+            .advise("try again"));
     }
     OK
 }

@@ -62,7 +62,7 @@ struct SetArgs {
     /// Whether a model request that exceeds the budget waits (park, the default), fails (stop) or is sent anyway (warn).
     #[arg(long, value_parser = ["park", "stop", "warn"])]
     action: Option<String>,
-    /// Time zone of the periods, like Europe/Berlin; by default that of the project or of a budget covering this scope, else UTC.
+    /// Time zone of the periods, like Europe/Berlin; by default that of the scope's project, of a budget in this or a wider scope, or UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
 }
@@ -114,10 +114,10 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
     let amount = parse_amount(&args.amount, args.usd).ok_or_else(|| {
         Failure::usage(format!("{:?} is not a valid amount for a budget", args.amount))
             .cause("it is below zero, too large, or more precise than one token or one millionth of a dollar")
-            .next("write it like 500000 or 2.5M, or like 12.50 with --usd")
+            .advise("write it like 500000 or 2.5M, or like 12.50 with --usd")
     })?;
     let request = SetBudgetRequest {
-        // The cluster recognises a retry by its request id. `mutate` below generates one, because it is given `None`.
+        // A placeholder. `mutate` below generates the request id, by which the cluster recognises a retry, and passes it to `call`.
         request_id: String::new(),
         scope,
         period: args.period,

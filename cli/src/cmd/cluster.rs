@@ -40,7 +40,7 @@ pub(crate) enum ClusterCommand {
     /// Show the nodes, and what would happen if one of them failed.
     #[command(after_help = "Example:\n  stratavore cluster status")]
     Status(StaleReadArgs),
-    /// Remove a node permanently and revoke its credentials; a non-voting node, if any, becomes a voter instead.
+    /// Remove a node permanently and revoke its credentials; a non-voting node, if any, takes over its vote.
     #[command(after_help = "Example:\n  stratavore cluster remove 3")]
     Remove {
         /// Id of the node, as shown by `stratavore cluster status`.
@@ -220,8 +220,8 @@ async fn set_maintenance(app: &App, length: Duration, request_id: Option<Uuid>) 
 
 async fn reset_clock(app: &App, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
     // A request id is usually a UUIDv7, which contains the time of its creation. The cluster compares that time with its own
-    // clock, and would refuse the id if the clock is wrong. A UUIDv4 contains no time, so it is accepted, even by nodes that run
-    // an older release.
+    // clock, and refuses an id that looks too old. While the cluster's clock is ahead, even a new id can look too old. A UUIDv4
+    // contains no time, so every node accepts it, even one that runs an older release.
     let request_id = Some(request_id.unwrap_or_else(Uuid::new_v4));
     let answer = app
         .client()?

@@ -42,7 +42,8 @@ pub(crate) fn run(args: &CompletionArgs) -> Result<ExitCode> {
     let shells = Shells::builtins();
     let completer = shells.completer(name).ok_or_else(failure)?;
     let mut script = Vec::new();
-    // The script runs this program, by the name or path that the user has just used, with this environment variable set.
+    // To get completions, the script sets `env_variable` and runs `this_program`: the name or path by which the user has just
+    // started this program.
     let (this_program, env_variable) = (suggested_commands::invoked_as(), "COMPLETE");
     // `stratavore` is both the name used for the script's shell functions and the command to complete.
     completer.write_registration(env_variable, "stratavore", "stratavore", this_program, &mut script)?;

@@ -1,4 +1,4 @@
-//! The options of `stratavore launch` that restrict on which hosts a runner (a command that the cluster runs) can be placed, and
+//! The options of `stratavore launch` that restrict on which hosts a runner (a program that the cluster runs) can be placed, and
 //! the commands that set countable resources. A countable resource, such as GPUs or licences, belongs to one host or to the whole
 //! cluster, and runners reserve units of it.
 
@@ -78,7 +78,7 @@ pub(super) async fn set_resources(
 ) -> Result<SetResourcesResponse> {
     // Reject an empty host name, because the node would take it to mean the whole cluster. `next` suggests a command to run.
     if host == Some("") {
-        return Err(crate::errors::Failure::usage("the host's name is empty").next("stratavore hosts"));
+        return Err(crate::errors::Failure::usage("the host's name is empty").advise("stratavore hosts"));
     }
     let request = SetResourcesRequest {
         // `mutate` supplies the request id when it makes the call.

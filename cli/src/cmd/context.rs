@@ -78,7 +78,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
             view::print_message(&format!("{name} is the current context"));
         }
         Some(ContextCommand::Ca) => {
-            // The target holds the context that this command uses.
+            // `target()` holds the context that was selected for this run of the program.
             let ca = &app.target()?.context.ca;
             match app.output() {
                 crate::args::Output::Table => view::print(ca)?,
@@ -143,7 +143,7 @@ pub(crate) fn add(
     if exists && !replace {
         return Err(Failure::new(Exit::Conflict, format!("there is a context {name} already"))
             .cause("a context holds a private key, so it is overwritten only on request")
-            .next("choose another name, or repeat with --replace"));
+            .advise("choose another name, or repeat with --replace"));
     }
     Ok(())
 }

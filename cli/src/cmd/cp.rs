@@ -49,8 +49,8 @@ fn split_remote(text: &str) -> Option<(&str, &str)> {
 }
 
 pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
-    // `get_or_adopt` looks the session up. After an import or a restore, the cluster might have a session's data but no record of
-    // the session. The function then *adopts* the session, which creates that record.
+    // After an import or a restore, the cluster might have a session's files although its replicated state does not list the
+    // session. `get_or_adopt` looks the session up, and adds it to the state if necessary.
     let bytes = match (split_remote(&args.from), split_remote(&args.to)) {
         (None, Some((session_name, path))) => {
             upload(
@@ -68,7 +68,7 @@ pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
         _ => {
             return Err(Failure::usage("cannot tell which way the file goes")
                 .cause("exactly one of the two arguments must be SESSION:PATH")
-                .next("stratavore cp notes.md web-1:docs/"));
+                .advise("stratavore cp notes.md web-1:docs/"));
         }
     };
     let summary = format!("copied {} to {}: {}", args.from, args.to, progress::format_size(bytes));
@@ -90,7 +90,7 @@ async fn upload(app: &App, session: &Session, from: &Path, to: &str) -> Result<u
             format!("to copy a directory, run `tar c DIR | stratavore exec {} -- tar x`", session.name);
         return Err(Failure::usage(format!("{} cannot be copied", from.display()))
             .cause("it is not a regular file")
-            .next(advice));
+            .advise(advice));
     }
     let file = tokio::fs::File::open(from).await.map_err(&read_failure)?;
     let (name, mode) = (
@@ -137,7 +137,7 @@ fn finish_download(temp_file: NamedTempFile, to: &Path, length: u64) -> Result<(
     if received != length {
         return Err(Failure::new(Exit::Generic, format!("cannot copy to {}", to.display()))
             .cause(format!("the file changed during the copy: it had {length} bytes, and {received} arrived"))
-            .next("try again; if the file keeps growing, run `stratavore exec SESSION -- cat PATH`"));
+            .advise("try again; if the file keeps growing, run `stratavore exec SESSION -- cat PATH`"));
     }
     temp_file.persist(to).map(drop).map_err(|error| write_failure(error.error))
 }
@@ -175,7 +175,7 @@ async fn read_output(
         _ => Err(failed_to(format!("copy {remote_path}"))(
             String::from_utf8_lossy(&error_output).trim().to_owned(),
         )
-        .next("to list the session's files, run `stratavore exec SESSION -- ls`")),
+        .advise("to list the session's files, run `stratavore exec SESSION -- ls`")),
     }
 }
 

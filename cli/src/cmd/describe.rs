@@ -12,7 +12,8 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-// The argument of the commands that take only a runner. A doc comment here would replace their help text in clap.
+// Shared by the commands whose only argument is a runner. This is not a doc comment, because clap would show a doc comment in
+// place of each command's own help text.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RunnerArg {
     /// Name, id or unique id prefix.

@@ -1,7 +1,7 @@
 //! The `doctor` command. It checks this machine, the user's *context* (the saved addresses and credentials for a cluster), each
 //! node address, and the cluster with its hosts. It suggests a next step for every problem.
 //!
-//! The *host agent* is the daemon on each host. It starts *runners*, the commands that the cluster runs there.
+//! The *host agent* is the daemon on each host. It starts *runners*, the programs that the cluster runs there.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -37,7 +37,7 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
     checks.extend(crate::local::machine_checks::checks());
-    // The target is the context that this command uses.
+    // `app.target()` returns the context that this command uses.
     match app.target() {
         Err(failure) => {
             let cause = cause_of(&failure);
@@ -129,7 +129,7 @@ async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
         let started_at = std::time::Instant::now();
         let dialer = Dialer::new(vec![endpoint.clone()], std::sync::Arc::clone(&tls));
         let client = Client::new(dialer, Some(ENDPOINT_TIMEOUT), app.globals.debug);
-        // A stale read is answered by that node alone, without a quorum.
+        // `allow_stale` lets the node at this endpoint answer from its own state, without a quorum.
         let allow_stale = true;
         let result = cluster_reads::fetch_status(&client, allow_stale, ENDPOINT_TIMEOUT).await;
         checks.push(match result {
@@ -228,8 +228,8 @@ fn check_host(host: &Host) -> Vec<Check> {
     if host.memory_pressure {
         let total_memory = view::host::format_memory(host);
         let detail = format!(
-            "is short of memory ({total_memory} is its total RAM): it takes no new runners, and stops sessions so that they \
-             can resume later"
+            "is short of memory ({total_memory} is its total RAM): it takes no new runners, and stops some sessions, which \
+             will resume later"
         );
         checks.push(Check::warn(
             &name,
@@ -268,8 +268,8 @@ fn check_isolation(hosts: &[Host]) -> Option<Check> {
         "to isolate users from each other, set agent.isolation to user on the hosts"
     };
     let risk = "with --isolation process, a runner runs as the host agent's Unix user: it can read the files and environment \
-                variables of all runners on its host. It can also read the keys of the host and of the proxy that forwards \
-                the host's model requests";
+                variables of all runners on its host. It can also read the keys of the host, including its \
+                API keys for model providers";
     offered
         .iter()
         .any(|offer| *offer != ONLY_USER)

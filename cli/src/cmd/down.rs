@@ -29,8 +29,8 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
     let lock = layout.lock()?;
     match LocalClusterRecord::load(&layout) {
         Ok(Some(mut record)) => {
-            // `stop_all` also stops the supervisor (the process that restarts the others), unless the supervisor has this pid. No
-            // process has pid 0, so nothing is spared.
+            // `stop_all` spares the supervisor (the process that restarts the others) if its pid is `spared_pid`. No process has
+            // pid 0, so the supervisor is stopped too.
             let spared_pid = 0;
             stop::stop_all(&app.globals, &layout, &mut record, spared_pid).await?;
             view::print_message("the local cluster is down");

@@ -1,4 +1,4 @@
-//! Implements `launch --dry-run`. A launch creates *runners*, the commands that the cluster runs on its hosts. The dry run asks
+//! Implements `launch --dry-run`. A launch creates *runners*, the programs that the cluster runs on its hosts. The dry run asks
 //! the cluster where each runner would start, or why it would wait, without launching anything.
 
 use std::collections::BTreeMap;
@@ -89,8 +89,7 @@ fn format_preview(preview: &PreviewLaunchResponse) -> String {
         };
         table.add_row(vec![runner.name.as_str().into(), runner.project.as_str().into(), outcome]);
     }
-    // `preview.hosts` says whether each host could run the first waiting runner. `mem::take` empties the slice, so the hosts are
-    // printed only for that runner.
+    // `preview.hosts` says whether each host could run the first waiting runner.
     let (mut text, mut hosts) = (table.render(stdout_width()), preview.hosts.as_slice());
     // `summary` says why a runner would wait. Only the first waiting runner of each launch has one.
     for runner in preview.runners.iter().filter(|runner| !runner.summary.is_empty()) {
@@ -99,6 +98,7 @@ fn format_preview(preview: &PreviewLaunchResponse) -> String {
             runner.name,
             suggested_commands::adapt_suggestions(&runner.summary)
         ));
+        // `mem::take` leaves `hosts` empty, so the hosts are printed only for the first waiting runner.
         text.push_str(&format!(
             "\n{reason_line}\n{}",
             explain::format_details(&runner.advice, std::mem::take(&mut hosts))

@@ -1,5 +1,5 @@
-//! The `events` command, which prints the cluster's events and follows new ones. When the stream is lost, it resumes after the
-//! last event that it printed.
+//! The `events` command, which prints the cluster's events and follows new ones. If the stream of events is lost, the command
+//! resumes after the last event that it printed.
 //!
 //! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that goes up each time the cluster is restored from a
 //! backup. The index is that of the Raft log entry, and the ordinal is the event's position within that entry.
@@ -36,8 +36,8 @@ pub(crate) struct EventsArgs {
     /// Only events of this project.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Only matching events. Give a type (runner.started), a prefix (runner.*), the word `alerts`, or a pattern for the type
-    /// followed by the project or host (runner.*.web selects the runner events of project web).
+    /// Only matching events. Give a type (runner.started), a prefix (runner.*), or the word `alerts`. You can also append a
+    /// project or host name to a type or a type pattern: runner.*.web selects the runner events of project web.
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     pub(crate) types: Vec<String>,
 }
@@ -48,9 +48,9 @@ pub(crate) struct EventsArgs {
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     let mut resume_after = start_position(app, &args).await?;
-    // An empty name lists all projects. The list is used only for a warning, so a possibly outdated answer is good enough.
+    // If `--project` names an unknown project, only warn, because a user might subscribe before creating the project. For a
+    // warning, a possibly outdated list of projects is good enough. With an empty name, `fetch_projects` returns all projects.
     let (any_name, allow_stale) = ("", true);
-    // An unknown project is only a warning, because a user might subscribe before creating the project.
     if let Some(name) = &args.project
         && crate::cluster_reads::fetch_projects(app, any_name, allow_stale)
             .await?
@@ -96,9 +96,9 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     }
 }
 
-/// Returns the event after which the output starts, or `None` to start at the oldest event. When following without `--since`, the
-/// output starts now. "Now" is resolved to a fixed position, so that no event is missed if the stream is lost before its first
-/// event.
+/// Returns the event after which the output starts, or `None` to start at the oldest event. With neither `--since` nor
+/// `--no-follow`, only new events are printed. The result is then the current end of the event log. A stream that is lost before
+/// its first event is reopened at this same position, so no event is missed.
 async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>> {
     let allow_stale = false;
     // The ordinal `u32::MAX` stands for the position after all events of a log entry.
@@ -119,7 +119,7 @@ async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>>
     }
 }
 
-/// Prints one response, and returns the position from which to resume after it.
+/// Prints one response. Returns the id of the last event that it covers, after which a reopened stream must resume.
 fn print_response(app: &App, response: SubscribeEventsResponse) -> Result<Option<EventId>> {
     // A gap is a range of events that the cluster has already deleted (trimmed) from its event log.
     if let Some(gap) = response.gap {

@@ -1,5 +1,5 @@
-//! The `explain` command. It shows why the scheduler chose a runner's host, or why the runner is still queued. It also lists
-//! the scheduler's verdict on each host. A *runner* is one program that the cluster runs on a host.
+//! The `explain` command. It shows why the scheduler put a runner on a particular host, or why the runner is still queued. It
+//! also lists the scheduler's verdict on each host. A *runner* is one program that the cluster runs on a host.
 
 use std::process::ExitCode;
 
@@ -25,7 +25,7 @@ struct ExplanationJson {
     summary: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     advice: String,
-    /// Counted from 1; 0 if the runner has no place in the queue.
+    /// The first runner in the queue has position 1. The value is 0 if the runner is not queued.
     queue_position: u32,
     hosts: Vec<VerdictJson>,
 }

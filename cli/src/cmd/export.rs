@@ -38,7 +38,7 @@ pub(crate) async fn run(app: &App, required_index: Option<u64>) -> Result<ExitCo
             None => {
                 return Err(Failure::new(Exit::Generic, format!("cannot {OPERATION}"))
                     .cause("the node ended the stream before the export was complete")
-                    .next("try again"));
+                    .advise("try again"));
             }
         }
     }

@@ -16,8 +16,8 @@ use crate::errors::Result;
 use crate::session::{self, failed_to, tunnel};
 use crate::{complete, view};
 
-/// The most connections that are forwarded at once; further ones wait to be accepted. The number of streams to a host is limited.
-/// Each forwarded connection takes one, and some must remain for users who attach their terminal to a session on that host.
+/// The most connections that are forwarded at once; further ones wait to be accepted. The number of streams to a host is limited,
+/// and each forwarded connection takes one. Some streams must remain for users who attach their terminal to a session on that host.
 const CONNECTIONS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Args)]
@@ -54,8 +54,9 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
         Err(_) if local.is_none() => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
         bound => bound,
     };
-    let listener = listener
-        .map_err(|error| failed_to("listen on this machine")(error).next("name another port: LOCAL:PORT"))?;
+    let listener = listener.map_err(|error| {
+        failed_to("listen on this machine")(error).advise("name another port: LOCAL:PORT")
+    })?;
     let address = listener.local_addr()?;
     let message = format!("http://{address} forwards to port {port} of {}; Ctrl-C stops it", session.name);
     view::session::print_outcome(
@@ -90,8 +91,8 @@ async fn forward_connection(app: &App, id: &str, port: Option<u16>, mut stream: 
         {}
         Ok(())
     };
-    // The first branch matches only an error, so responses still flow after the local side has finished sending. `drop` is
-    // passed as the progress callback, because progress is not needed.
+    // The first branch matches only an error, so responses still flow after the local side has finished sending. `send_all`
+    // reports the size of each chunk to a callback; passing `drop` ignores the sizes.
     tokio::select! {
         Err(_) = sender.send_all(from_local, drop) => Ok(()),
         result = copy_responses => result,

@@ -78,7 +78,7 @@ pub(crate) async fn run_test(app: &App, args: TestArgs) -> Result<ExitCode> {
             let section = if args.component == Component::Database { "postgresql" } else { "rabbitmq" };
             return Err(Failure::new(Exit::Generic, problem)
                 .cause(report.message.clone())
-                .next(format!("set {}.{section}.host on every node", report.name)));
+                .advise(format!("set {}.{section}.host on every node", report.name)));
         }
         view::print_message(&format!("{problem}, so nothing was tested; --required makes that an error"));
     }
@@ -86,7 +86,7 @@ pub(crate) async fn run_test(app: &App, args: TestArgs) -> Result<ExitCode> {
         None => Ok(ExitCode::SUCCESS),
         Some(report) => Err(Failure::new(Exit::Generic, format!("{} does not work", report.name))
             .cause(report.message.clone())
-            .next(report.next.clone())),
+            .advise(report.next.clone())),
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
         crate::manual::write(dir).map_err(|error| {
             Failure::new(Exit::Generic, format!("cannot write the manual pages into {}", dir.display()))
                 .cause(error.to_string())
-                .next("choose a directory that you can write to")
+                .advise("choose a directory that you can write to")
         })?;
         return OK;
     }
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
         command = command.find_subcommand_mut(word).ok_or_else(|| {
             Failure::new(Exit::NotFound, format!("there is no help about \"{}\"", args.topic.join(" ")))
                 .cause("it is neither a command nor a topic (exit-codes)")
-                .next("stratavore help")
+                .advise("stratavore help")
         })?;
     }
     view::print(&command.render_long_help().ansi().to_string())?;

@@ -24,8 +24,9 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-/// The timeout for two slow requests. `rebuild` might have to take the Postgres database over from another copy of the cluster,
-/// such as a restored backup. One page of `replay` waits for RabbitMQ to confirm each message separately.
+/// The timeout for the requests of `rebuild` and `replay`, which can be slow. `rebuild` might have to take the Postgres database
+/// over from another copy of the cluster, such as a restored backup. For `replay`, the node sends a page of events per request, and
+/// waits for RabbitMQ to confirm each message separately.
 const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Args)]
@@ -75,9 +76,9 @@ pub(crate) struct Paging {
 }
 
 impl Paging {
-    /// Whether to page backwards, from newer entries to older ones. That is the default for a person at a terminal, unless
-    /// `has_start` says that `--since` or `--after` was given. JSON or piped output starts at the oldest page by default, because
-    /// programs that page with `--after` rely on that.
+    /// Whether to page backwards, from newer entries to older ones. `has_start` says whether `--since` or `--after` was given.
+    /// Without those flags, a table on a terminal pages backwards by default. JSON or piped output starts at the oldest page by
+    /// default, because programs that page with `--after` expect to start there.
     pub(super) fn is_backwards(self, app: &App, has_start: bool) -> bool {
         let is_on_terminal = app.output() == Output::Table && view::table::stdout_width().is_some();
         self.last || self.before.is_some() || (is_on_terminal && !has_start)
@@ -97,9 +98,9 @@ impl Paging {
 #[derive(Default)]
 pub(super) struct Page<T> {
     pub(super) entries: Vec<T>,
-    /// If there are later entries, the value for `--after` that fetches them.
+    /// The value for `--after` that fetches the later entries. `None` if there are none, or when paging backwards.
     pub(super) next: Option<EventId>,
-    /// If paging backwards and there are earlier entries, the value for `--before` that fetches them.
+    /// The value for `--before` that fetches the earlier entries. `None` if there are none, or when paging forwards.
     pub(super) previous: Option<EventId>,
     /// A remark for the user from the node that answered, or empty.
     pub(super) note: String,
@@ -113,7 +114,8 @@ impl<T: Default> Page<T> {
         loop {
             let mut page = fetch(&so_far, missing).await?;
             missing = missing.saturating_sub(u32::try_from(page.entries.len()).unwrap_or(u32::MAX));
-            // Backwards, the entries fetched so far are newer than this page and follow it. Forwards, they precede it.
+            // When paging backwards, the entries in `so_far` are newer than those in `page`, so they go at the end. When paging
+            // forwards, they go at the start.
             let insert_at = if so_far.previous.is_some() { page.entries.len() } else { 0 };
             page.entries.splice(insert_at..insert_at, so_far.entries);
             so_far = page;

@@ -90,7 +90,7 @@ pub(crate) enum HostsCommand {
     /// Cordon a host and move its runners elsewhere. Runners launched with `--on-disconnect keep` stay until they end.
     #[command(after_help = "Example:\n  stratavore hosts drain big-1")]
     Drain(HostArg),
-    /// Declare that an unreachable host no longer runs anything. Its runners are marked as ended or restarted elsewhere.
+    /// Declare that an unreachable host no longer runs anything. Its runners are restarted elsewhere or marked as ended.
     #[command(after_help = "Example:\n  stratavore hosts declare-dead big-1")]
     DeclareDead {
         #[command(flatten)]
@@ -216,8 +216,9 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
 
 async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Host>> {
     let (include_removed, stale) = (false, false);
-    // The hosts are read only to learn the current position in the Raft log. The request carries that position, and the cluster
-    // refuses the request if runners were placed on the host later, for example while the user was confirming.
+    // New runners might be placed on the host while the user confirms. So the request carries the current position in the Raft
+    // log, and the cluster refuses the request if runners were placed on the host after that position. The only purpose of
+    // fetching the hosts is to learn the position.
     let seen_position =
         observed_position(cluster_reads::fetch_hosts(app, include_removed, stale).await?.info);
     confirm_or_abort(app, yes, &format!("Are you sure that nothing runs on {} any more? [y/N] ", args.host))?;

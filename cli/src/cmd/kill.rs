@@ -1,5 +1,5 @@
 //! The `kill` command, which stops runners with their whole process trees, and waits until the trees are gone. A *runner* is one
-//! command that the cluster runs on a host. It is *live* until it has ended. It is *lost* while its host is silent, so that the
+//! program that the cluster runs on a host. It is *live* until it has ended. It is *lost* while its host is silent, so that the
 //! cluster does not know whether it still runs.
 
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl Targets {
         match (args.targets.as_slice(), args.project.as_deref()) {
             ([], None | Some("")) => Err(Failure::usage("no runner is named")
                 .cause("`kill` needs runner names, --project PROJECT, or the word `all`")
-                .next("stratavore kill --help")),
+                .advise("stratavore kill --help")),
             ([], Some(project)) => Ok(Self::Project(project.to_owned())),
             // Older documentation uses the form `kill PROJECT --project`. A `--project` without a value is parsed as "".
             ([project], Some("")) => Ok(Self::Project(project.clone())),
@@ -66,7 +66,7 @@ impl Targets {
             (named, None) => Ok(Self::Named(named.to_vec())),
             (_, Some(_)) => Err(Failure::usage("runner names cannot be combined with --project")
                 .cause("--project already selects every live runner of the project")
-                .next("stratavore kill --help")),
+                .advise("stratavore kill --help")),
         }
     }
 
@@ -138,8 +138,8 @@ async fn request_kill(
         .await
 }
 
-/// Kills the pending runners (those that have no host yet), so that the remaining runners fit into one request. It lists the
-/// pending runners a page at a time, and sends one request for each project on the page.
+/// Kills the pending runners (those that have no host yet), so that fewer runners are left for the final kill request. It
+/// lists the pending runners a page at a time, and sends one request for each project on the page.
 async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     view::print_message(
         "there are too many runners for one request: killing the pending runners first, in batches",
@@ -187,7 +187,7 @@ async fn refuse_ambiguous_all(app: &App) -> Result<()> {
             if failure.exit_status() == Exit::NotFound { Ok(Default::default()) } else { Err(failure) }
         })?;
     named.iter().find(|runner| !view::runner::is_ended(runner)).map_or(Ok(()), |runner| {
-        Err(Failure::new(Exit::Conflict, "\"all\" is ambiguous").cause("a live runner has that name").next(
+        Err(Failure::new(Exit::Conflict, "\"all\" is ambiguous").cause("a live runner has that name").advise(
             format!(
                 "to kill that runner, use its id {}; to kill others, use their names or --project",
                 runner.id
@@ -226,7 +226,8 @@ async fn wait_until_ended(app: &App, stopping: &mut StoppingRunners) -> Result<(
     Ok(())
 }
 
-/// The runners that were asked to stop, by id. Each value is the runner's position in the cluster's answer and its latest record.
+/// The runners that were asked to stop, by id. Each value is a pair: the runner's position in the answer to the kill request, and
+/// the runner's latest record.
 #[derive(Debug)]
 struct StoppingRunners(BTreeMap<String, (usize, Runner)>);
 
@@ -297,7 +298,7 @@ impl StoppingRunners {
         };
         Err(Failure::new(Exit::Timeout, format!("cannot {operation} in time"))
             .cause(causes.join("; "))
-            .next(next_step))
+            .advise(next_step))
     }
 }
 

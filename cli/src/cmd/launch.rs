@@ -258,7 +258,7 @@ pub(super) fn god_reason(app: &App) -> Result<String> {
     match app.globals.god.as_deref().map(str::trim) {
         Some("") => Err(Failure::usage("--god needs a reason")
             .cause("going beyond quotas and budgets is audited")
-            .next("give one, such as --god=\"the release is blocked\"")),
+            .advise("give one, such as --god=\"the release is blocked\"")),
         reason => Ok(reason.unwrap_or_default().to_owned()),
     }
 }
@@ -298,7 +298,7 @@ pub(crate) async fn send(
         Some((name, option)) => {
             Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {option}"))
                 .cause("the node runs a release that does not know these options")
-                .next(format!("run `stratavore kill {name}`, then update the nodes")))
+                .advise(format!("run `stratavore kill {name}`, then update the nodes")))
         }
     }
 }
@@ -359,7 +359,7 @@ pub(super) fn build_spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<Ru
                 "--on-disconnect keep cannot be used with --restart on-failure or always",
             )
             .cause("a runner that restarts by itself must be replaceable when its host is lost")
-            .next("leave out --on-disconnect, or --restart"));
+            .advise("leave out --on-disconnect, or --restart"));
         }
         (Some(OnDisconnect::Stop), _) | (None, Restart::OnFailure | Restart::Always) => {
             v1::OnDisconnect::Stop

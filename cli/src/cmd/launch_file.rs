@@ -1,4 +1,4 @@
-//! Implements `stratavore launch -f FILE`, which launches one runner (a command that the cluster runs) for each entry of a YAML
+//! Implements `stratavore launch -f FILE`, which launches one runner (a program that the cluster runs) for each entry of a YAML
 //! or JSON list. An entry's keys are turned into options and appended to the command line that the user typed. The result is
 //! parsed by clap like any other command line, and the entry's options override the user's.
 //!
@@ -46,7 +46,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
     let invalid_file = |cause: String| {
         Failure::usage(format!("cannot use {}", path.display()))
             .cause(cause)
-            .next("correct the file; nothing was launched")
+            .advise("correct the file; nothing was launched")
     };
     // The user's command line up to `--`, with `~` expanded in paths.
     let command_line: Vec<_> =
@@ -101,8 +101,8 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
 fn read_entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let path = if path == "-" { Path::new("/dev/stdin") } else { path };
     let text = file::read(path).map_err(|error| error.to_string())?.ok_or("the file is larger than 1 MiB")?;
-    // Keep values such as `yes` and `007` as strings, instead of reading them as a boolean and a number. They can be a program's
-    // or a runner's name.
+    // Keep values such as `yes` and `007` as strings, instead of reading them as a boolean and a number. Such a value can be the
+    // name of a program or of a runner.
     let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
     let document = serde_saphyr::from_str_with_options(&text, options)
         .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
@@ -152,8 +152,8 @@ fn merge_entry(
             }
         }
     }
-    // The command line still contains `--file`, which clap normally refuses in combination with `--together`. Remove the conflict
-    // rules of `--file`, because an entry is allowed to add `--together`.
+    // An entry is allowed to add `--together`. But the command line still contains `--file`, and clap normally refuses the two
+    // options in combination. So remove the conflict rules of `--file`.
     let parser = EntryCommandLine::command()
         .mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
     let parsed = parser

@@ -1,5 +1,5 @@
-//! The `limits` command. It shows the rate limits that providers of language models, such as Anthropic, last reported for each
-//! account that the cluster uses with them.
+//! The `limits` command. The cluster uses accounts at providers of language models, such as Anthropic. For each account, this
+//! command shows the rate limits that the provider last reported.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! The `login` command. It redeems a join token, a single-use secret that an administrator creates: the cluster exchanges the
-//! token for a user certificate. The command saves the result as a context (a named login to a cluster).
+//! The `login` command. A *join token* is a single-use secret that an administrator creates. The command *redeems* such a token:
+//! it sends the token to the cluster and gets a user certificate. It saves the result as a context (a named login to a cluster).
 //!
 //! The command generates the user's private key, and writes it to disk before it sends the token. If the reply is lost, a
 //! repeated login uses the same key. The cluster recognises that key and repeats its reply, although the token is used up.
@@ -54,7 +54,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     for server in &mut args.server {
         *server = stratavore_join::with_default_port(server, stratavore_join::PORT);
         check_endpoint(server).map_err(|failure| {
-            failure.cause("write a server as HOST or HOST:PORT").next("give --server HOST:50054")
+            failure.cause("write a server as HOST or HOST:PORT").advise("give --server HOST:50054")
         })?;
     }
     let token = read_token(&args)?;
@@ -67,7 +67,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     let key = KeyPair::load_or_generate(&key_file).map_err(|error| {
         Failure::new(Exit::Generic, "cannot load or create a key")
             .cause(format_error_chain(&error))
-            .next("check the directory's permissions")
+            .advise("check the directory's permissions")
     })?;
     let response = match redeem(app, &args, &token, &key).await {
         Ok(response) => response,
@@ -102,14 +102,14 @@ fn read_token(args: &LoginArgs) -> Result<JoinToken> {
         (None, _) => Err(format!("neither --token-file nor {TOKEN_VARIABLE} is given")),
     };
     let token = token.map_err(|why| {
-        Failure::usage("there is no token to log in with").cause(why).next(
+        Failure::usage("there is no token to log in with").cause(why).advise(
             "ask an administrator to run `stratavore token create --role user`, then pass the token with --token-file FILE",
         )
     })?;
     if token.role() != Role::User {
         return Err(Failure::usage(format!("this token is for a {}, not for a person", token.role()))
             .cause("a token is for one role: node, host or user")
-            .next("ask an administrator to run `stratavore token create --role user`"));
+            .advise("ask an administrator to run `stratavore token create --role user`"));
     }
     Ok(token)
 }
@@ -121,7 +121,7 @@ fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
     if contexts.contexts.contains_key(name) && !replace {
         return Err(Failure::new(Exit::Conflict, format!("context {name} already exists"))
             .cause("nothing was sent; the token is still good")
-            .next(format!("repeat with --name OTHER, or with --replace to overwrite {name}")));
+            .advise(format!("repeat with --name OTHER, or with --replace to overwrite {name}")));
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ fn create_private_dir(dir: Option<&Path>) -> Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| {
         Failure::new(Exit::Generic, format!("cannot make {}", dir.display()))
             .cause(error.to_string())
-            .next("check its permissions, or set XDG_CONFIG_HOME")
+            .advise("check its permissions, or set XDG_CONFIG_HOME")
     })
 }
 
@@ -165,7 +165,7 @@ async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -
             .await
     };
     match join_as(&wanted_name).await {
-        // The user did not choose the name, so send an empty name, which lets the cluster pick an unused one.
+        // The default name is taken. Try again with an empty name, which lets the cluster pick an unused one.
         Err(failure) if failure.reason() == "name_taken" && args.user.is_none() => join_as("").await,
         other => other,
     }
@@ -183,7 +183,7 @@ fn context_from_response(response: &JoinResponse, key: KeyPair) -> Result<Contex
         Credentials::new(&response.ca_der, &response.certificate_der, key).map_err(|error| {
             Failure::new(Exit::Permission, "the cluster's answer is not valid")
                 .cause(format_error_chain(&error))
-                .next("run `stratavore login` again, with a new token")
+                .advise("run `stratavore login` again, with a new token")
         })?;
     Ok(Context {
         cluster_id: response.cluster_id.clone(),

@@ -1,6 +1,6 @@
-//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. A *runner* is one command that
-//! the cluster runs on a host, and it can be started several times. Each such *start* has its own log, and its id is called an
-//! *epoch*.
+//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. A *runner* is one program that
+//! the cluster runs on a host, and it can be started several times. Each such *start* has its own log. The id of a start is
+//! called an *epoch*.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -43,7 +43,7 @@ pub(crate) struct LogsArgs {
     /// Only the last N lines.
     #[arg(long, visible_alias = "limit", value_name = "N")]
     pub(crate) tail: Option<u64>,
-    /// Show the output of the runner's previous start, or of the start N starts ago.
+    /// Show the output of the runner's previous start; with N, go back N starts.
     #[arg(
         long,
         conflicts_with = "follow",
@@ -121,10 +121,10 @@ async fn earlier_epoch(app: &App, name: &str, starts_ago: u32) -> Result<Epoch> 
     index.and_then(|index| starts.swap_remove(index).epoch).ok_or_else(|| match known_count {
         0 => Failure::new(Exit::NotFound, format!("{name} has no previous start"))
             .cause("it has been started only once")
-            .next(format!("stratavore logs {name}")),
+            .advise(format!("stratavore logs {name}")),
         _ => Failure::new(Exit::NotFound, format!("{name} has fewer than {starts_ago} earlier starts"))
             .cause(format!("{known_count} earlier starts are known"))
-            .next(format!("stratavore logs {name} --previous={known_count}")),
+            .advise(format!("stratavore logs {name} --previous={known_count}")),
     })
 }
 
@@ -202,7 +202,7 @@ async fn print_stream(
         match stream.message().await {
             Ok(Some(chunk)) => {
                 // `dropped_bytes` counts output that is missing from the log before this chunk, because of log rotation or a full
-                // disk. After a reconnect, say nothing if that part has already been printed.
+                // disk. After a reconnect, do not report a gap that lies before the position that printing has reached.
                 if chunk.dropped_bytes > 0 && position.next_offset.is_none_or(|next| chunk.offset > next) {
                     view::print_message(&format!(
                         "{} bytes are no longer (or were never) in the log",

@@ -1,7 +1,7 @@
 //! The list of all commands, and the dispatch to them. Each command has a module with its clap arguments and its `run` function.
 //! The doc comments on the variants of [`Command`] are the help texts.
 //!
-//! In these texts, the farm is the whole cluster: the nodes, which form the control plane, and the hosts. A runner is one command
+//! In these texts, the farm is the whole cluster: the nodes, which form the control plane, and the hosts. A runner is one program
 //! that the cluster runs on a host, where it takes up one or more slots. A session is a coding agent's conversation together with
 //! its tree (its working files); it is resting while no runner runs it. A turn is one message and the coding agent's work on it.
 
@@ -408,7 +408,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Up(_) | Command::Down(_) | Command::Supervise(_) => {
             Err(Failure::usage("a local cluster needs Linux")
                 .cause("nodes and hosts run on Linux only")
-                .next("run `stratavore login` with a token for a remote cluster"))
+                .advise("run `stratavore login` with a token for a remote cluster"))
         }
         // This cannot happen, because the parser turns this variant into `Action::Smart`.
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),
@@ -427,11 +427,12 @@ pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<(
     Err(Failure::interrupted())
 }
 
-/// Returns the Raft log position of the state from which a read was answered, or `None` if the node is too old to report it. The
-/// position consists of the log index and the incarnation, a number that each restore or forced recovery of the cluster raises.
+/// Returns how far the node had applied the Raft log when it answered a read, or `None` if the node's release is too old to
+/// report this position. [`Epoch`] is the protocol's type for a position. It holds a log index and the cluster's incarnation, a
+/// number that each restore or forced recovery raises.
 ///
-/// [`Epoch`] is the protocol's type for such a position. `stratavore hosts declare-dead` sends one with its request. The cluster
-/// refuses the request if runners were placed on the host after that position, for example while the user was confirming.
+/// For example, new runners might be placed on a host while the user confirms `stratavore hosts declare-dead`. So that command
+/// sends the position that it has read. The cluster refuses the request if runners were placed on the host after that position.
 pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
     let info = info.filter(|info| info.incarnation > 0)?;
     Some(Epoch { incarnation: info.incarnation, index: info.applied_index })

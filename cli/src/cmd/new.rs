@@ -123,7 +123,8 @@ pub(crate) async fn create_project_if_missing(
     }
     let (path, max_runners) =
         (Some(dir.to_string_lossy().into()), Some(min_runners.max(DEFAULT_MAX_RUNNERS)));
-    // Only Claude Code and Codex become the project's default. The other kinds are generic: each covers many programs.
+    // Only Claude Code and Codex become the project's default. The other kinds do not name one particular program: `Acp` is any
+    // coding agent that speaks the Agent Client Protocol, and `Command` is any other command.
     let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         // Somebody else has created the project since the check above.
@@ -145,7 +146,7 @@ pub(crate) fn project_name_for_dir(dir: &Path) -> Result<String> {
     if name.is_empty() {
         return Err(Failure::usage(format!("cannot derive a project name from {}", dir.display()))
             .cause("a name consists of a-z, 0-9 and hyphens")
-            .next("name the project yourself"));
+            .advise("name the project yourself"));
     }
     Ok(if usage::refuse_reserved(&name).is_ok() { name } else { name + "-project" })
 }
@@ -154,11 +155,11 @@ pub(crate) fn project_name_for_dir(dir: &Path) -> Result<String> {
 /// machine.
 pub(super) fn absolute_project_path(path_argument: Option<&str>) -> Result<String> {
     let path = std::path::absolute(path_argument.unwrap_or(".")).map_err(|error| {
-        Failure::usage("cannot tell which directory is meant").cause(error.to_string()).next("give --path")
+        Failure::usage("cannot tell which directory is meant").cause(error.to_string()).advise("give --path")
     })?;
     let path = path.into_os_string().into_string().map_err(|_| {
         Failure::new(Exit::Usage, "the directory's name is not UTF-8")
-            .next("give another directory with --path")
+            .advise("give another directory with --path")
     })?;
     Ok(if path.len() > 1 { path.trim_end_matches('/').to_owned() } else { path })
 }

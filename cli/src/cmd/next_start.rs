@@ -1,6 +1,6 @@
-//! Waits to see whether a *runner* (a command that the cluster runs) starts again after it has exited, through its restart policy
-//! or a manual restart. `attach` and `logs --follow` use this to continue with the next start. Each start of a runner is
-//! identified by an *epoch*, and later starts have higher epochs.
+//! Waits to see whether a *runner* (a program that the cluster runs) starts again after it has exited. Its restart policy or a
+//! manual restart can start it again. `attach` and `logs --follow` use this module to continue with the next start. Each start of
+//! a runner is identified by an *epoch*, and later starts have higher epochs.
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
@@ -25,8 +25,8 @@ pub(crate) enum NextStart {
 /// Whether the runner might start again after this exit.
 pub(crate) fn might_start_again(runner: &Runner, exit: &Exit) -> bool {
     let policy = runner.spec.as_ref().map_or(RestartPolicy::Never, |spec| spec.restart());
-    // The reason "exited" means that the command ended by itself. After any other reason, such as a reboot of the host, a session
-    // might be resumed even without a restart policy.
+    // The reason "exited" means that the command ended by itself. If it ended for any other reason, such as a reboot of the host,
+    // the cluster might resume the runner's coding-agent session even without a restart policy.
     exit.reason == RESTARTED
         || (has_session(runner) && exit.reason != "exited")
         || !matches!(policy, RestartPolicy::Never | RestartPolicy::Unspecified)
@@ -61,7 +61,7 @@ pub(crate) async fn wait_for_start_after(
         if change.removed.iter().any(|removed| removed == id) {
             return Err(Failure::new(CliExitCode::NotFound, format!("{id} is gone"))
                 .cause("its record was removed meanwhile")
-                .next("stratavore runners --all"));
+                .advise("stratavore runners --all"));
         }
         let Some(runner) = change.runners.into_iter().find(|changed| changed.id == id) else { continue };
         if view::runner::is_ended(&runner) {

@@ -158,7 +158,7 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
                     .remove_channel(RemoveChannelRequest { request_id, name, owner })
                     .await
             };
-            // With `None`, `mutate` generates the request id, by which the cluster recognises a retry.
+            // The argument `None` makes `mutate` generate the request id, by which the cluster recognises a retry.
             app.client()?.mutate("remove the channel", None, call).await?;
             view::print_message(&format!("channel {name} is removed"));
         }
@@ -169,12 +169,12 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
                 priority: priority.unwrap_or_default(),
             };
             let call = async |connection| client::notify(connection).test_channel(request.clone()).await;
-            // This counts as a read, because it does not change the cluster's state.
+            // Sending a test message counts as a read, because it does not change the cluster's state.
             let failure = app.client()?.read_within(TEST_TIMEOUT, "send a test message", call).await?.failure;
             if !failure.is_empty() {
                 return Err(Failure::new(Exit::Generic, format!("channel {} did not accept the message", request.name))
                     .cause(failure)
-                    .next("try again later, or run `stratavore notify add --replace` to correct the address or credentials"));
+                    .advise("try again later, or run `stratavore notify add --replace` to correct the address or credentials"));
             }
             view::print_message(&format!("channel {} accepted the message", request.name));
         }
@@ -248,7 +248,7 @@ fn local_time_zone() -> Result<String> {
     name.ok_or_else(|| {
         Failure::usage("the time zone is not known")
             .cause("this machine's time zone has no IANA name")
-            .next("specify a time zone, for example with --time-zone Europe/Berlin")
+            .advise("specify a time zone, for example with --time-zone Europe/Berlin")
     })
 }
 
@@ -258,7 +258,7 @@ fn generate_signing_secret() -> Result<String> {
     getrandom::fill(&mut key).map_err(|error| {
         Failure::new(Exit::Generic, "cannot generate a signing secret")
             .cause(error.to_string())
-            .next("use --ask-key to enter your own secret")
+            .advise("use --ask-key to enter your own secret")
     })?;
     Ok(format!("whsec_{}", data_encoding::BASE64.encode(&key)))
 }

@@ -36,7 +36,7 @@ pub(crate) async fn run(app: &App, args: PricesArgs) -> Result<ExitCode> {
             .map_err(|error| {
                 Failure::usage(format!("cannot read {}", file.display()))
                     .cause(error.to_string())
-                    .next("`stratavore prices show >FILE` writes a list to start from")
+                    .advise("`stratavore prices show >FILE` writes a list to start from")
             })?;
         let call = async |channel, request_id| {
             client::budgets(channel).set_prices(SetPricesRequest { request_id, text: text.clone() }).await

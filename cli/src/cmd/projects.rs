@@ -1,5 +1,5 @@
 //! The `projects` command, which lists, changes and removes projects. A *project* is a name with a directory, a default command
-//! and quotas. A *runner* is one command that the cluster runs for a project.
+//! and quotas. A *runner* is one program that the cluster runs for a project.
 
 use std::process::ExitCode;
 
@@ -72,8 +72,8 @@ struct SetArgs {
     /// agent's account, unless the launch or the host asks for `user`.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
-    /// The kind of coding agent. If COMMAND is omitted, this also sets the command to that coding agent's usual program. Use
-    /// `--agent command` for no coding agent; the program is then the host's $SHELL, unless COMMAND is given.
+    /// The kind of coding agent. If COMMAND is omitted, this also sets the command to that coding agent's usual program. The
+    /// literal value `command` means no coding agent; the program is then the host's $SHELL, unless COMMAND is given.
     #[arg(long, value_parser = value::coding_agent_parser())]
     agent: Option<Kind>,
     /// Idempotency key: repeating the command with the same key has no further effect.
@@ -101,7 +101,8 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             )?;
             return remove_project(app, project, *request_id).await;
         }
-        // A project can be named "set" or "remove". So if no project name follows the word, show the project with that name.
+        // `projects set` or `projects remove` came without a project name. The user might mean a project that is itself named
+        // "set" or "remove", so try to show that project.
         Some(ProjectsCommand::Set(_)) => "set",
         Some(ProjectsCommand::Remove { .. }) => "remove",
         None => args.name.as_deref().unwrap_or_default(),
@@ -109,12 +110,13 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     let mut projects = cluster_reads::fetch_projects(app, name, args.stale).await?;
     if projects.is_empty() && args.command.is_some() {
         // The word was meant as a subcommand after all, and the user left out the project's name.
-        return Err(Failure::usage("no project is named").next(format!("stratavore projects {name} PROJECT")));
+        return Err(Failure::usage("the project name is missing")
+            .advise(format!("stratavore projects {name} PROJECT")));
     }
     if projects.is_empty() && !name.is_empty() {
         return Err(Failure::new(Exit::NotFound, format!("cannot show project {name}"))
             .cause(format!("there is no project \"{name}\""))
-            .next(format!("stratavore new {name}")));
+            .advise(format!("stratavore new {name}")));
     }
     let has_no_projects = projects.is_empty();
     if let Some(state) = &args.state {
@@ -153,7 +155,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
     {
         return Err(Failure::usage("there is nothing to change")
             .cause("neither --path, --weight, --time-zone, --isolation, --agent nor a command is given")
-            .next("stratavore projects set --help"));
+            .advise("stratavore projects set --help"));
     }
     let send_request = async |channel, request_id| {
         client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await

@@ -99,8 +99,8 @@ pub(super) async fn pull_session(
         // session's machine has sent to the cluster.
         let own_id = session::latest_report(&session::get(app, &session.id).await?).own_id;
         let conversation = Conversation { kind: session::coding_agent_kind(&session), own_id, files };
-        // `install` calls the function `env_variable` to look up variables such as `HOME`. It returns the shell command that
-        // resumes the conversation.
+        // `install` returns the shell command that resumes the conversation. The argument `env_variable` is a function that
+        // looks up variables such as `HOME`.
         let command = conversation
             .install(&env_variable, local_dir)
             .map_err(failed_to("install the conversation on this machine"))?;
@@ -120,7 +120,7 @@ pub(crate) async fn pull_into_branch(
 ) -> Result<Option<PulledBranch>> {
     // A vault is a store of Git objects. This temporary one receives the checkpoint.
     let (temp_vault, repository) = (TempVault::new()?, repository.to_owned());
-    // Reuse the objects that the local repository already has. If that fails, they are all downloaded instead.
+    // Reuse the objects that the local repository already has. If that fails, `fetch` downloads every object.
     temp_vault.vault.borrow_from(&repository).ok();
     temp_vault.fetch(app, session, &checkpoint).await?;
     tree::warn_about_omitted_files(&checkpoint);

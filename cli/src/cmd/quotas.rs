@@ -102,7 +102,7 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
     let invalid = |reason: String| {
         Failure::usage(format!("{} cannot be {value:?}", quota.name()))
             .cause(reason)
-            .next("stratavore quotas set --help")
+            .advise("stratavore quotas set --help")
     };
     let is_project_runner_quota = *quota == Quota::Runners && project.is_some();
     // `none` is parsed as 0, which means no limit. A project's runner quota cannot be removed.

@@ -1,5 +1,5 @@
 //! The `move` command, which continues a coding agent's session on another host. By default it waits until the current turn (the
-//! coding agent's work on one message) has ended. A session's *runner* is the command that the cluster runs for it.
+//! coding agent's work on one message) has ended. A session's *runner* is the program that the cluster runs for it.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -52,7 +52,8 @@ pub(super) async fn move_session(
         .iter()
         .find(|host| host.name == target)
         .or_else(|| hosts.iter().find(|host| host.id.starts_with(target)));
-    // Do not wait if the host is unknown (the request below then fails at once), or if the session is already there.
+    // Wait for the turn to end. Skip the wait if the session is already on the target host, or if that host is unknown. For an
+    // unknown host, the request below fails at once.
     if !interrupt_turn && host.is_some_and(|host| host.name != session.host) {
         let is_between_turns = async |current: &Session| {
             // A session is closed once its coding agent has exited and the host has finished saving the session.
@@ -79,8 +80,8 @@ pub(super) async fn move_session(
             .await
     };
     app.client()?.mutate(&operation, None, call).await?;
-    // Now wait until the session is running again. Stop waiting early if it has no runner any more (it is not `live`), or if
-    // its host has gone silent (`lost`).
+    // Now wait until the session is running again. Stop waiting early if the session no longer has a runner (`live` is false), or
+    // if its host has gone silent (the state is "lost").
     let is_move_over = async |current: &Session| {
         let runner = describe::fetch_runner(app, &current.runner).await?.runner.unwrap_or_default();
         let runs_on_its_host =
@@ -103,12 +104,13 @@ pub(super) async fn move_session(
             format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
         return Err(Failure::new(Exit::Generic, format!("cannot {operation}"))
             .cause(cause)
-            .next(format!("stratavore logs {}", moved.runner)));
+            .advise(format!("stratavore logs {}", moved.runner)));
     }
     Ok(moved)
 }
 
-/// Reads the session repeatedly until `condition` holds, and returns it. `awaited_event` is used in messages.
+/// Reads the session repeatedly until `condition` holds, and returns the session. `awaited_event` describes the condition to the
+/// user: the progress and timeout messages say "waiting for {awaited_event}".
 async fn poll_until(
     app: &App,
     session: &Session,
@@ -126,7 +128,7 @@ async fn poll_until(
             let failure = Failure::new(Exit::Timeout, format!("timed out waiting for {awaited_event}"));
             return Err(failure
                 .cause(format!("{} is {}", current.name, current.state))
-                .next(format!("stratavore sessions show {}", current.name)));
+                .advise(format!("stratavore sessions show {}", current.name)));
         }
         if began.elapsed() > WAIT_MESSAGE_DELAY && !std::mem::replace(&mut notified, true) {
             notify(&format!("{}: waiting for {awaited_event}", current.name));

@@ -1,8 +1,8 @@
 //! Keeps the user's *context* up to date after each command. A context is the saved information for connecting to one cluster,
 //! including the user's certificate and the cluster's certificate authority (CA).
 //!
-//! The certificate is renewed after two thirds of its lifetime. When a node is removed, the cluster switches to a new CA,
-//! because that node still has the old CA's key. The context is then updated to trust the new CA (rule P18 in docs/protocol.md).
+//! The certificate is renewed after two thirds of its lifetime. The CA can change too: a removed node still has the CA's key,
+//! so the cluster switches to a new CA. The context is then updated to trust the new CA (rule P18 in docs/protocol.md).
 //! A failed update does not affect the command, and is reported only with `--debug`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Updates the certificate or the CA of the context that the command used, if that is due.
 pub(crate) async fn update_context_if_due(app: &App) {
-    // `target` holds the context that the command used, the context's name, and the path of the file in which it is saved.
+    // `target` holds the context that the command used, the context's name, and the path of the file that stores the context.
     let Some((target, client)) = app.target_and_client_if_used() else { return };
     let Ok(saved) = target.credentials() else { return };
     // The CA that a node presented when the command connected to it.

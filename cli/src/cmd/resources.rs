@@ -1,5 +1,5 @@
 //! The `resources` command. It shows how many slots and how much CPU and memory each project has reserved, next to the total
-//! capacity of the hosts in the state `ready`. A slot is a unit of a host's capacity. Each runner (a command that the cluster
+//! capacity of the hosts in the state `ready`. A slot is a unit of a host's capacity. Each runner (a program that the cluster
 //! runs) takes one slot by default.
 
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use crate::{cluster_reads, view};
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
-    // An empty name selects all projects.
+    // An empty `project_name` selects all projects. `allow_stale` would let a node answer from a state that might be out of date.
     let (project_name, include_removed, allow_stale) = ("", false, false);
     let projects = cluster_reads::fetch_projects(app, project_name, allow_stale).await?;
     let hosts = cluster_reads::fetch_hosts(app, include_removed, allow_stale).await?.hosts;

@@ -85,10 +85,11 @@ pub(crate) async fn run(app: &App, args: ResumeArgs) -> Result<ExitCode> {
     resume(app, &args.session, &args.options).await
 }
 
-/// Resumes a session. If the session is already running, this attaches to it instead, provided that [`should_attach`] is true and
-/// there is no message to send. Otherwise a running session is an error.
+/// Resumes a session. A session that is already running is an error, with one exception: if [`should_attach`] is true and there
+/// is no message to send, this attaches to the session.
 pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Result<ExitCode> {
-    // Some sessions exist only as stored files, for example after an import. *Adopting* one adds it to the cluster's sessions.
+    // After an import, for example, a session exists only as stored files, and the replicated state has no record of it.
+    // *Adopting* the session creates that record.
     let session = session::get_or_adopt(app, name).await?;
     // `origin` is the source from which a new session is copied, so a resumed session must have none.
     let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(&session) };
@@ -199,7 +200,7 @@ async fn build_request(
     if kind == Kind::Command && (options.chat || options.message.is_some()) {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
-            .next("run `stratavore send` to type into it"));
+            .advise("run `stratavore send` to type into it"));
     }
     // The project might be missing if the cluster was restored from a backup that is older than the session. A new project's
     // quota allows at least `min_runners` runners at once.
@@ -220,7 +221,7 @@ async fn build_request(
         spec.command.clone_from(&options.command);
         session_spec.chat = false;
     }
-    // Find out whether the command would run as a task if no chat were requested.
+    // Find out whether `spec.command` would run as a task if no chat were requested.
     let wants_chat = false;
     let is_task = kind != Kind::Command && kind.mode(&spec.command, wants_chat, spec.tty) == Mode::Task;
     // `own_id` is the coding agent's own id for the conversation. It is empty until the conversation has begun.
@@ -244,7 +245,8 @@ async fn build_request(
     }
     // A priority above 0 needs the operator role, which the user who resumes the session might not have.
     spec.priority = spec.priority.min(0);
-    // `--god` lets an operator exceed quotas and spending limits. It is not inherited from the session's previous run.
+    // `--god REASON` lets an operator exceed quotas and spending limits. `spec.god` holds the reason, which is not inherited from
+    // the session's previous run.
     spec.god = launch::god_reason(app)?;
     if options.isolation.is_some() {
         spec.isolation = isolation::to_proto(options.isolation);

@@ -100,8 +100,7 @@ pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
         Some(RunnersCommand::DeclareDead { runner, yes, request_id }) => {
             // The runner might start again while the user is being asked, and that new start must not be declared dead. So read
             // the runner first, and send the Raft log position of that read with the request. The cluster refuses the request if
-            // the runner has started since that position. The position has the type `Epoch`, because an epoch (one start of a
-            // runner) is also identified by a log position: that of the entry that assigned the runner to its host.
+            // the runner has started since that position.
             let read_position = observed_position(describe::fetch_runner(app, &runner).await?.info);
             confirm_or_abort(
                 app,

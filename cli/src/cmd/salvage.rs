@@ -150,7 +150,7 @@ async fn collect_items(app: &App, session: &Session, always_read_records: bool) 
     if !session.live && summary.files_changed > 0 {
         items.push(new_item(String::new(), "resting", None, None, summary.last_sentence.clone()));
     }
-    // `apart` says that the session has late or rewound items.
+    // `summary.apart` is true if the session has late or rewound items.
     if summary.apart || always_read_records {
         for mut late in content::read_late(app, session).await? {
             let suffix = format!("@late-{}", view::event::epoch_text(&names::unpack_epoch(late.end.epoch)));
@@ -186,7 +186,8 @@ async fn resolve_item(app: &App, item: &str) -> Result<(Session, Point)> {
     let session = session::get(app, session_name).await?;
     let with_transcript_files = false;
     let end = match suffix {
-        // No suffix means the session's current files. If its host still has them, it is first asked for a fresh checkpoint.
+        // A name without a suffix selects the session's current files. If the session's host still has those files, the host is
+        // first asked for a fresh checkpoint.
         "" => Some(content::checkpoint_and_read(app, &session, with_transcript_files).await?.end),
         _ => collect_items(app, &session, true)
             .await?
@@ -197,7 +198,7 @@ async fn resolve_item(app: &App, item: &str) -> Result<(Session, Point)> {
     let not_found = || {
         Failure::new(Exit::NotFound, format!("there is no {item}"))
             .cause("the session has no item with that name")
-            .next(format!("stratavore salvage list {session_name}"))
+            .advise(format!("stratavore salvage list {session_name}"))
     };
     Ok((session, end.ok_or_else(not_found)?))
 }

@@ -1,5 +1,5 @@
 //! The `schedules` command, which lists and removes scheduled launches. This file also has the options `--at` and `--cron` of
-//! `launch`, which create a schedule. A launch starts *runners*, the commands that the cluster runs on its hosts.
+//! `launch`, which create a schedule. A launch starts *runners*, the programs that the cluster runs on its hosts.
 
 use std::process::ExitCode;
 
@@ -17,7 +17,8 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{client, complete, view};
 
-// `from` is the option `--from` of `launch`, which uploads a local directory. The group `later` holds `--at` and `--cron`.
+// These options are part of `launch`. In the attributes, "from" refers to `launch --from`, which uploads a local directory, and
+// "later" names the group of `--at` and `--cron`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchTimeArgs {
     /// Launch at a later time, like 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
@@ -93,7 +94,7 @@ pub(super) async fn create(
     let unknown_zone = |cause: &str| {
         Failure::usage("the time zone is not known")
             .cause(cause)
-            .next("specify a time zone, like --time-zone Europe/Berlin")
+            .advise("specify a time zone, like --time-zone Europe/Berlin")
     };
     let project = crate::cluster_reads::fetch_project_for_launch(app, &launch.project).await?;
     let project_zone = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
@@ -103,7 +104,7 @@ pub(super) async fn create(
         }
         None => TimeZone::try_system().unwrap_or(TimeZone::UTC),
     };
-    // The cluster evaluates a cron pattern itself, so it needs the zone's name. `--at` is resolved here.
+    // The cluster evaluates a cron pattern itself, so it needs the zone's name. For `--at`, the CLI sends a timestamp.
     let zone_name = when
         .cron
         .as_ref()
@@ -147,7 +148,7 @@ fn parse_launch_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
     let invalid = |cause| {
         Failure::usage(format!("--at {text} cannot be used"))
             .cause(cause)
-            .next("write it like 03:00, '2027-01-31 03:00' or 2h")
+            .advise("write it like 03:00, '2027-01-31 03:00' or 2h")
     };
     // Try an RFC 3339 time, then a local date and time, then a time of day, then a duration.
     match text

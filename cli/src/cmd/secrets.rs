@@ -1,5 +1,5 @@
 //! The `secrets` command. A *secret* is an environment variable that belongs to a user or to a project. The cluster sets it for
-//! all of that user's or project's *runners* (the commands that the cluster runs). Values are read from a prompt or from stdin,
+//! all of that user's or project's *runners* (the programs that the cluster runs). Values are read from a prompt or from stdin,
 //! never from command-line arguments, which other users could see.
 
 use std::io::{IsTerminal, Write};
@@ -60,7 +60,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         Some(Action::Set { name }) if name.contains('=') => {
             return Err(Failure::usage("the value of a secret cannot be given as an argument")
                 .cause("arguments show in `ps` and in your shell's history")
-                .next("run `stratavore secrets set NAME`, and type the value or pipe it in"));
+                .advise("run `stratavore secrets set NAME`, and type the value or pipe it in"));
         }
         Some(Action::Set { name }) => Some((Some(read_value(&name).await?), name)),
         Some(Action::Remove { name }) => Some((None, name)),
@@ -77,7 +77,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
                 })
                 .await
         };
-        // `None` lets the client generate the `request_id`, which keeps a retry from taking effect twice.
+        // A `request_id` keeps a retry from taking effect twice. Passing `None` makes the client generate one.
         client.mutate("change the secret", None, call).await?;
     }
     // Every action ends by listing the secrets.
@@ -140,7 +140,7 @@ pub(super) async fn read_value(name: &str) -> Result<String> {
     decode_value(&bytes).ok_or_else(|| {
         Failure::usage("the value cannot be used")
             .cause("it is empty, or is not valid UTF-8 or UTF-16 text")
-            .next("run the command again with a valid value")
+            .advise("run the command again with a valid value")
     })
 }
 

@@ -1,4 +1,4 @@
-//! The `send` command, which types into a runner's terminal without attaching to that terminal. A *runner* is one command that
+//! The `send` command, which types into a runner's terminal without attaching to that terminal. A *runner* is one program that
 //! the cluster runs on a host.
 //!
 //! A retry must not type the text twice. Current nodes and host agents (the daemons on the hosts) prevent that by counting the
@@ -92,7 +92,7 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     match sending.await {
         Err(_) if is_retry_unsafe.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
             .cause("the input might have been typed already, and a node or host on an older version cannot confirm that")
-            .next("run `stratavore screen RUNNER` to check; if the input is missing, send it again without --request-id")),
+            .advise("run `stratavore screen RUNNER` to check; if the input is missing, send it again without --request-id")),
         result => result.and(OK),
     }
 }
@@ -101,7 +101,7 @@ fn input_bytes(args: &SendArgs) -> Result<Vec<u8>> {
     let mut data = args.text.join(" ").into_bytes();
     for key in &args.keys {
         let bytes = keys::bytes_for_key(key).map_err(|cause| {
-            Failure::usage(format!("cannot press {key}")).cause(cause).next("stratavore send --help")
+            Failure::usage(format!("cannot press {key}")).cause(cause).advise("stratavore send --help")
         })?;
         data.extend(bytes);
     }

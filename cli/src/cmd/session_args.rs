@@ -59,8 +59,8 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
     let is_session_requested =
         needs_own_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
-    // Even if no option asks for a session, a command that is recognised as a coding agent becomes one, unless the user
-    // passed `--agent command`. Below, `args.agent.is_some()` tests for that, since any other `--agent` requests a session.
+    // Even if no option asks for a session, a command gets one if it is recognised as a coding agent. `--agent command` turns
+    // this off. Below, `args.agent.is_some()` can only mean `--agent command`, since any other `--agent` requests a session.
     if !is_session_requested
         && (args.agent.is_some()
             || (!spec.command.is_empty() && recognise_kind(&spec.command) == Kind::Command))
@@ -70,8 +70,8 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
         new::create_project_if_missing(app, project, from, count, args.agent).await?;
     }
-    // With `--from`, the project can be missing only in a dry run, which does not create it. Assume default settings in that
-    // case. Without `--from`, return early, and let the launch request report the missing project.
+    // The project might not exist. With `--from`, that happens only in a dry run, which has not created the project, so assume
+    // default settings. Without `--from`, return early, and let the launch request report the missing project.
     let default_project = || from.as_ref().map(|_| v1::Project::default());
     let Some(project_settings) =
         cluster_reads::fetch_project_for_launch(app, project).await?.or_else(default_project)
@@ -145,7 +145,7 @@ fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSp
     if kind == Kind::Command {
         let failure = Failure::usage("--chat needs an agent")
             .cause("a plain command has no messages")
-            .next("add --agent claude");
+            .advise("add --agent claude");
         return if args.chat { Err(failure) } else { Ok(kind) };
     }
     if spec.command.is_empty() {
@@ -158,8 +158,9 @@ fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSp
     Ok(kind)
 }
 
-/// Returns the name of the coding agent's executable, which a host must have installed to run the session. The result is empty if
-/// the executable is not among the known ones that hosts search their PATH for, or if the launch sets its own PATH.
+/// Returns the name of the executable that a host must have installed to run the session. Each host tells the cluster which of
+/// the [`KNOWN_PROGRAMS`] are on its PATH. The cluster cannot check any other executable, or a launch that sets its own PATH, so
+/// the result is then empty, which means no requirement.
 pub(crate) fn required_program(spec: &RunnerSpec) -> String {
     let is_known = |program: &&String| {
         KNOWN_PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
@@ -173,7 +174,7 @@ async fn upload_initial_tree(app: &App, project: &str, from: PathBuf) -> Result<
     // The upload is stored like a session: it gets its own scope (a namespace in the store) with a journal (a log of records).
     // The journal holds one checkpoint, which is a snapshot of the files.
     let scope = format!("{}{}", names::UPLOAD_PREFIX, Uuid::now_v7());
-    // A turn is one message and all that the coding agent does about it.
+    // A checkpoint records how many turns came before it. A turn is one message and all that the coding agent does about it.
     let completed_turns = 0;
     let checkpoint =
         tree::upload_first_checkpoint(app, Trees { scope: &scope, project }, from, completed_turns).await?;

@@ -1,8 +1,9 @@
 //! Handles `stratavore PROJECT`, the "smart" form of the command line that has no subcommand.
 //!
-//! If the project has a live runner (a command on the cluster that has not ended), this attaches the user's terminal to the
-//! runner. Otherwise it resumes a resting session (a coding agent's stored conversation that has no runner), or else launches a
-//! new runner. If the name is not a project but resembles a subcommand, it reports a mistyped subcommand.
+//! A *runner* is a program that the cluster runs, and it is *live* until it ends. If the project has a live runner, this form
+//! attaches the user's terminal to that runner. Otherwise it resumes a resting session (a coding agent's stored
+//! conversation that has no runner), or else launches a new runner. If the name is not a project but resembles a subcommand, it
+//! reports a mistyped subcommand.
 
 use std::process::ExitCode;
 
@@ -99,12 +100,12 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
         Err(failure) if failure.reason() == "project_not_found" => {
             let project = &args.launch.project;
             if usage::mistyped_command(project).is_some() || app.globals.no_input || !term::is_interactive() {
-                return Err(failure.next(format!("stratavore new {project}")));
+                return Err(failure.advise(format!("stratavore new {project}")));
             }
             if !ask_yes_no(&format!(
                 "There is no project \"{project}\". Create it for the current directory? [y/N] "
             ))? {
-                return Err(failure.next(format!("stratavore new {project}")));
+                return Err(failure.advise(format!("stratavore new {project}")));
             }
             let create = NewArgs { name: project.clone(), ..NewArgs::default() };
             new::run(app, create).await?;
@@ -119,8 +120,8 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
 async fn choose_resting_session(app: &App, project: &str) -> Result<Option<String>> {
     let request = v1::ListSessionsRequest {
         project: project.into(),
-        // Two more states count as resting here. A `storing` session is still being saved after its runner ended. A `failed`
-        // session is offered only if its conversation has at least one turn (a prompt and its answer).
+        // `storing` and `failed` sessions can be resumed too. A `storing` session is still being saved after its runner ended. A
+        // `failed` session is filtered out below unless it has at least one turn (a prompt and its answer).
         states: vec!["resting".into(), "storing".into(), "failed".into()],
         ..Default::default()
     };
@@ -174,6 +175,6 @@ fn ask_to_choose<'a, T>(
     chosen.map(Some).ok_or_else(|| {
         Failure::usage(format!("\"{answer}\" is not one of the choices"))
             .cause("a number from the list was expected")
-            .next("stratavore attach NAME")
+            .advise("stratavore attach NAME")
     })
 }

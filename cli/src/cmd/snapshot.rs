@@ -28,7 +28,7 @@ pub(crate) async fn save(app: &App, file: &Path) -> Result<ClusterOutcome> {
     if file.exists() {
         return Err(Failure::new(Exit::Conflict, format!("{} exists", file.display()))
             .cause("this command never overwrites a file")
-            .next("give the name of a new file"));
+            .advise("give the name of a new file"));
     }
     // This is a new stream. The client would retry for longer if it were reopening a broken one.
     let is_resumed_stream = false;
@@ -70,7 +70,7 @@ async fn receive(
                     .cause(format!(
                         "the stream ended after {received_bytes} bytes, before the snapshot was complete"
                     ))
-                    .next("try again; nothing was written"));
+                    .advise("try again; nothing was written"));
             }
         }
     }
@@ -88,7 +88,7 @@ impl PartialFile {
         path.push(".part");
         let path = PathBuf::from(path);
         // Do not reuse a file from an earlier attempt: it could have wider permissions, or another process could have it open. If
-        // it cannot be removed, `create_new` fails below.
+        // the file cannot be removed, `create_new` fails below.
         std::fs::remove_file(&path).ok();
         let opened = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&path);
         let file = opened.map_err(|error| write_failure(&path, &error))?;
@@ -115,7 +115,7 @@ impl Drop for PartialFile {
 fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Generic, format!("cannot write {}", path.display()))
         .cause(error.to_string())
-        .next("choose a directory that exists and has room")
+        .advise("choose a directory that exists and has room")
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     view::print(&format!("{}\n{command}\n", secret.as_str()))?;
     let expires_at = view::time::format_rfc3339(info.expires_at_unix_ms).unwrap_or_default();
     view::print_message(&format!(
-        "the token can be used once, until {expires_at}, and is shown only now. Run the second line on the joining machine."
+        "the token can be used once, until {expires_at}, and is shown only now. The second line of the output is the command to join with."
     ));
     OK
 }
@@ -156,7 +156,7 @@ async fn create_and_print_api_token(app: &App, spec: TokenSpec) -> Result<ExitCo
     OK
 }
 
-/// Returns the shell command to run on the joining machine. It passes the token on stdin, so that `ps` does not show it.
+/// Returns the shell command to run on the joining machine. The token goes through stdin, so that `ps` does not show it.
 fn join_command(holder_kind: HolderKind, token: &str, addresses: &[String]) -> String {
     let servers = if addresses.is_empty() { "NODE:50054".to_owned() } else { addresses.join(",") };
     let join = match holder_kind {

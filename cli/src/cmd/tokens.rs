@@ -27,8 +27,8 @@ pub(crate) struct TokensArgs {
     until: Option<i64>,
 }
 
-/// Parses a date, an RFC 3339 time, or a duration such as `7d`, which means that long ago. A date means the start of that day in
-/// UTC. Returns milliseconds since the Unix epoch.
+/// Parses a date, an RFC 3339 time, or a duration. A date means the start of that day in UTC. A duration counts back from now, so
+/// `7d` means seven days ago. Returns milliseconds since the Unix epoch.
 fn parse_day(text: &str) -> std::result::Result<i64, String> {
     let time =
         value::parse_point_in_time(&format!("{text}T00:00Z")).or_else(|_| value::parse_point_in_time(text));

@@ -42,7 +42,7 @@ impl TuningArgs {
         self.temperature.as_ref().map_or(Ok(()), |_| {
             Err(Failure::usage("--temperature is not supported")
                 .cause("neither Claude Code nor Codex has such an option")
-                .next(
+                .advise(
                     "leave it out; if you run another program that has this option, put the option after --",
                 ))
         })
@@ -54,13 +54,13 @@ impl TuningArgs {
     }
 
     /// Applies the model and the token limit to `spec`, whose command must already be filled in. `kind` says which coding agent
-    /// runs; `Kind::Command` is a plain command without one.
+    /// the command runs. `Kind::Command` means that it runs no coding agent.
     pub(super) fn apply(&self, kind: Kind, spec: &mut RunnerSpec) -> Result<()> {
         if kind == Kind::Command && self.needs_coding_agent() {
             let flag = if self.model.is_some() { "--model" } else { "--token-limit" };
             return Err(Failure::usage(format!("{flag} needs an agent"))
                 .cause("a plain command has no model, and its tokens are not counted")
-                .next("add --agent claude"));
+                .advise("add --agent claude"));
         }
         spec.token_limit = self.token_limit.unwrap_or_default();
         let Some(model) = &self.model else { return Ok(()) };
@@ -70,7 +70,7 @@ impl TuningArgs {
                 .cause(
                     "programs that use the Agent Client Protocol (ACP) have no common option for the model",
                 )
-                .next("put the program's own model option after --"));
+                .advise("put the program's own model option after --"));
         }
         // In the coding agent's own command line, the words after a `--` are not options.
         let mut options = spec.command.iter().take_while(|word| *word != "--");
@@ -79,7 +79,7 @@ impl TuningArgs {
         {
             return Err(failure
                 .cause("the command already names a model")
-                .next("leave out --model, or remove the model from the command after --"));
+                .advise("leave out --model, or remove the model from the command after --"));
         }
         // The option goes directly after the program's name.
         spec.command.insert(spec.command.len().min(1), format!("--model={model}"));
@@ -92,7 +92,7 @@ pub(super) fn read_project_file(dir: &Path) -> Result<ProjectFile> {
     let file = ProjectFile::read(dir).map_err(|cause| {
         Failure::usage(format!("cannot use {}", dir.join(PROJECT_FILE_NAME).display()))
             .cause(cause)
-            .next("correct that file; nothing was launched")
+            .advise("correct that file; nothing was launched")
     })?;
     print_notes(&file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>());
     Ok(file)
@@ -113,8 +113,8 @@ pub(super) fn project_file_to_proto(file: ProjectFile) -> v1::ProjectFile {
     }
 }
 
-/// Prints the notes that have not been printed yet. `launch -f` reads many launches from a file, and all might produce the same
-/// note.
+/// Prints the notes that have not been printed yet. `launch -f` reads many launches from a file, and each launch might produce
+/// the same note.
 pub(super) fn print_notes(notes: &[String]) {
     let mut printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
     for note in notes.iter().filter(|note| printed.insert((*note).clone())) {

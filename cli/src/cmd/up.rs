@@ -69,7 +69,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Runs the supervisor in this process and prints the members' logs until Ctrl-C. It then stops the cluster.
+/// Runs the supervisor in this process and prints the members' logs. Stops the cluster on Ctrl-C or SIGTERM.
 async fn run_in_foreground(
     app: &App,
     layout: &Layout,
@@ -80,13 +80,13 @@ async fn run_in_foreground(
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster is already running")
             .cause("--foreground cannot show the logs of a cluster that is already running")
-            .next(format!("read the log files in {}", layout.log_dir().display())));
+            .advise(format!("read the log files in {}", layout.log_dir().display())));
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut log_tails = Tails::new(&record);
     let mut supervisor = Supervisor::new(layout.clone(), LogFormat::Human)?;
     let announce_ready = async {
-        // Give the supervisor time to write the record, which `wait_until_ready` reads.
+        // Give the supervisor time to save the `LocalClusterRecord`, which `wait_until_ready` reads from disk.
         tokio::time::sleep(Duration::from_millis(50)).await;
         start::wait_until_ready(app, layout, programs).await?;
         start::print_ready(&record);

@@ -1,5 +1,5 @@
 //! The `users` command, which manages users, their roles and their devices. A device is a browser in which a user has signed in
-//! to the cluster's web page. A runner is a command that the cluster runs, and a session is one conversation with a coding agent.
+//! to the cluster's web page. A runner is a program that the cluster runs, and a session is one conversation with a coding agent.
 
 use std::process::ExitCode;
 

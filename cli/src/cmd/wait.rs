@@ -1,4 +1,4 @@
-//! `stratavore wait`, which waits until a runner ends or reaches a given state. A *runner* is a command that the cluster runs on
+//! `stratavore wait`, which waits until a runner ends or reaches a given state. A *runner* is a program that the cluster runs on
 //! one of its hosts.
 
 use std::process::ExitCode;
@@ -67,10 +67,9 @@ async fn watch_until(app: &App, runner: &mut Runner, wanted: Option<State>) -> R
     while wait_outcome(runner, wanted) == WaitOutcome::NotYet {
         let change = changes.next().await?;
         if change.removed.contains(&runner.id) {
-            // `Failure::next` suggests a command for the user to run next.
             return Err(Failure::new(Exit::NotFound, format!("cannot wait for {}", runner.name))
                 .cause("the runner was deleted from the cluster during the wait")
-                .next("stratavore events --no-follow"));
+                .advise("stratavore events --no-follow"));
         }
         if let Some(changed) = change.runners.into_iter().find(|changed| changed.id == runner.id) {
             *runner = changed;
@@ -111,7 +110,7 @@ fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: std::time::
         if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
     Failure::new(Exit::Timeout, format!("timed out: {name} {unmet_condition}"))
         .cause(format!("it is still {state}{reason_suffix} after {}", humantime::format_duration(max_wait)))
-        .next(format!("stratavore explain {name}"))
+        .advise(format!("stratavore explain {name}"))
 }
 
 fn unreachable_state_failure(runner: &Runner, wanted: Option<State>) -> Failure {
@@ -120,7 +119,7 @@ fn unreachable_state_failure(runner: &Runner, wanted: Option<State>) -> Failure 
         runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_text_with_detail);
     Failure::new(Exit::Conflict, format!("{} can no longer become {wanted}", runner.name))
         .cause(format!("it is {}: {detail}", view::runner::state_word(runner.state())))
-        .next(format!("stratavore logs {}", runner.name))
+        .advise(format!("stratavore logs {}", runner.name))
 }
 
 #[cfg(test)]

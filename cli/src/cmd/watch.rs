@@ -1,4 +1,4 @@
-//! The `watch` command, which shows runners (the commands that the cluster runs) as they change. Instead of polling, it reads a
+//! The `watch` command, which shows runners (the programs that the cluster runs) as they change. Instead of polling, it reads a
 //! stream from a node of the cluster. The stream begins with an initial list of runners, and continues with their changes. Other
 //! commands that wait for runners read such a stream too, through [`RunnerChanges`].
 
@@ -92,8 +92,8 @@ async fn keep_table_updated(changes: &mut RunnerChanges<'_>) -> Result<ExitCode>
             changes,
             |changes| async move { Some((changes.next().await, changes)) },
         ));
-    // The next frame is drawn at `due`. When a change arrives, `due` is moved to `earliest`, the earliest time that
-    // `FRAME_INTERVAL_MIN` allows.
+    // A *frame* is one drawing of the table. The next frame is drawn at `due`. When a change arrives, `due` is brought forward to
+    // `earliest`, which is `FRAME_INTERVAL_MIN` after the previous frame.
     let (mut earliest, mut due) = (Instant::now(), Instant::now());
     loop {
         if let Ok(Some(change)) = tokio::time::timeout_at(due, changes.next()).await {
@@ -186,7 +186,7 @@ pub(crate) struct RunnerChanges<'a> {
     app: &'a App,
     filter: RunnerFilter,
     stream: Option<Streaming<WatchRunnersResponse>>,
-    /// Whether a stream has been open before. If so, failed attempts to open it are retried for longer.
+    /// Whether the stream has been open before. Reopening it is retried for longer than opening it for the first time.
     was_opened: bool,
     /// The initial list omits the runners that had ended by this time. A time in the future means "now": the node replaces it
     /// with its current time. The node sends back the time that it used, and a reopened stream asks for that same time.

@@ -37,8 +37,8 @@ fn check_examples(command: &Command, problems: &mut Vec<String>) {
             problems.push(format!("{}: {error}", example.join(" ")));
         } else if command.get_name() != "stratavore" && !example.iter().any(|word| word == command.get_name())
         {
-            // This example shows another command, such as a preceding step. That is allowed if the help also mentions `command`
-            // itself.
+            // This example does not use `command`; it might show a step that comes first. Such an example is allowed if the help
+            // mentions `command` somewhere else.
             problems.extend(
                 (!help.contains(name)).then(|| format!("{name} has only examples of other commands")),
             );

@@ -1,7 +1,7 @@
 //! Parses the command line. The arguments of each command are defined in its own file in `cmd`.
 //!
 //! `stratavore PROJECT …` without a command is the *smart launch*. It attaches the terminal to the project's *runner* (a
-//! command that the cluster runs), or launches a runner if there is none. clap treats the project's name as an external
+//! program that the cluster runs), or launches a runner if there is none. clap treats the project's name as an external
 //! subcommand, and returns it and all following words unparsed. A second parser, [`SmartCli`], then parses those words with the
 //! options of `stratavore launch`. That parser also knows the global flags, because some of the unparsed words can be global
 //! flags.
@@ -103,9 +103,10 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
     })
 }
 
-/// In the command `quotas set`, moves the word `--global` so that it directly follows `set`. The word takes the place of
-/// a project name and means "all projects together"; it is unrelated to the global flags. The project is the first positional
-/// argument, so clap needs the word there. But it looks like an option, so users might type it later in the line.
+/// In the command `quotas set`, moves the word `--global` so that it directly follows `set`.
+///
+/// `--global` takes the place of a project name and means "all projects together"; it is unrelated to the global flags. Like the
+/// project name, it must be the first positional argument. But it looks like an option, so users might type it later in the line.
 fn reorder_quotas_set(mut line: Vec<OsString>) -> Vec<OsString> {
     let before_double_dash = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
     let destination = before_double_dash
@@ -122,8 +123,8 @@ fn reorder_quotas_set(mut line: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Rewrites `--god REASON` as `--god=REASON`, unless the next word is an option or a command. `--god` lets a launch exceed quotas
-/// and budgets, and takes an optional reason. clap is set to accept the reason only after `=`. Otherwise it would mistake the
-/// command `kill` in `--god kill all` for the reason.
+/// and budgets, and takes an optional reason. clap is set to accept the reason only after `=`, so that it does not mistake
+/// the command `kill` in `--god kill all` for the reason.
 fn join_god_reason(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut line = Vec::from_iter(line);
     let is_reason = |word: &str| !word.starts_with('-') && !command_names().iter().any(|name| name == word);

@@ -72,9 +72,9 @@ const RESERVED: [&str; 36] = [
     "help",
 ];
 
-/// A word counts as a typo of a command if their edit distance is at most 1. A distance of 2 also counts if the word has at least
-/// this length and the command is longer than this. Short words would match too easily at that distance: `web` would match `new`,
-/// and `docs` would match `down`.
+/// A word counts as a typo of a command if their edit distance is at most 1. A distance of 2 also counts if the word is at least
+/// `LONG_WORD_LENGTH` bytes long and the command is longer than `LONG_WORD_LENGTH`. Short words would match too easily at distance
+/// 2: `web` would match `new`, and `docs` would match `down`.
 const LONG_WORD_LENGTH: usize = 5;
 
 /// The kinds of hint that a clap error can carry, each with the label that we print before it.
@@ -137,7 +137,9 @@ pub(crate) fn failure_from_clap(error: &clap::Error, line: &[OsString]) -> Optio
             let next = format!(
                 "if {word} is a project, put the program to run after two hyphens: stratavore {word} -- {argument}"
             );
-            return Some(Failure::usage(message).cause(format!("there is no command \"{word}\"")).next(next));
+            return Some(
+                Failure::usage(message).cause(format!("there is no command \"{word}\"")).advise(next),
+            );
         }
     }
     let mut command = innermost_command(line);
@@ -155,7 +157,7 @@ pub(crate) fn failure_from_clap(error: &clap::Error, line: &[OsString]) -> Optio
         causes.extend(usage.lines().next().map(str::to_owned));
     }
     let next = format!("{} --help", command.get_bin_name().unwrap_or("stratavore"));
-    Some(Failure::usage(message).cause(causes.join("; ")).next(next))
+    Some(Failure::usage(message).cause(causes.join("; ")).advise(next))
 }
 
 /// The first word that is neither an option nor an option's value: a command or a project.
@@ -189,7 +191,7 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
     let failure = Failure::usage(format!("unrecognized command or project \"{}\"", filter::one_line(name)));
     if let Some((_, command)) = COMMON_GUESSES.iter().find(|(word, _)| *word == name) {
         return Some(
-            failure.cause(format!("a similar command exists: {command}")).next(format!("{command} --help")),
+            failure.cause(format!("a similar command exists: {command}")).advise(format!("{command} --help")),
         );
     }
     let lowercase_name = name.to_lowercase();
@@ -204,12 +206,14 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
         (format!("a similar command exists: {nearest}"), format!("stratavore new {lowercase_name}"));
     Some(match (lowercase_name == nearest, DESTRUCTIVE.contains(&nearest.as_str())) {
         (true, _) => {
-            failure.cause("commands are written in lower case").next(format!("stratavore help {nearest}"))
+            failure.cause("commands are written in lower case").advise(format!("stratavore help {nearest}"))
         }
-        (false, true) => failure.cause(similar_hint).next(format!("{create_command}, if you mean a project")),
+        (false, true) => {
+            failure.cause(similar_hint).advise(format!("{create_command}, if you mean a project"))
+        }
         (false, false) => failure
             .cause(format!("{similar_hint}; to create a project, run `{create_command}`"))
-            .next(format!("stratavore {nearest}")),
+            .advise(format!("stratavore {nearest}")),
     })
 }
 
@@ -223,7 +227,7 @@ pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
     }
     Err(Failure::new(Exit::Usage, format!("\"{name}\" cannot be the name of a project"))
         .cause(format!("stratavore {name} is a command"))
-        .next(format!("stratavore new {name}-project")))
+        .advise(format!("stratavore new {name}-project")))
 }
 
 /// The command to suggest for starting work in a project: `stratavore PROJECT`, or `stratavore launch PROJECT` if the name is a

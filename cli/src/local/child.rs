@@ -49,8 +49,8 @@ pub(crate) fn start(
         command.args(["--log-format", "human"]);
     }
     if member.ports.is_some() {
-        // Point the node at the local Postgres and RabbitMQ, if any. An error in loading their description is ignored here: `up`
-        // has already loaded the same file, and would have failed then.
+        // Point the node at the local Postgres and RabbitMQ, if any. `Servers::load` reads their settings from `servers.json`.
+        // Its error is ignored here, because `up` has already loaded that file and would have failed on a bad one.
         command.envs(Servers::load(layout).unwrap_or_default().environment());
     }
     let log = open_log(&member.log)?;

@@ -7,8 +7,8 @@ use std::process::Command;
 use super::record::LocalClusterRecord;
 use crate::check::Check;
 
-/// Returns a warning if systemd will kill the cluster at logout. That depends on the cgroups of the supervisor, the process that
-/// runs the cluster's programs. `record` describes the local cluster.
+/// Returns a warning if systemd will kill the cluster at logout. The *supervisor* is the process that runs the cluster's
+/// programs, and its cgroup path shows which systemd unit they belong to.
 pub(crate) fn logout_warning(record: &LocalClusterRecord) -> Option<Check> {
     let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", record.live_supervisor()?.pid)).ok()?;
     let is_in_unit = |prefix, suffix| {

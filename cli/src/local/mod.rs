@@ -43,7 +43,7 @@ impl Layout {
         let state_dir = dirs::state_dir().map_err(|error| {
             Failure::new(Exit::Generic, "cannot tell where the local cluster is kept")
                 .cause(format_error_chain(&error))
-                .next("set HOME or XDG_STATE_HOME")
+                .advise("set HOME or XDG_STATE_HOME")
         })?;
         Ok(Self::at(state_dir.join("local")))
     }
@@ -73,7 +73,7 @@ impl Layout {
     }
 
     /// The file that lists the cluster's processes and ports.
-    pub(crate) fn process_list_file(&self) -> PathBuf {
+    pub(crate) fn record_file(&self) -> PathBuf {
         self.root.join("processes.json")
     }
 
@@ -108,7 +108,7 @@ impl Layout {
         create_private_dir(&self.root).and_then(|()| create_private_dir(&self.log_dir())).map_err(|error| {
             Failure::new(Exit::Generic, format!("cannot create {}", self.root.display()))
                 .cause(error.to_string())
-                .next("check the permissions and the free disk space, or set XDG_STATE_HOME to another directory")
+                .advise("check the permissions and the free disk space, or set XDG_STATE_HOME to another directory")
         })
     }
 
@@ -136,7 +136,7 @@ impl Layout {
                         "another `stratavore up` or `stratavore down` holds the lock {}",
                         path.display()
                     ))
-                    .next("wait for that command to finish, then run `stratavore status`"))
+                    .advise("wait for that command to finish, then run `stratavore status`"))
             }
             Err(TryLockError::Error(error)) => Err(to_failure(error)),
         }

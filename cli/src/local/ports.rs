@@ -1,8 +1,9 @@
 //! Chooses the ports for the nodes of the cluster that `stratavore up` starts on this machine.
 //!
-//! A port that the user requested with a flag is never replaced by another. For the remaining ports, a node gets the first
-//! *block* in which they are all free. Block 0 consists of the default gRPC, QUIC, Raft and join ports, and the ports of each
-//! further block are [`STEP`] higher. The metrics port belongs to no block: it is the first free port from its default upward.
+//! A port that the user requested with a flag is never replaced by another. The other ports come from a *block*. Block 0 consists
+//! of the default gRPC, QUIC, Raft and join ports, and the ports of each further block are [`STEP`] higher. A node gets the first
+//! block in which all the ports that it needs are free. The metrics port belongs to no block: it is the first free port from its
+//! default upward.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -85,7 +86,7 @@ pub(crate) fn choose(
                     "too many of the ports from {} upward or from {} upward are taken",
                     DEFAULT.grpc, DEFAULT.metrics
                 ))
-                .next(
+                .advise(
                     "choose ports with --grpc-port, --quic-port, --raft-port, --join-port and --metrics-port",
                 ));
         };
@@ -128,7 +129,7 @@ fn requested_for_node(requested: PortArgs, node: u16) -> PortArgs {
     }
 }
 
-/// Returns the ports of a block, in which each requested port replaces the block's port. The caller sets the metrics port.
+/// Returns the ports of `block`, except where the user has requested another port. The caller sets the metrics port.
 fn block_ports(requested: PortArgs, block: u16) -> Ports {
     let port = |requested: Option<u16>, default: u16| requested.unwrap_or(default + block * STEP);
     Ports {
@@ -154,7 +155,7 @@ fn refuse_unusable(requested: PortArgs, can_bind: impl Fn(PortKind, u16) -> bool
         if port == 0 {
             return Err(Failure::usage(format!("{flag} 0 cannot be used"))
                 .cause("nodes and clients need a fixed port")
-                .next(format!("give {flag} a number other than 0, or leave it out")));
+                .advise(format!("give {flag} a number other than 0, or leave it out")));
         }
         if !can_bind(kind, port) {
             let protocol = if kind == PortKind::Udp { "UDP" } else { "TCP" };
@@ -162,7 +163,7 @@ fn refuse_unusable(requested: PortArgs, can_bind: impl Fn(PortKind, u16) -> bool
                 .cause(format!(
                     "another program uses {protocol} port {port}, which was requested with {flag}"
                 ))
-                .next(format!("give {flag} another number, or leave it out to get a free port")));
+                .advise(format!("give {flag} another number, or leave it out to get a free port")));
         }
     }
     Ok(())
@@ -174,7 +175,7 @@ fn refuse_duplicates(ports: Ports) -> Result<()> {
         None => Ok(()),
         Some(index) => Err(Failure::usage(format!("port {} is assigned twice", tcp[index]))
             .cause("gRPC, raft, join and metrics each need a port of their own")
-            .next("stratavore up --help")),
+            .advise("stratavore up --help")),
     }
 }
 

@@ -136,7 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_that_ignores_term_is_killed() {
-        // The shell prints its line after setting the trap, so reading the line ensures that SIGTERM is ignored.
+        // The shell prints `ready` after setting the trap. So once the test has read that line, the shell ignores SIGTERM.
         let mut child = tokio::process::Command::new("sh")
             .args(["-c", "trap '' TERM; echo ready; exec sleep 1000"])
             .stdout(std::process::Stdio::piped())

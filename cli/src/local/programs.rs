@@ -38,7 +38,7 @@ pub(crate) fn find(name: &str) -> Result<PathBuf> {
             exe_dir.map_or_else(|| "on PATH".to_owned(), |dir| format!("in {} and on PATH", dir.display()));
         Failure::new(Exit::NotFound, format!("the program {name} is missing"))
             .cause(format!("it was looked for {searched}"))
-            .next(
+            .advise(
                 "run `make build`, or install stratavore, stratavored and stratavore-agent in one directory",
             )
     })

@@ -100,11 +100,11 @@ impl LocalClusterRecord {
     /// # Errors
     /// Fails when the file cannot be read, or has another format version.
     pub(crate) fn load(layout: &Layout) -> Result<Option<Self>> {
-        let path = layout.process_list_file();
+        let path = layout.record_file();
         let load_error = |cause: String| {
             Failure::new(Exit::Generic, format!("cannot use {}", path.display()))
                 .cause(cause)
-                .next("use the release that wrote the file, or restore the file from a backup; to delete the cluster and all its data instead, run `stratavore down --purge`")
+                .advise("use the release that wrote the file, or restore the file from a backup; to delete the cluster and all its data instead, run `stratavore down --purge`")
         };
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
@@ -128,7 +128,7 @@ impl LocalClusterRecord {
     pub(crate) fn save(&self, layout: &Layout) -> io::Result<()> {
         let mut text = serde_json::to_string_pretty(self).map_err(io::Error::other)?;
         text.push('\n');
-        stratavore_settings::write::replace_private(&layout.process_list_file(), text.as_bytes())
+        stratavore_settings::write::replace_private(&layout.record_file(), text.as_bytes())
     }
 
     /// Returns all members, nodes first.
@@ -206,7 +206,7 @@ mod tests {
             "{\"version\":1",
             "{\"version\":2,\"listen\":\"::1\",\"supervisor\":null,\"nodes\":[],\"agents\":[]}",
         ] {
-            std::fs::write(layout.process_list_file(), text).unwrap();
+            std::fs::write(layout.record_file(), text).unwrap();
             let failure = LocalClusterRecord::load(&layout).unwrap_err();
             assert!(failure.render().contains("down --purge"), "{}", failure.render());
         }

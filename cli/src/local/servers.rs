@@ -67,7 +67,7 @@ pub(crate) struct Server {
     pub(crate) port: u16,
     pub(crate) password: String,
     pub(crate) process: Option<Process>,
-    /// RabbitMQ's epmd, the daemon that maps Erlang node names to ports.
+    /// RabbitMQ's epmd, the daemon that maps Erlang node names to ports. Existing files use this field's old name, `names`.
     #[serde(default, rename = "names", skip_serializing_if = "Option::is_none")]
     pub(crate) epmd: Option<Process>,
 }
@@ -144,7 +144,7 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&LocalC
             "the local cluster is already running without the requested servers",
         )
         .cause("its nodes read the addresses of the servers only at startup")
-        .next(
+        .advise(
             "run `stratavore down` (which ends all commands that the cluster runs), then repeat this command",
         ));
     }
@@ -261,7 +261,7 @@ async fn wait_until_listening(layout: &Layout, name: &str, server: &Server) -> R
         if server.running_process().is_none() || started_at.elapsed() > READY_TIMEOUT {
             return Err(Failure::new(Exit::Generic, format!("{name} does not start"))
                 .cause(summarize_log(&layout.log_file(name)))
-                .next(format!("see {}", layout.log_file(name).display())));
+                .advise(format!("see {}", layout.log_file(name).display())));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -281,7 +281,7 @@ impl From<NotInstalled> for Failure {
     fn from(missing: NotInstalled) -> Self {
         Self::new(Exit::NotFound, missing.to_string())
             .cause(missing.cause)
-            .next(format!("sudo apt-get install -y {}", missing.package))
+            .advise(format!("sudo apt-get install -y {}", missing.package))
     }
 }
 

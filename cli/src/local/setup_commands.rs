@@ -1,5 +1,5 @@
-//! Runs the short-lived `init` and `join` commands that set up the nodes and host agents of the cluster that `stratavore up`
-//! starts on this machine.
+//! `stratavore up` starts a cluster on this machine. This module runs the short-lived `init` and `join` commands that set up the
+//! cluster's nodes and host agents.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -44,10 +44,11 @@ pub(crate) async fn run(
         let last_line =
             stderr_text.lines().last().unwrap_or("the command printed no error message").to_owned();
         return Err(failure_with_cause(format!("{last_line} ({})", output.status))
-            .next(format!("see {}", log_path.display())));
+            .advise(format!("see {}", log_path.display())));
     };
     let cause = text_after("cause:").map_or_else(|| error.clone(), |cause| format!("{error}: {cause}"));
-    Err(failure_with_cause(cause).next(text_after("next:").unwrap_or_else(|| "stratavore doctor".to_owned())))
+    Err(failure_with_cause(cause)
+        .advise(text_after("next:").unwrap_or_else(|| "stratavore doctor".to_owned())))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //!
 //! The *members* are the cluster's nodes and its *agents* (host agents, the daemons that run users' commands). The *supervisor*
 //! is the process that starts and restarts the members. The *record* ([`LocalClusterRecord`]) is the file that lists the members.
-//! It also lists members that the cluster has removed; the others are the *current* members. The [`Layout`] gives the paths of
-//! all files. A *context* is a saved login to a cluster.
+//! A member stays in the record even after the cluster has removed it. The *current* members are those that were not removed. The
+//! [`Layout`] gives the paths of all files. A *context* is a saved login to a cluster.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ pub(crate) fn resolve_member_counts(
         // A failure has a message, a cause, and advice on what to do next.
         return Err(Failure::usage(format!("cannot start with {nodes} nodes"))
             .cause("a cluster with an even number of nodes survives no more failures than a cluster with one node less")
-            .next("give an odd number, or --allow-even"));
+            .advise("give an odd number, or --allow-even"));
     }
     let Some(existing) = existing else { return Ok((args.nodes.unwrap_or(1), args.agents.unwrap_or(1))) };
     let count = |members: &[Member]| u32::try_from(members.len()).unwrap_or(u32::MAX);
@@ -68,7 +68,7 @@ pub(crate) fn resolve_member_counts(
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster already exists with a different size")
             .cause(format!("it has {nodes} node(s) and {agents} agent(s)"))
-            .next("run `stratavore up` without --nodes and --agents to keep this size; to change the size, first run `stratavore down --purge`, which ends all running commands and deletes the cluster's data"));
+            .advise("run `stratavore up` without --nodes and --agents to keep this size; to change the size, first run `stratavore down --purge`, which ends all running commands and deletes the cluster's data"));
     }
     Ok((nodes, agents))
 }
@@ -99,8 +99,8 @@ pub(crate) async fn create_if_missing(
         }
     };
     // `stratavored init` creates a new cluster, so it runs only for the first node, and only while no node has any data. The
-    // other nodes join that cluster later. If the first node has lost its directory, it also joins, instead of creating a second
-    // cluster.
+    // other nodes join that cluster later. If the first node has lost its directory while another node still has data, the first
+    // node joins too, instead of creating a second cluster.
     if let Some(first) = record.nodes.first()
         && !record.nodes.iter().any(|node| layout.is_initialised(&node.name))
     {
@@ -111,12 +111,12 @@ pub(crate) async fn create_if_missing(
     Ok(record)
 }
 
-/// Writes the record to its file, which is [`Layout::process_list_file`].
+/// Writes the record to its file, which is [`Layout::record_file`].
 fn save_record(record: &LocalClusterRecord, layout: &Layout) -> Result<()> {
     record.save(layout).map_err(|error| {
-        Failure::new(Exit::Generic, format!("cannot write {}", layout.process_list_file().display()))
+        Failure::new(Exit::Generic, format!("cannot write {}", layout.record_file().display()))
             .cause(error.to_string())
-            .next("make room on the disk")
+            .advise("make room on the disk")
     })
 }
 
@@ -151,7 +151,7 @@ fn write_context(globals: &Globals, layout: &Layout, record: &LocalClusterRecord
     Contexts::edit(&file, |contexts| contexts.put(LOCAL, context, make_current)).map_err(|error| {
         Failure::new(Exit::Generic, "cannot write the context of the local cluster")
             .cause(format_error_chain(&error))
-            .next("check the permissions of the contexts file")
+            .advise("check the permissions of the contexts file")
     })
 }
 
@@ -213,8 +213,8 @@ pub(crate) async fn wait_until_ready(app: &App, layout: &Layout, programs: &Prog
         Ok(status.is_ok_and(|status| status.quorum))
     })
     .await?;
-    // If the last `stratavore down` could not reach any of the nodes, the cluster's state still lists the commands that were
-    // running then. Have the cluster kill those commands now, so that it does not restart them.
+    // If the last `stratavore down` could not reach any node, the cluster never learned that the users' commands were stopped.
+    // Have the cluster mark those commands as killed now, so that it does not restart them.
     stop::complete_earlier_shutdown(app, layout, &record).await?;
     join::join_members(app, layout, programs, &record).await?;
 
@@ -242,8 +242,8 @@ fn all_nodes_ready(nodes: &[Node], wanted: usize) -> bool {
         && voters >= if wanted.is_multiple_of(2) { wanted.saturating_sub(1) } else { wanted }
 }
 
-/// Whether the host is ready and its agent is connected to a node, which `gateway` names. The state alone is not enough, because
-/// a host stays `Ready` for a while after its agent has died.
+/// Whether the host is ready and its agent is connected to a node. `host.gateway` names that node. `host.state()` alone is not
+/// enough, because a host stays `Ready` for a while after its agent has died.
 fn is_connected(host: &Host) -> bool {
     host.state() == HostState::Ready && !host.gateway.is_empty()
 }
@@ -267,7 +267,7 @@ impl Wait<'_> {
                 let message = format!("the local cluster is not ready: gave up waiting until {what}");
                 return Err(Failure::new(Exit::Timeout, message)
                     .cause(format!("that did not happen within {}", humantime::format_duration(self.timeout)))
-                    .next(format!("see the logs in {}", self.layout.log_dir().display())));
+                    .advise(format!("see the logs in {}", self.layout.log_dir().display())));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -292,7 +292,7 @@ impl RestartCounts {
             if member.restarts >= before + RESTARTS_MAX {
                 return Err(Failure::new(Exit::Generic, format!("{} does not stay up", member.name))
                     .cause(summarize_log(&member.log))
-                    .next(format!("see {}", member.log.display())));
+                    .advise(format!("see {}", member.log.display())));
             }
         }
         Ok(())

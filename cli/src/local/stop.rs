@@ -69,10 +69,10 @@ pub(crate) async fn stop_all(
     }
     let agent_stops = record.agents.iter().map(|agent| stop_agent(globals, layout, agent));
     failures.extend(join_all(agent_stops).await.into_iter().filter_map(Result::err));
-    // The nodes must learn that the runners were stopped on purpose, or they would restart them later. If the nodes are
-    // running, the agents have just reported their own runners to them. The runners that are waiting for a restart have no
-    // process, so this function must ask the nodes to cancel them. If the nodes cannot be told now, a marker file makes the next
-    // `stratavore up` tell them, through `complete_earlier_shutdown`.
+    // The nodes must learn that the runners were stopped on purpose, or the cluster would restart those runners later. If the
+    // nodes are running, the agents have just reported the runners that they stopped. But a runner that is waiting for a restart
+    // has no process to stop, so this function asks the nodes to cancel it. If the nodes cannot be told now, this function writes
+    // a marker file. The next `stratavore up` finds the file and tells the nodes (see `complete_earlier_shutdown`).
     let nodes_were_told = record.nodes.iter().any(|node| node.running_process().is_some())
         && kill_runners_awaiting_restart(globals).await;
     if !nodes_were_told {
@@ -88,7 +88,7 @@ pub(crate) async fn stop_all(
         member.restarts = 0;
     }
     tolerate_read_only(record.save(layout)).map_err(|error| {
-        Failure::new(Exit::Generic, format!("cannot write {}", layout.process_list_file().display()))
+        Failure::new(Exit::Generic, format!("cannot write {}", layout.record_file().display()))
             .cause(error.to_string())
     })?;
     failures.into_iter().next().map_or(Ok(()), Err)
@@ -115,8 +115,8 @@ async fn kill_runners_awaiting_restart(globals: &Globals) -> bool {
     kill_matching(&app, awaits_restart).await.is_ok()
 }
 
-/// Completes an earlier `stratavore down` that could not reach any node. This asks the nodes to mark runners as killed, so that
-/// they do not start again: the runners that are waiting for a restart, and the runners assigned to this machine's agents.
+/// Completes an earlier `stratavore down` that could not reach any node. Asks the nodes to mark two groups of runners as killed,
+/// so that neither starts again: those that are waiting for a restart, and those assigned to this machine's agents.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
@@ -135,7 +135,7 @@ pub(crate) async fn complete_earlier_shutdown(
     wake_supervisor(layout)
 }
 
-/// Whether the runner is waiting for a delayed restart, in which case its earliest start time is set.
+/// Whether the runner is waiting for a delayed restart. Such a runner has an earliest start time, `not_before_unix_ms`.
 fn awaits_restart(runner: &Runner) -> bool {
     runner.not_before_unix_ms != 0
 }
@@ -208,7 +208,7 @@ async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
         .unwrap_or("`stratavore-agent stop` printed no error message");
     Err(Failure::new(Exit::Timeout, format!("cannot stop every runner of {}", agent.name))
         .cause(reason.to_owned())
-        .next(
+        .advise(
             "run `stratavore down` again; runners that were already told to stop will continue to shut down",
         ))
 }
@@ -250,8 +250,8 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     .map_err(|error| cannot_remove(format!("the context {LOCAL}"), format_error_chain(&error)))
 }
 
-/// Removes the agents' sockets and lock files. These are outside the state directory, in a directory whose path each agent has
-/// written to its file `sockets`. Any other files in that directory are kept.
+/// Removes the agents' sockets and lock files. Each agent keeps these in a socket directory outside the state directory. The file
+/// `sockets` in the agent's data directory holds the socket directory's path. Other files in the socket directory are kept.
 fn remove_sockets(layout: &Layout) {
     for member_dir in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
         let Ok(socket_dir) = std::fs::read_to_string(member_dir.path().join("sockets")) else { continue };

@@ -103,9 +103,8 @@ impl Supervisor {
     pub(crate) fn new(layout: Layout, log_format: LogFormat) -> Result<Self> {
         let programs = Programs::find()?;
         let Some(record) = LocalClusterRecord::load(&layout)? else {
-            return Err(
-                Failure::new(Exit::NotFound, "there is no local cluster to supervise").next("stratavore up")
-            );
+            return Err(Failure::new(Exit::NotFound, "there is no local cluster to supervise")
+                .advise("stratavore up"));
         };
         Ok(Self {
             layout,
@@ -134,8 +133,8 @@ impl Supervisor {
                     self.start_due_members();
                 }
                 _ = wakeups.recv() => {
-                    // Commands such as `up` send SIGUSR1. A user is waiting for them, so reset the backoff and start the members
-                    // now.
+                    // Commands such as `up` send SIGUSR1. A user is waiting for such a command to finish, so reset the backoff
+                    // and start the members now.
                     self.adopt_or_schedule();
                     self.start_due_members();
                 }
@@ -147,9 +146,9 @@ impl Supervisor {
     /// Adopts the members that are running, and schedules an immediate start for each other member that is allowed to start.
     fn adopt_or_schedule(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
-        // `down` stops the *runners*, the commands that the cluster runs for the user, and reports that to a node. If no node is
-        // running, `down` creates this marker file, and the next `up` makes the report. Host agents must not start before then:
-        // the cluster would not know that the runners were stopped on purpose, and would restart them.
+        // `down` stops the *runners*, the programs that the cluster runs for the user. It must tell a node that they were stopped
+        // on purpose, or the cluster would restart them as soon as a host agent connects. If `down` cannot tell any node, it
+        // creates this marker file. Host agents must then not start until the next `up` has told a node and removed the file.
         let has_unreported_stop = self.layout.unreported_stop_marker().exists();
         for member in members {
             let is_supervised =
@@ -225,7 +224,7 @@ impl Supervisor {
         self.record.save(&self.layout).map_err(|error| {
             Failure::new(Exit::Generic, "cannot write processes.json")
                 .cause(error.to_string())
-                .next("make room on the disk")
+                .advise("make room on the disk")
         })
     }
 }

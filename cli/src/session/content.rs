@@ -65,7 +65,7 @@ pub(crate) async fn checkpoint_and_read(
     session: &Session,
     with_transcript_files: bool,
 ) -> Result<Content> {
-    // A "lost" session's host no longer reports it, a "pending" session waits for a host, and a "found" session exists only in
+    // A session is "lost" if its host no longer reports it, "pending" if it waits for a host, and "found" if it exists only in
     // the store. `closed` means that the session has ended and its host has finished saving it.
     let host_has_files = !matches!(session.state.as_str(), "lost" | "pending" | "found")
         && !super::latest_report(session).closed;
@@ -174,7 +174,7 @@ impl Content {
             };
             Failure::new(Exit::NotFound, format!("session {} has no checkpoint{turn_suffix}", session.name))
                 .cause(cause)
-                .next(format!("stratavore sessions show {}", session.name))
+                .advise(format!("stratavore sessions show {}", session.name))
         })
     }
 }

@@ -27,7 +27,7 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
     Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
 }
 
-/// Like [`get`], but also *adopts* a session whose state is `found`, which adds the session to the replicated state.
+/// Like [`get`], but if the session is `found`, also *adopts* it: the cluster adds it to the replicated state.
 pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
     let session = get(app, name).await?;
     if session.state != "found" {
@@ -45,7 +45,7 @@ pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
 }
 
 /// Returns all matching sessions, the most recently active first. Sessions in the state `found` are listed only if the request
-/// asks for them; the second value says how many of them were left out.
+/// asks for them. The returned number says how many `found` sessions were left out.
 pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<(Vec<Session>, u32)> {
     let mut all: Vec<Session> = Vec::new();
     loop {
@@ -70,8 +70,8 @@ pub(crate) fn latest_report(session: &Session) -> SessionSummary {
     session.summary.clone().unwrap_or_default()
 }
 
-/// Returns which coding agent the session runs. If the name is not recognized, the result is `Kind::Command`, which stands for a
-/// program that is not a coding agent.
+/// Returns which coding agent the session runs. If the coding agent's name is not recognized, the result is `Kind::Command`,
+/// which stands for a program that is not a coding agent.
 pub(crate) fn coding_agent_kind(session: &Session) -> Kind {
     Kind::parse(&session_launch_settings(session).agent).unwrap_or(Kind::Command)
 }

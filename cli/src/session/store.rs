@@ -52,15 +52,15 @@ impl Remote for Store<'_> {
 
 impl From<RemoteError> for Failure {
     fn from(problem: RemoteError) -> Self {
-        failed_to("transfer the session")(problem).next("stratavore doctor")
+        failed_to("transfer the session")(problem).advise("stratavore doctor")
     }
 }
 
 /// Uploads the user's personal settings for the coding agent `kind`, such as Claude Code, unless the project already has an
 /// identical copy in the store. `dir` is the directory that the session starts from.
 ///
-/// Returns the name of the stored object. Inside a runner (a program that the cluster runs), it uploads nothing and returns an
-/// empty name.
+/// Returns the name under which the store keeps the settings. Inside a runner (a program that the cluster runs), this function
+/// uploads nothing and returns an empty name.
 pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
     // A session that is launched from inside a runner inherits that runner's settings. The node adds them to the launch request.
     if app.runner_access().is_some() {

@@ -71,7 +71,7 @@ pub(crate) fn check_uploadable_directory(path: &Path) -> Result<PathBuf> {
     let refusal = |reason: String| {
         Failure::usage(format!("{} cannot be sent", path.display()))
             .cause(reason)
-            .next("name the directory of your project")
+            .advise("name the directory of your project")
     };
     let canonical = path.canonicalize().map_err(|error| refusal(error.to_string()))?;
     if !canonical.is_dir() {
@@ -112,7 +112,7 @@ pub(crate) async fn upload_first_checkpoint(
                 base: None,
                 last: None,
                 histories: &histories,
-                // There are no known secret values, so no file is left out for containing one.
+                // A checkpoint leaves out files that contain one of these secret values. None is known here.
                 secrets: &[],
             },
             progress,

@@ -61,13 +61,13 @@ pub(crate) async fn open(
             .await?
             .map(|stream| (sender, Box::new(stream))))
     };
-    // `read` is the client's method for calls that are safe to retry. It tries other nodes if necessary, but only until the
-    // stream is open.
+    // `read` is the client's method for calls that are safe to retry. Here it retries only the opening of the stream, through
+    // other nodes if necessary.
     let (sender, stream) = Box::pin(app.client()?.read(&operation, call)).await?;
     Ok((TunnelSender(sender), TunnelReceiver { stream, operation, exit: v1::Exit::default() }))
 }
 
-/// Asks the host for an operation without input or output, and waits until it is done.
+/// Asks the host to perform an operation that has no input or output, and waits until the operation is done.
 pub(crate) async fn run_on_host(app: &App, session: &Session, purpose: Purpose) -> Result<()> {
     let (_sender, mut receiver) = open(app, session, purpose).await?;
     while receiver.next().await?.is_some() {}

@@ -18,7 +18,7 @@ const MODIFIER_CONTROL: u32 = 4;
 /// The modifier bits for Caps Lock and Num Lock, which are ignored.
 const MODIFIER_LOCKS: u32 = 64 | 128;
 
-/// The markers of a bracketed paste. A terminal sends them only if the remote program has enabled that mode.
+/// The markers that a terminal sends around pasted text, if the remote program has enabled *bracketed paste* mode.
 const PASTE_START: [u8; 6] = *b"\x1b[200~";
 const PASTE_END: [u8; 6] = *b"\x1b[201~";
 
@@ -86,10 +86,10 @@ impl DetachParser {
             } else if self.handle_key(bytes, key, &mut forward) {
                 // No timeout has occurred; the call only resets the parser and takes the held bytes.
                 let held = self.on_timeout();
-                // An escape sequence or another prefix does not count as text.
+                // Pasted text must not detach, but a paste does not always have markers. If more text follows the detach keys in
+                // the same read, the input was probably pasted. An escape sequence or another prefix does not count as text.
                 let text_follows = rest.first().is_some_and(|next| ![0x1b, self.keys[0]].contains(next));
-                // If text follows the detach keys within the same read, it was probably pasted without paste markers. A paste
-                // must not detach. But a single extra byte is more likely a key that the user has hit by accident.
+                // A single extra byte is probably not a paste, but a key that the user has hit by accident.
                 let has_one_extra_byte = forward.len() + rest.len() == 1;
                 if !text_follows || has_one_extra_byte {
                     return ParsedInput { forward, detach: true };
@@ -104,8 +104,8 @@ impl DetachParser {
         ParsedInput { forward, detach: false }
     }
 
-    /// Sets the number of answers for a new question. If the prefix has already been typed, it is discarded, because it was not
-    /// meant for this question.
+    /// Sets the number of answers that a new question offers. If the prefix has already been typed, it is discarded, because it
+    /// was not meant for this question.
     pub(crate) fn set_answer_count(&mut self, count: u8) {
         (self.answer_count, self.matched) = (count, 0);
         self.held.clear();
@@ -130,7 +130,7 @@ impl DetachParser {
     /// Handles one key, and returns true if it completes the detach keys.
     fn handle_key(&mut self, bytes: &[u8], key: Key, forward: &mut Vec<u8>) -> bool {
         let Key::Pressed(key) = key else {
-            // A key release is held back or forwarded together with the key press before it.
+            // This is a key release. If the key press before it was held back, hold the release back too.
             if self.matched == 0 {
                 forward.extend_from_slice(bytes)
             } else {

@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use crate::fd_readiness::Readable;
 
-/// The size of one read. It holds a screenful of pasted text. Stdin is forwarded to a command that runs in the cluster, and a
-/// chunk of this size fits into one network message.
+/// The maximum size of one read. A chunk of this size is large enough for a screenful of pasted text. It is also small enough to be
+/// forwarded in one network message to a command that runs in the cluster.
 const CHUNK_BYTES: usize = 32 * 1024;
 
 /// How many chunks the thread that reads a regular file can read ahead.

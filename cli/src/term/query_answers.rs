@@ -2,9 +2,10 @@
 //! can query its terminal, for example for the window size in pixels. The host relays such queries to the attached user who
 //! controls the program's input.
 //!
-//! A terminal ignores queries that it does not know, so a missing answer cannot be told from a late answer. Each query is
-//! therefore followed by a request for the device attributes, which every terminal answers. That extra answer shows that the
-//! terminal is done with the query, and is removed from the input.
+//! A terminal ignores queries that it does not know, so a missing answer cannot be told from a late answer. The CLI therefore
+//! follows each query with a request for the terminal's *device attributes*, which every terminal answers. When the attributes
+//! arrive, the terminal is done with the query. The CLI removes the attributes from the input, because the program did not ask
+//! for them.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,9 @@
-//! Chooses the `TERM` and `COLORTERM` variables for a runner (a command that the cluster runs) that is launched from a terminal,
+//! Chooses the `TERM` and `COLORTERM` variables for a runner (a program that the cluster runs) that is launched from a terminal,
 //! so that the command uses only features that the user's terminal has.
 
 use stratavore_proto::v1::EnvVar;
 
-/// The `TERM` that a runner gets by default, together with a `COLORTERM` that announces 24-bit colours.
+/// The `TERM` that a runner gets by default. The runner's default `COLORTERM` announces 24-bit colours.
 const DEFAULT_TERM: &str = "xterm-256color";
 
 /// The values of `TERM` that are passed on to the runner. These terminals can have fewer features than the default or encode keys
@@ -27,8 +27,8 @@ const KNOWN_TERMS: [&str; 11] = [
 /// environment.
 ///
 /// The list is empty if `TERM` is not in [`KNOWN_TERMS`]. It is also empty if `TERM` is [`DEFAULT_TERM`] and `COLORTERM` is set,
-/// because the defaults suit such a terminal. Without `COLORTERM`, even [`DEFAULT_TERM`] is passed on, because an explicit `TERM`
-/// makes the host drop the default `COLORTERM`.
+/// because the defaults suit such a terminal. If the user has no `COLORTERM`, the runner must not get the default one. The host
+/// omits the default `COLORTERM` whenever a launch sets `TERM`. So for such a user, even [`DEFAULT_TERM`] is passed on.
 pub(crate) fn terminal_variables(read_variable: impl Fn(&str) -> Option<String>) -> Vec<EnvVar> {
     let overrides_defaults = read_variable("TERM").is_some_and(|term| {
         KNOWN_TERMS.contains(&term.as_str()) && (term != DEFAULT_TERM || read_variable("COLORTERM").is_none())

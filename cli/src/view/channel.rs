@@ -78,8 +78,7 @@ pub(crate) fn print(
         || {
             let headers =
                 ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
-            // The `wide_only` columns are shown only in the wide form of the table. The optional columns are dropped when the
-            // terminal is too narrow.
+            // Only `-o wide` shows the `wide_only` columns. The optional columns are dropped when the terminal is too narrow.
             let wide_only: &[&str] =
                 if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
             let mut table = Table::new(&headers)

@@ -69,11 +69,11 @@ struct ClusterJson {
     /// The caller's identity.
     whoami: String,
     /// Runners launched with `--on-disconnect stop` stop by themselves if the cluster has no quorum for too long (rule P13). This
-    /// is the time until the first of them stops. It is null if there is a quorum, or no such runner.
+    /// field is the time until the first of them stops. It is null if there is a quorum, or if no runner would stop.
     self_stop_ms: Option<i64>,
-    /// When the announced maintenance of the nodes ends. Until then, such runners keep running without a quorum.
+    /// When the announced maintenance of the nodes ends. Maintenance lets runners run longer without a quorum.
     maintenance_until: Option<String>,
-    /// The version of the replicated commands that the cluster uses. `cluster finalize` raises it.
+    /// The cluster version, which determines the features that are enabled. `cluster finalize` raises it after an upgrade.
     version_in_force: u32,
     alarms: Vec<String>,
 }

@@ -3,7 +3,7 @@
 //! An event's id has three parts: the cluster's *incarnation*, the Raft log index, and the event's ordinal within that log entry.
 //! The incarnation is a counter that increases whenever the cluster is restored from a backup.
 //!
-//! A *runner* is a command that the cluster runs, and an *epoch* identifies one start of a runner.
+//! A *runner* is a program that the cluster runs, and an *epoch* identifies one start of a runner.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -171,7 +171,7 @@ fn style_of(kind: &str) -> anstyle::Style {
     }
 }
 
-/// Formats an epoch, as in `1.42`. An epoch is identified by the position in the Raft log at which the runner was given a host.
+/// Formats an epoch, as in `1.42`: the incarnation, and the index of the Raft log entry that gave the runner a host.
 pub(crate) fn epoch_text(epoch: &v1::Epoch) -> String {
     format!("{}.{}", epoch.incarnation, epoch.index)
 }

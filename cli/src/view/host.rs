@@ -1,4 +1,4 @@
-//! Prints hosts as a table or as JSON. A host is a machine that executes runners, which are the commands that the cluster runs.
+//! Prints hosts as a table or as JSON. A host is a machine that executes runners, which are the programs that the cluster runs.
 //! The host agent is Stratavore's daemon on that machine.
 //!
 //! A host's *lease* is how long the host may stay silent before the cluster considers it unreachable. Its *gateway* is the
@@ -41,12 +41,13 @@ pub(crate) struct HostJson {
     /// Whether the cluster was restored from a backup that was made before this host joined. The cluster refuses such a host
     /// (rule P30).
     forgotten: bool,
-    /// The host's total memory. If a cgroup limits the host agent or its runners to less, this is the smallest such limit.
+    /// The host's total memory. If a cgroup allows the host agent or its runners less memory, the lowest such limit is
+    /// given instead.
     memory_bytes: u64,
     memory_pressure: bool,
     /// The host's countable resources, such as GPUs, by name.
     resources: BTreeMap<String, ResourceUseJson>,
-    /// Tags that keep runners away. A runner is placed here only if it was launched with a toleration for each tag.
+    /// Tags that keep runners away. A runner is placed here only if its launch request says that it tolerates every one of them.
     taints: Vec<String>,
 }
 

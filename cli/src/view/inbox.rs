@@ -24,7 +24,7 @@ struct QuestionJson {
     /// The id of the session (the conversation with a coding agent) in which the question was asked.
     session: String,
     session_name: String,
-    /// The id of the runner, which is the command that runs the session's coding agent.
+    /// The id of the runner, which is the program that runs the session's coding agent.
     runner: String,
     project: String,
     kind: String,
@@ -77,7 +77,7 @@ impl From<Question> for QuestionJson {
     }
 }
 
-/// Describes the kind of question, as a phrase that follows the session's name.
+/// Describes the kind of question with a phrase such as "has a plan", to be printed after the session's name.
 pub(crate) fn describe_request(question: &Question) -> String {
     match question.kind.as_str() {
         "tool" => one_line(&format!("wants to use {}", question.tool)),

@@ -36,8 +36,8 @@ impl Metrics {
             lag_entries: applied_indexes().max().unwrap_or(0) - applied_indexes().min().unwrap_or(0),
             ..Self::default()
         };
-        // `bill_figures` returns the numbers of one line as an array. The elements that are skipped here are partial token
-        // counts, which are already included in `tokens`.
+        // `bill_figures` returns the numbers of one line as an array. The elements that are skipped here count particular kinds of
+        // tokens, such as input tokens. They are already included in `tokens`.
         for [requests, .., tokens, _, _, micro_usd] in today_bill.iter().map(bill_figures) {
             metrics.requests_today = metrics.requests_today.saturating_add(requests);
             metrics.tokens_today = metrics.tokens_today.saturating_add(tokens);

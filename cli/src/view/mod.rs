@@ -46,9 +46,10 @@ pub(crate) fn print(text: &str) -> Result<()> {
 }
 
 /// Prints a one-line message for the user to stderr. If the message suggests a `stratavore` command, that command is adapted so
-/// that the user can copy it: it gets the program path that the user typed, and the user's options that select the cluster.
+/// that the user can copy it: `stratavore` becomes the program path that the user typed, and any options with which the user
+/// selected the cluster are added.
 pub(crate) fn print_message(text: &str) {
-    // The command should not fail just because a message cannot be written.
+    // A write error is ignored: the program should not fail just because a message cannot be shown.
     let mut stderr = anstream::stderr().lock();
     drop(writeln!(stderr, "{}", suggested_commands::adapt_suggestions(text)));
 }

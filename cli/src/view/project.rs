@@ -1,5 +1,5 @@
 //! Prints projects as a table or as JSON. A project is a named directory with a default command and quotas. Its *runners* are the
-//! commands that the cluster runs for it.
+//! programs that the cluster runs for it.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -30,7 +30,7 @@ pub(crate) struct ProjectJson {
     description: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     quotas: Vec<serde_json::Value>,
-    /// How strongly the project's runners must at least be isolated on their host. `None` for the default level, `process`.
+    /// The minimum level of isolation for the project's runners on their host. `None` stands for the default level, `process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
 }

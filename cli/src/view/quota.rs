@@ -1,5 +1,5 @@
 //! Prints the output of `stratavore quotas` (limits and their use) and of `stratavore resources` (what each project has
-//! reserved), as tables or as JSON. A runner is one command that the cluster runs. On its host it reserves CPU, memory and slots
+//! reserved), as tables or as JSON. A runner is one program that the cluster runs. On its host it reserves CPU, memory and slots
 //! (units of room for runners).
 
 use serde::Serialize;
@@ -94,7 +94,8 @@ pub(crate) fn sum_resources(resources: impl Iterator<Item = Resources>) -> Resou
 /// Fails when stdout is closed.
 pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered: Resources) -> Result<()> {
     let reserved = |project: &v1::Project| project.reserved.unwrap_or_default();
-    // Only runners that are placed on a host reserve anything; the others are waiting.
+    // `project.runners` counts all of the project's runners that have not ended. `reserved(project).runners` counts only those
+    // that are placed on a host. The rest are waiting.
     let waiting =
         |project: &v1::Project| u64::from(project.runners).saturating_sub(reserved(project).runners);
     if output == Output::Json {

@@ -1,6 +1,6 @@
-//! Prints runners as a table or as JSON, and formats their states and exits for other parts of the CLI. A *runner* is a command
-//! that the cluster runs on one of its hosts. It can be started several times, and its *epoch* identifies the current start. Its
-//! restart policy (`--restart`) says whether it starts again when its command exits.
+//! Prints runners as a table or as JSON, and formats their states and exits for other parts of the CLI. A *runner* is a program
+//! that the cluster runs on one of its hosts. A runner can be started several times, and its *epoch* identifies the current
+//! start. Its restart policy (`--restart`) says whether it starts again when its command exits.
 
 mod detail;
 
@@ -287,7 +287,7 @@ pub(crate) fn state_word(state: RunnerState) -> &'static str {
     }
 }
 
-/// Whether the runner is terminated or failed. A `Lost` runner has not ended: its host does not answer, but it might still run.
+/// Whether the runner is terminated or failed. A `Lost` runner has not ended: it might still run on a host that does not answer.
 pub(crate) fn is_ended(runner: &v1::Runner) -> bool {
     matches!(runner.state(), RunnerState::Terminated | RunnerState::Failed)
 }

@@ -1,6 +1,7 @@
-//! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with its files, which are called
-//! the tree. A turn is one message and the coding agent's work on it, and a checkpoint is a saved state of the tree. A runner is
-//! one command that the cluster runs, in this case the coding agent; a session is live while it has a runner.
+//! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with the files that the agent works
+//! on. These files are called the tree. A turn is one message and the coding agent's work on it, and a checkpoint is a saved
+//! state of the tree. A runner is one program that the cluster runs, in this case the coding agent; a session is live while it
+//! has a runner.
 //!
 //! Text that comes from a coding agent is untrusted, so it is filtered before it reaches the terminal.
 
@@ -26,8 +27,8 @@ pub(crate) fn to_json(session: &Session) -> Value {
     // The report is what the session's host last said about the session.
     let (session_spec, report) = (session_launch_settings(session), latest_report(session));
     let timestamp = |ms: u64| time::format_rfc3339(ms.try_into().unwrap_or(0));
-    // The origin says where the session's first state was copied from. If the session is a fork (a copy of another
-    // session), the origin's `scope` is the id of that parent session.
+    // `origin.scope` names what the session was copied from: either another session (its parent) or files that a user uploaded.
+    // It is a UUID only in the first case.
     let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
     let tokens =
         json!({"input": report.input_tokens, "output": report.output_tokens, "cache": report.cache_tokens});
@@ -40,8 +41,8 @@ pub(crate) fn to_json(session: &Session) -> Value {
     // - `tree` is the path of the tree on the session's host.
     // - `kept_apart` is explained in `details_text`.
     // - `closed` means that the runner has ended and the host has saved all of the session's data.
-    // - `parent_runner` is the runner that started this session, if a person did not.
-    // - `ancestors` are the sessions whose budgets this session also spends.
+    // - `parent_runner` is the runner that started this session. It is `null` if a person started the session.
+    // - `ancestors` are other sessions whose budgets are also charged for what this session spends.
     json!({
         "id": session.id, "name": session.name, "project": session.project, "agent": session_spec.agent,
         "state": session.state, "detail": non_empty(&state_detail(session)), "until": timestamp(report.until_ms),
@@ -186,9 +187,9 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("files changed", report.files_changed.to_string()),
         ("checkpoint", text_if(!report.checkpoint.is_empty(), checkpoint)),
         ("left out", report.left_out.join(", ")),
-        // `apart` is true if the cluster keeps extra files outside the session's checkpoints. They are either what a disconnected
-        // host wrote after the session had continued elsewhere, or a backup of the tree from before the user went back to an
-        // earlier checkpoint. The row shows the command that lists them.
+        // `apart` is true if the cluster keeps extra files outside the session's checkpoints. Such files arise in two ways. A
+        // disconnected host can write files after the session has continued elsewhere. And `stratavore rewind` saves the tree
+        // before it restores an earlier checkpoint. The row shows the command that lists the extra files.
         ("kept apart", text_if(report.apart, format!("stratavore salvage list {}", session.name))),
         ("last", report.last_sentence),
         (

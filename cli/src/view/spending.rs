@@ -86,8 +86,8 @@ pub(crate) fn print_budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     })
 }
 
-/// Prints the budgets, and the sessions that hold a grant or wait for one. Each such session is one `BudgetUser`.
-/// Its `refusal` is the reason why the session has to wait.
+/// Prints the budgets, and the sessions that hold a grant or wait for one. Despite its name, a `BudgetUser` stands for one
+/// such session. Its field `refusal` says why the session has to wait.
 pub(crate) fn print_budgets_and_grants(output: Output, answer: &ListBudgetsResponse) -> Result<()> {
     if output == Output::Json {
         let session_json = |row: &BudgetUser| {
@@ -142,7 +142,8 @@ const fn billing_kind(is_subscription: bool) -> &'static str {
     if is_subscription { "subscription" } else { "api" }
 }
 
-/// Returns the cells of one row of the bill: the values that it is grouped by (`group`), its kind of billing, and its figures.
+/// Returns the cells of one row of the bill: first `group` (the row's project, model or other values by which the bill is
+/// grouped), then the kind of billing, then the figures.
 fn bill_row(group: Vec<String>, is_subscription: bool, [counts @ .., micro_usd]: [u64; 9]) -> Vec<String> {
     let mut row = group;
     row.push(billing_kind(is_subscription).into());
@@ -169,7 +170,7 @@ pub(crate) fn print_bill(output: Output, group_by: &[String], lines: &[BillLine]
         let mut table =
             Table::new(&group_by.iter().map(group_heading).chain(other_headings).collect::<Vec<_>>())
                 .optional_columns(&["REQUESTS", "CACHE WRITE", "CACHE READ", "INPUT", "OUTPUT"]);
-        // Usage under a subscription and usage through the API each get their own total. The lines arrive sorted by that kind.
+        // Usage under a subscription and usage through the API each get their own total. The lines arrive sorted by `subscription`.
         for same_billing in lines.chunk_by(|line, next| line.subscription == next.subscription) {
             let mut add_row = |group, figures| {
                 table.add_row(
@@ -236,7 +237,7 @@ pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
 
 /// Prints the rate limits of the accounts at model providers. A `RateLimit` holds what the provider last reported for one
 /// model, and `seen_ms` is when a host received that report. Each of its `windows` is one usage limit: it says what percentage is
-/// left and when the limit resets. A time of 0 means that there is no such time.
+/// left and when the limit resets. In all these time fields, 0 means "none".
 pub(crate) fn print_limits(output: Output, accounts: &[Account]) -> Result<()> {
     let format_time = |ms: u64| time::format_rfc3339(ms.cast_signed());
     let window_json = |window: &RateWindow| {

@@ -13,7 +13,7 @@ use crate::term::raw;
 /// A column is never truncated to less than this width.
 const COLUMN_WIDTH_MIN: usize = 10;
 
-/// One cell of a table: its colour, and its text with all control characters removed.
+/// One cell of a table. Its text contains no control characters.
 #[derive(Debug, Clone)]
 pub(crate) struct Cell {
     text: String,

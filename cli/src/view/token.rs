@@ -93,7 +93,7 @@ pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     })
 }
 
-/// Returns the name of a kind of token, as tables and JSON show it. The API calls the kind `Role`.
+/// Returns the name of a kind of token, as tables and JSON show it. In the API, the type for these kinds is named `Role`.
 pub(crate) fn token_kind_name(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Node => "node",

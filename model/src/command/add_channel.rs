@@ -26,8 +26,8 @@ pub struct AddChannel {
     pub preferences: Preferences,
     /// The key that signs the buttons and links in the channel's messages.
     pub secret_key: SecretBytes,
-    /// Whether to replace a channel of the same name. The replacement keeps the old id and the undelivered events, so that a
-    /// user can correct a wrong credential without losing messages.
+    /// Whether to replace a channel of the same name. The new channel then keeps the old channel's id and undelivered events, so
+    /// that a user can correct a wrong credential without losing messages.
     pub replace: bool,
 }
 
@@ -65,8 +65,8 @@ impl CommandHandler for AddChannel {
         }
         let (id, progress) = match tx.state().channel_named(owner, &self.name) {
             Some(old) if self.replace => {
-                // Keep the delivery progress, but forget what belongs to the old destination: its failures, and the last answer
-                // (a press of a message's button) that was fetched from it.
+                // Keep the delivery progress, but forget what belongs to the old destination: its failures, and the id of the
+                // last answer fetched from it. A user sends an answer by pressing a button in a message.
                 let kept_progress = Progress {
                     failure: None,
                     last_answer_id: String::new(),
@@ -87,7 +87,8 @@ impl CommandHandler for AddChannel {
                 let position = tx.epoch();
                 let event =
                     EventId { incarnation: position.incarnation, index: position.index, ordinal: u32::MAX };
-                // `done` says how far delivery has come. `reminded` does the same for reminders about unanswered questions.
+                // `done` says how far delivery has come. Unanswered questions that were asked up to the time `reminded` need no
+                // further reminder.
                 let done = Cursor { event, reminded: Millis(0) };
                 (self.id.clone(), Progress { done, ..Progress::default() })
             }

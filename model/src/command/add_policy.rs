@@ -63,7 +63,7 @@ impl CommandHandler for AddPolicy {
         let has_valid_characters =
             tool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte));
         if tool.is_empty() || tool.len() > TOOL_BYTES_MAX || !has_valid_characters {
-            let advice = "name one as `stratavore inbox` shows it, for example Bash";
+            let advice = "use a tool name that `stratavore inbox` shows, for example Bash";
             return Err(Rejected::bad_argument("tool", "that is not a valid tool name", advice));
         }
         if pattern.len() > PATTERN_BYTES_MAX || pattern.contains(char::is_control) {

@@ -65,7 +65,7 @@ impl CommandHandler for AdmitDevice {
             KeyRecord { spki: self.key, registered_at: now, bearer: Some(Arc::new(bearer)), ..link.clone() };
         tx.put(Row::Key(device));
         tx.put(Row::Key(KeyRecord { removed: true, ..link }));
-        // The reply holds the device's id. That id has the same type as the id of an API token, hence the constructor's name.
+        // The reply holds the device's id, which has the same type as the id of an API token.
         Ok(Success::with_token_or_device_id(id))
     }
 }

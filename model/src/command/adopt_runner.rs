@@ -30,7 +30,7 @@ pub struct AdoptRunner {
 impl CommandHandler for AdoptRunner {
     const NAME: &'static str = "adopt_runner";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The backlog consists of the events that still await export to Postgres or RabbitMQ.
+    // This command is refused while the backlog is full. The backlog holds the events that await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
@@ -57,7 +57,7 @@ impl CommandHandler for AdoptRunner {
             let message = format!("a live runner ({}) is called {name}", other.id);
             return Err(Rejected::new(Code::NameTaken, message, "choose another --name").with_field("name"));
         }
-        // Clear `reason`, the explanation of the runner's state, which said that the runner is an orphan.
+        // `reason` explains the runner's state. It is cleared because it said that the runner is an orphan.
         let runner = RunnerRecord { project: self.project.clone(), name, reason: String::new(), ..runner };
         tx.emit_runner_event(EventKind::RunnerAdopted, &runner, "");
         tx.put_runner(runner);

@@ -14,8 +14,8 @@ use crate::reply::Reply;
 use crate::session::SessionRecord;
 use crate::tx::Tx;
 
-/// Creates the session's row, or updates it if the session store has a later epoch. An *epoch* is one start of a *runner*, which
-/// is the command that runs the session on a host.
+/// Creates the session's row. An existing row is updated if the session store knows a later epoch of the session than the row does.
+/// A *runner* is the program that runs the session on a host. Each start of a runner begins a new *epoch* of the session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptSession {
     /// The session as a node has read it from the session store.
@@ -43,7 +43,7 @@ impl CommandHandler for AdoptSession {
         let session = match tx.state().session(from_store.id) {
             None => SessionRecord { active_at: tx.now(), ..from_store },
             // The row is older than the session store's data, which happens when the cluster was restored from a backup. If a
-            // runner currently runs the session, the row keeps naming it, because a session has at most one runner (rule S1).
+            // runner currently runs the session, the row keeps that runner, because a session has at most one (rule S1).
             Some(row) if !row.deleted && newest_epoch(row) < newest_epoch(&from_store) => {
                 let runner = row.owning_runner(tx.state()).map(|owner| owner.id).or(from_store.runner);
                 SessionRecord {

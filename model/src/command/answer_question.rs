@@ -39,8 +39,8 @@ impl CommandHandler for AnswerQuestion {
         hash_payload::<Self>(self)
     }
 
-    /// Every user can read the audit log, so this leaves out what might be confidential: the answer's text, and any choice that
-    /// the coding agent has worded.
+    /// Every user can read the audit log, so this leaves out what might be confidential: the answer's text, and a choice whose
+    /// label was written by the coding agent.
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add_quoted("question", [&self.id]);
         let choice = self.choice.to_lowercase();

@@ -1,7 +1,8 @@
 //! The replicated command `Assign` places runners on the hosts that the scheduler chose, after checking each placement again
 //! against the newest state.
 //!
-//! - A *runner* is one command that the cluster runs. An *epoch* is one start of a runner.
+//! - A *runner* is one program that the cluster runs. An *epoch* identifies one start of a runner, by the position of the Raft
+//!   log entry that placed it.
 //! - A runner is *pending* while it waits in the queue for a host.
 //! - A project can have only a limited number of runners. A runner that counts towards this limit is `admitted`: it has a
 //!   *quota place*. It can get its quota place while it is still pending. Other quotas, such as those on CPU and memory, count
@@ -12,7 +13,7 @@
 //!   contact.
 //!
 //! The *cluster version* selects the behaviour in force, and an operator raises it after upgrading all nodes. Behaviour that is
-//! new in `VERSION_6` stays off until then, so that old and new nodes apply log entries identically.
+//! new in `VERSION_6` stays off until the cluster version is 6, so that old and new nodes apply log entries identically.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ use crate::project::ProjectRecord;
 use crate::quota::{self, Usage};
 use crate::reply::{Code, RefusedPlacement, Rejected, Reply};
 use crate::restart::RESTART_BACKOFF;
-use crate::runner::{Marks, QUOTA_REACHED, RunnerRecord, RunnerState};
+use crate::runner::{QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState};
 use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
@@ -41,7 +42,7 @@ pub struct Placement {
     pub host: HostId,
 }
 
-/// Places runners. The index of this command in the Raft log becomes their epoch (rule P2 in docs/protocol.md).
+/// Places runners. They all get the same epoch: the position of the log entry that holds this command (rule P2 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
     pub placements: Vec<Placement>,
@@ -143,8 +144,8 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         false => Some(find_lender(state, &runner.project).ok_or(QUOTA_REACHED)?),
     };
     // One log entry can hold several commands. If an earlier command in this entry made the runner pending, this placement
-    // is out of date, because the scheduler chose it before that happened (rule P2). Placing the runner now could also reuse
-    // the epoch of its previous start, since an epoch is the entry's index.
+    // is out of date: the scheduler chose it before that command was applied (rule P2). The check also stops one entry from
+    // placing a runner, making it pending again and placing it a second time, which would give both starts the same epoch.
     if runner.queued.index == tx.position.index {
         return Err("it became pending in this entry".into());
     }
@@ -154,8 +155,8 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if parking::waits_for_budget(state, runner) {
         return Err("it is parked for a budget".into());
     }
-    // After a recovery, such as a restore from a backup, a host is *unlisted* until it has sent the list of its runners. The
-    // runner might still be running on such a host (rule P30).
+    // After a recovery, such as a restore from a backup, the runner might still be running on a host that has not sent the list
+    // of its runners yet (rule P30).
     if state.might_run_on_unreported_host(runner) {
         return Err("it might be running on a host that has not reported since the recovery".into());
     }
@@ -178,18 +179,18 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         hold_ms: hold_at_placement(state, &runner.spec),
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),
-        // The cluster's *incarnation* is a number that each recovery raises. `launched_in` holds the incarnation in which the
-        // runner was created or last placed, so it tells whether there has been a recovery since then (rule P30).
-        launched_in: Some(epoch.incarnation),
-        // `Marks` holds extra facts about this start of the runner.
-        marks: Marks {
+        // The cluster's *incarnation* is a number that each recovery raises. If the cluster's incarnation later differs from this
+        // field, there has been a recovery since this placement (rule P30).
+        placed_in_incarnation: Some(epoch.incarnation),
+        // `RunDetails` holds extra facts about this start of the runner.
+        run_details: RunDetails {
             deadline: (runner.spec.max_runtime_ms > 0).then(|| tx.now().plus(runner.spec.max_runtime_ms)),
-            // The CPU and memory that the quotas allot to a runner that requested none.
+            // The default CPU and memory limits, derived from the quotas, for a runner whose launch requested no amounts.
             share: quota::share_for(state, &runner.project, &runner.spec),
             parked: None,
             // While the runner was pending, this named the host on which room was being made for it.
             nominated: None,
-            ..runner.marks
+            ..runner.run_details
         },
         ..runner.clone()
     };
@@ -203,9 +204,9 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     Ok(epoch)
 }
 
-/// Finds a pending runner of the project that can lend its quota place to another, because it cannot start anyway: it fits no
-/// host, or it alone exceeds a quota. The lender stays ahead of the other waiting runners, so it gets the next free quota
-/// place.
+/// Finds a *lender*: a pending runner of the project that has a quota place but cannot start, because it fits no host or exceeds a
+/// quota by itself. Another runner can use that quota place. The lender stays ahead of the other runners that wait for a quota
+/// place, so it gets the next free one.
 fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     if !state.is_version_at_least(VERSION_6) {
         return None;

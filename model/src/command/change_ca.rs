@@ -11,21 +11,21 @@ use crate::reply::{Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// The most former CAs that are kept. A peer that was offline during a change trusts only a former CA, so nodes need certificates
-/// from that CA too. When the limit is exceeded, the second oldest CA is dropped. The oldest always stays, because binaries from
-/// Stratavore's first release trust only the cluster's original CA.
+/// The most former CAs that are kept. A peer that was offline while the CA was replaced still trusts only a former CA, so nodes
+/// need certificates from former CAs too. When the limit is exceeded, the second oldest CA is dropped. The oldest always stays,
+/// because binaries from Stratavore's first release trust only the cluster's original CA.
 pub const FORMER_CAS_MAX: usize = 16;
 
 /// The leader proposes this command once it no longer replicates to the removed node, so that the node never sees the new key.
 ///
 /// The command also revokes all unused join tokens, the secrets with which new members join. A token tells its holder to trust
-/// the previous CA, so the removed node could pose as the cluster and make the holder send it the secret.
+/// the previous CA, so the removed node could pose as the cluster and collect the token's secret from the holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeCa {
-    /// The Raft log index of the last node removal that exposed the CA's key: the removed node still knows the key.
-    /// The leader copies the index from [`ClusterRecord::ca_lost_at`]. If that field has changed since, the command is refused:
-    /// another node was removed meanwhile, and might still receive the Raft log and with it the new key.
-    pub lost_at: u64,
+    /// The Raft log index of the node removal that makes this change necessary. The leader copies the index from
+    /// [`ClusterRecord::ca_exposed_at_index`]. If another node is removed before this command is applied, that node might still
+    /// receive the Raft log, and so the new key. The command is therefore refused if the two indexes no longer match.
+    pub exposed_at_index: u64,
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
 }
@@ -38,13 +38,15 @@ impl CommandHandler for ChangeCa {
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // `ca_lost_at` is 0 if no node was removed since the current CA was created.
-        let is_same_removal =
-            |cluster: &&ClusterRecord| cluster.ca_lost_at != 0 && cluster.ca_lost_at == self.lost_at;
+        // `ca_exposed_at_index` is 0 if no node was removed since the current CA was created.
+        let is_same_removal = |cluster: &&ClusterRecord| {
+            cluster.ca_exposed_at_index != 0 && cluster.ca_exposed_at_index == self.exposed_at_index
+        };
         let Some(cluster) = tx.state().cluster().filter(is_same_removal).cloned() else {
             let message = "no node was removed under the current CA, or another was removed meanwhile";
-            // Nobody has to act: the leader rereads `ca_lost_at` and, if necessary, proposes the command again.
+            // Nobody has to act: the leader rereads `ca_exposed_at_index` and, if necessary, proposes the command again.
             let no_action_needed = "the leader looks again by itself";
+            // "lost_at" stands for the field `exposed_at_index`.
             return Err(Rejected::bad_argument("lost_at", message, no_action_needed));
         };
         let mut former_cas = cluster.former_cas;
@@ -60,7 +62,7 @@ impl CommandHandler for ChangeCa {
             ca_cert_der: self.ca_cert_der.clone(),
             ca_key_der: self.ca_key_der.clone(),
             former_cas,
-            ca_lost_at: 0,
+            ca_exposed_at_index: 0,
             ..cluster
         })));
         // The event gives the reason for the change: a removed node has the key of the previous CA.
@@ -77,14 +79,14 @@ pub(super) fn mark_ca_exposed(tx: &mut Tx<'_>) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= VERSION_6) else {
         return;
     };
-    let cluster = ClusterRecord { ca_lost_at: tx.position.index, ..cluster.clone() };
+    let cluster = ClusterRecord { ca_exposed_at_index: tx.position.index, ..cluster.clone() };
     tx.put(Row::Cluster(Arc::new(cluster)));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{CutKeys, Finalize, Joiner, RemoveNode};
+    use crate::command::{Finalize, Joiner, RemoveNode, RevokeKeys};
     use crate::lab::{Lab, lab_at_cluster_version};
     use crate::{Actor, Code, Command, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role};
 
@@ -103,14 +105,14 @@ mod tests {
         lab.apply_as_admin(Command::RemoveNode(RemoveNode { node })).unwrap();
     }
 
-    fn ca_lost_at(lab: &Lab) -> u64 {
-        lab.state.cluster().unwrap().ca_lost_at
+    fn ca_exposed_at_index(lab: &Lab) -> u64 {
+        lab.state.cluster().unwrap().ca_exposed_at_index
     }
 
     /// Proposes a new CA whose certificate and key consist of `byte`.
-    fn change_ca(lab: &mut Lab, lost_at: u64, byte: u8) -> Result<Reply, Rejected> {
+    fn change_ca(lab: &mut Lab, exposed_at_index: u64, byte: u8) -> Result<Reply, Rejected> {
         let (ca_cert_der, ca_key_der) = (vec![byte], SecretBytes::new(vec![byte, byte]));
-        lab.apply_as_system(Command::ChangeCa(ChangeCa { lost_at, ca_cert_der, ca_key_der }))
+        lab.apply_as_system(Command::ChangeCa(ChangeCa { exposed_at_index, ca_cert_der, ca_key_der }))
     }
 
     #[test]
@@ -125,7 +127,7 @@ mod tests {
         let second = join_node(&mut lab);
         remove_node(&mut lab, second);
         let token = lab.create_token(Role::User);
-        let removal_index = ca_lost_at(&lab);
+        let removal_index = ca_exposed_at_index(&lab);
         change_ca(&mut lab, removal_index, 9).unwrap();
         let cluster = lab.state.cluster().unwrap();
         let cas: Vec<_> = cluster.all_cas().map(|(certificate, _)| certificate.to_vec()).collect();
@@ -144,10 +146,10 @@ mod tests {
         let mut lab = Lab::new();
         let (second, third) = (join_node(&mut lab), join_node(&mut lab));
         remove_node(&mut lab, second);
-        let removal_index = ca_lost_at(&lab);
+        let removal_index = ca_exposed_at_index(&lab);
         remove_node(&mut lab, third);
         assert_eq!(change_ca(&mut lab, removal_index, 9).unwrap_err().code, Code::BadArgument);
-        let removal_index = ca_lost_at(&lab);
+        let removal_index = ca_exposed_at_index(&lab);
         change_ca(&mut lab, removal_index, 9).unwrap();
     }
 
@@ -158,7 +160,7 @@ mod tests {
         for byte in 0..40 {
             let node = join_node(&mut lab);
             remove_node(&mut lab, node);
-            let removal_index = ca_lost_at(&lab);
+            let removal_index = ca_exposed_at_index(&lab);
             change_ca(&mut lab, removal_index, byte).unwrap();
         }
         let cluster = lab.state.cluster().unwrap();
@@ -172,24 +174,29 @@ mod tests {
         let mut lab = lab_at_cluster_version(VERSION_6 - 1);
         let second = join_node(&mut lab);
         remove_node(&mut lab, second);
-        assert_eq!(ca_lost_at(&lab), 0);
+        assert_eq!(ca_exposed_at_index(&lab), 0);
         assert_eq!(change_ca(&mut lab, 0, 9).unwrap_err().code, Code::NotFinalized);
         lab.apply_as_admin(Command::Finalize(Finalize { version: VERSION_6 })).unwrap();
-        let removal_index = ca_lost_at(&lab);
+        let removal_index = ca_exposed_at_index(&lab);
         change_ca(&mut lab, removal_index, 9).unwrap();
     }
 
-    /// Recovering a cluster that has lost its quorum, or restoring a backup, drops nodes. Those might keep running as the old
-    /// cluster, and users must be able to reach both the old and the new cluster (rule P1), so the CA stays.
+    /// Nodes are removed automatically when a backup is restored, or when a cluster is recovered after losing its quorum. Those
+    /// nodes might keep running as the old cluster. Users must be able to reach both clusters (rule P1), so the CA stays.
     #[test]
     fn p1_a_recovery_keeps_the_ca_unless_a_user_had_removed_a_node() {
         let mut lab = Lab::new();
         let (second, third) = (join_node(&mut lab), join_node(&mut lab));
         let spki = lab.state.node(third).unwrap().spki;
         lab.apply_as_system(Command::RemoveNode(RemoveNode { node: second })).unwrap();
-        assert_eq!(ca_lost_at(&lab), 0);
-        // A restore uses `CutKeys` to revoke the keys of members that a user removed after the backup was taken.
-        lab.apply_as_system(Command::CutKeys(CutKeys { keys: vec![(spki, Actor::Node(third))] })).unwrap();
-        assert_ne!(ca_lost_at(&lab), 0, "a user had removed the third node, so the CA must be replaced");
+        assert_eq!(ca_exposed_at_index(&lab), 0);
+        // A restore revokes the keys of members that a user removed after the backup was taken.
+        lab.apply_as_system(Command::RevokeKeys(RevokeKeys { keys: vec![(spki, Actor::Node(third))] }))
+            .unwrap();
+        assert_ne!(
+            ca_exposed_at_index(&lab),
+            0,
+            "a user had removed the third node, so the CA must be replaced"
+        );
     }
 }

@@ -1,9 +1,9 @@
-//! The replicated command `ConfirmReboot` marks as ended the runners that a host was running before it rebooted (rule P8 in
-//! docs/protocol.md). A *runner* is a command that the cluster runs on a host.
+//! The replicated command `ConfirmReboot` records that a host's reboot has ended the runners that were running there (rule P8 in
+//! docs/protocol.md). A *runner* is a program that the cluster runs on a host.
 //!
 //! A host reports a reboot by connecting with a new kernel boot id. That alone does not prove that the runners have ended: the
 //! connection might come from a clone, while the original machine still runs. The Raft leader therefore proposes this command
-//! only after it has heard nothing from the earlier boot for longer than the runners' holds.
+//! only after it has heard nothing from the earlier boot for longer than the runners' *holds* (see below).
 //!
 //! Terms used here:
 //! - When a host loses contact with the leader, its runners with the policy `stop` are stopped, so that they can start on another
@@ -24,7 +24,7 @@ use crate::lease::{
     runners_of_earlier_boots,
 };
 use crate::lifecycle::{HOST_REBOOTED, end_epoch_without_report};
-use crate::reply::{Code, CoveredEpoch, RefusedCoverage, Rejected, Reply};
+use crate::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
@@ -37,7 +37,7 @@ pub struct ConfirmReboot {
     /// How long the leader has heard nothing from the earlier boot. The leader counts only the time in its current Raft term.
     pub waited_ms: u64,
     /// The runners to end, each with the epoch that ran under the earlier boot.
-    pub runners: Vec<CoveredEpoch>,
+    pub runners: Vec<FencedRun>,
 }
 
 impl CommandHandler for ConfirmReboot {
@@ -61,7 +61,7 @@ impl CommandHandler for ConfirmReboot {
                     end_epoch_without_report(tx, runner, HOST_REBOOTED);
                     ended.push(*listed);
                 }
-                Err(reason) => refused.push(RefusedCoverage { runner: listed.runner, reason: reason.into() }),
+                Err(reason) => refused.push(FenceRefusal { runner: listed.runner, reason: reason.into() }),
             }
         }
         // Clear the host's unconfirmed reboot once no runner from an earlier boot is left.
@@ -90,7 +90,7 @@ impl ConfirmReboot {
         &self,
         tx: &Tx<'_>,
         host: &HostRecord,
-        listed: &CoveredEpoch,
+        listed: &FencedRun,
     ) -> Result<RunnerRecord, &'static str> {
         let state = tx.state();
         let runner = state.runner(listed.runner).filter(|runner| {
@@ -169,7 +169,6 @@ mod tests {
         let is_running = false;
         let (starting_runner, _) = lab.place_runner(host, Stop, is_running);
         // According to the old disk, the last Raft log position that the host has seen is from before any runner started.
-        // (The type `Epoch` is also used for log positions that do not identify a run.)
         let last_seen_by_host = Epoch { incarnation: 1, index: 1 };
         lab.connect_seen(host, "boot-a2", 2, Some(last_seen_by_host), vec![]);
         for runner in [keep_runner, stop_runner] {

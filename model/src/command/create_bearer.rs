@@ -1,8 +1,8 @@
 //! The replicated command `CreateBearer`, which implements `stratavore token create --role api` and `stratavore ui --phone`.
 //!
-//! A *bearer* is a secret with which a client authenticates instead of using a certificate. There are three kinds: an API
-//! token, the cookie of a device, and a one-time link. A *device* is a browser that is allowed to use the cluster's web page. A
-//! browser becomes a device, and gets its cookie, by opening such a link.
+//! A *bearer* is a secret with which a client authenticates instead of using a certificate. There are three kinds: an API token,
+//! the cookie of a device, and a one-time link. A *device* is a browser that is allowed to use the cluster's web page. A browser
+//! becomes a device, and gets its cookie, by opening a one-time link.
 //!
 //! The state stores a hash of each bearer in the same table as the hashes of public keys, so a bearer's record is a
 //! [`KeyRecord`].
@@ -47,7 +47,7 @@ impl CommandHandler for CreateBearer {
     // `Custom` means that `is_allowed_for` decides.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
-    // The command is refused while the cluster's queue of events that await export is full.
+    // The *backlog* is the queue of events that await export. This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -80,8 +80,8 @@ impl CommandHandler for CreateBearer {
         };
         let (name, created_by, now) = (self.name.clone(), tx.actor.clone(), tx.now());
         let bearer = Some(Arc::new(Bearer { kind, name, created_by, expires_at: now.plus(ttl_ms) }));
-        // `spki` normally holds the hash of a public key. `token` does not mean an API token: it is set only for a public key
-        // whose owner joined the cluster with a one-time secret, a join token.
+        // `spki` holds the bearer's hash in place of a public key's hash. `token` is `None` even for an API token: that field
+        // names the join token (a one-time secret) with which a public key was registered.
         let record =
             KeyRecord { spki: self.key, identity, registered_at: now, token: None, removed: false, bearer };
         tx.put(Row::Key(record));
@@ -125,8 +125,8 @@ impl CreateBearer {
         Ok(Actor::User(name))
     }
 
-    /// Checks the device name and the caller's limit on devices and links. Of the caller's expired or revoked devices and
-    /// links, it keeps the newest [`DEVICES_MAX`] and deletes the rest. Returns the caller, who will own the new link.
+    /// Checks the device name, and that the caller has fewer than [`DEVICES_MAX`] valid devices and links. Also deletes the
+    /// caller's expired or revoked ones, except for the newest [`DEVICES_MAX`]. Returns the caller, who will own the new link.
     fn prepare_link(&self, tx: &mut Tx<'_>) -> Result<Actor, Rejected> {
         if self.name.is_empty() || self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {
             let message = format!("a device's name is one line of 1 to {NAME_BYTES_MAX} bytes");
@@ -156,7 +156,7 @@ mod tests {
     use crate::lab::Lab;
     use crate::role::UserRole;
 
-    /// Returns a command that creates a link whose hash is `number`, repeated.
+    /// Returns a command that creates a link for a device. Every byte of the link's hash is `number`.
     fn create_link(number: u8) -> Command {
         Command::CreateBearer(CreateBearer {
             key: [number; 32],

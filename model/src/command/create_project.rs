@@ -21,9 +21,9 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateProject {
     pub name: ProjectName,
-    /// The project's directory on the hosts, the machines that execute its runners.
+    /// The project's directory on the hosts (the machines that execute runners).
     pub path: String,
-    /// The command line that a runner executes by default. If it is empty, the host's `$SHELL` runs.
+    /// The command line that a runner executes by default. If it is empty, the runner executes the host's `$SHELL`.
     pub command: Vec<String>,
     /// The limit on the project's *live* runners, those that have not ended. 0 means [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,

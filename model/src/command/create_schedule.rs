@@ -1,5 +1,5 @@
 //! The replicated command `CreateSchedule`, which implements `stratavore launch --at` and `stratavore launch --cron`. A *launch*
-//! is a request to start one or more *runners*, the commands that the cluster runs on its hosts.
+//! is a request to start one or more *runners*, the programs that the cluster runs on its hosts.
 
 use crate::audit::Arguments;
 use crate::command::{
@@ -57,8 +57,8 @@ impl CommandHandler for CreateSchedule {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Launch { project, ids, name, spec, no_queue } = self.launch.clone();
-        // `spec` describes what to run. Its `session` is a conversation with a coding agent, and has an `origin` if it starts
-        // from a copy of another session (a fork) or from uploaded files.
+        // `spec` describes what to run. A *session* is a conversation with a coding agent. A session has an `origin` if it starts
+        // from a copy of another session (a fork) or from an uploaded *tree* of files.
         if spec.session.as_ref().is_some_and(|session| session.resumes || session.origin.is_some()) {
             let advice = "schedule a new session that starts in the project's directory";
             return Err(Rejected::bad_argument(

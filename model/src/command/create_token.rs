@@ -31,7 +31,7 @@ pub struct CreateToken {
     pub labels: Labels,
     pub secret_sha256: [u8; 32],
     /// The access roles that a joining user gets, such as the developer role in one project. `None` makes the user an admin.
-    /// Despite the similar name, this is unrelated to `role`.
+    /// These are permissions, whereas the field `role` above is the kind of member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }
@@ -39,7 +39,7 @@ pub struct CreateToken {
 impl CommandHandler for CreateToken {
     const NAME: &'static str = "create_token";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    /// The cluster keeps its events in a *backlog* until they have been exported. The command is refused while that is full.
+    /// This command is refused while the *backlog* is full. The backlog holds the events that await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
@@ -50,6 +50,7 @@ impl CommandHandler for CreateToken {
         audit.add("token", self.id);
         audit.add("role", self.role.as_str());
         audit.add("ttl_ms", self.ttl_ms);
+        // The key is named after the `--as` option of `stratavore token create`, which sets the access roles.
         audit.add_quoted("as", self.roles.as_ref().map(ToString::to_string));
     }
 

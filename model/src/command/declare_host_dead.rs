@@ -1,7 +1,7 @@
 //! The replicated command `DeclareHostDead`, which implements `stratavore hosts declare-dead`. With it, an operator declares that
 //! nothing is running on an unresponsive host any more (rule P30 in docs/protocol.md).
 //!
-//! A *runner* is a program that the cluster runs on a host, and an *epoch* is one start of a runner. To *cover* an epoch is to
+//! A *runner* is a program that the cluster runs on a host, and an *epoch* is one run of a runner. To *cover* an epoch is to
 //! record it as dead: the cluster refuses the host's connections for as long as the host reports that epoch as running.
 //!
 //! A host has epochs of its own. A *host epoch* begins when the cluster accepts the host's connection, and ends when the host
@@ -15,10 +15,10 @@ use crate::audit::Arguments;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
-use crate::id::Epoch;
+use crate::id::StatePosition;
 use crate::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
 use crate::query::resolve_host;
-use crate::reply::{Code, CoveredEpoch, Rejected};
+use crate::reply::{Code, FencedRun, Rejected};
 use crate::tx::Tx;
 
 /// Ends the host epoch and covers the epochs of all of the host's runners. The resulting event records which operator did this.
@@ -27,13 +27,12 @@ pub struct DeclareHostDead {
     /// The host's name or id.
     pub host: String,
     /// The Raft log position of the state that the operator saw. The command fails if a runner was placed on the host after that
-    /// position; `None` skips this check. The type is [`Epoch`] because an epoch is identified by the log position at which its
-    /// runner was placed.
+    /// position; `None` skips this check.
     ///
-    /// The field is left out of `payload_hash`, by which the cluster recognises a retried request. A repeated request therefore
-    /// counts as a retry even if the operator has seen newer state since (rule P25).
+    /// The cluster recognises a retried request by its `payload_hash`. This field is left out of that hash, so a repeated request
+    /// counts as a retry even if it has a newer `seen` (rule P25).
     #[serde(skip)]
-    pub seen: Option<Epoch>,
+    pub seen: Option<StatePosition>,
 }
 
 impl CommandHandler for DeclareHostDead {
@@ -59,13 +58,12 @@ impl CommandHandler for DeclareHostDead {
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
         check_not_placed_since(self.seen, &runners)?;
         tx.emit_host_event(EventKind::HostDeclaredDead, &host, "");
-        let covered = runners
-            .iter()
-            .filter_map(|runner| Some(CoveredEpoch { runner: runner.id, epoch: runner.epoch? }));
+        let covered =
+            runners.iter().filter_map(|runner| Some(FencedRun { runner: runner.id, epoch: runner.epoch? }));
         let covered: Vec<_> = covered.collect();
-        // The cluster also stops waiting for this host. `unlisted` is set while the host has yet to list its runners after the
-        // cluster was restored. `rebooted` is set while a reboot that the host reported is not confirmed yet.
-        end_host_epoch(tx, HostRecord { unlisted: false, rebooted: None, ..host }, &covered);
+        // After a recovery, the cluster waits for each host to send the list of its runners. After a host has reported a reboot
+        // (`rebooted`), the cluster waits to confirm that reboot. The declaration ends both waits for this host.
+        end_host_epoch(tx, HostRecord { is_runner_list_missing: false, rebooted: None, ..host }, &covered);
         for runner in runners {
             tx.emit_runner_event(EventKind::RunnerDeclaredDead, &runner, "");
             end_epoch_without_report(tx, runner, DECLARED_DEAD);
@@ -104,7 +102,7 @@ mod tests {
         let reports = vec![lab.build_observation(keep_runner, epoch, revision, RunnerState::Running)];
         let connect =
             Command::HostConnect(lab.connect_command(a, "boot-a", connection_number, None, reports));
-        assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
+        assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::FencedRunnerAlive);
         // The host is accepted once it reports no runners.
         lab.connect(a, "boot-a", connection_number + 1, vec![]);
         assert_eq!(lab.events_of(EventKind::HostDeclaredDead), 1);
@@ -116,7 +114,7 @@ mod tests {
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
         lab.place_runner(a, Stop, true);
-        let seen = Some(Epoch { incarnation: 1, index: lab.index });
+        let seen = Some(StatePosition { incarnation: 1, index: lab.index });
         let declaration = Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen });
         // Before the declaration is applied, the host reboots, gets a new runner, and becomes unreachable.
         lab.connect(a, "boot-a2", 2, vec![]);
@@ -126,7 +124,7 @@ mod tests {
         assert_eq!(lab.apply_as_admin(declaration).unwrap_err().code, Code::HostReachable);
         assert_eq!(lab.state.runner(later_runner).unwrap().epoch, Some(epoch));
         let declare_runner_dead = |index| {
-            let (runner, seen) = (later_runner.to_string(), Some(Epoch { incarnation: 1, index }));
+            let (runner, seen) = (later_runner.to_string(), Some(StatePosition { incarnation: 1, index }));
             Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen })
         };
         assert_eq!(

@@ -1,34 +1,34 @@
 //! The replicated command `DeclareRunnerDead`, behind `stratavore runners declare-dead`: an operator declares that no process
 //! of a runner is left (rule P15 in docs/protocol.md).
 //!
-//! A *runner* is a command that the cluster runs. It is *placed* when it is assigned to a host, and each placement begins a new
-//! *epoch*. A runner is *lost* while the cluster cannot tell whether it is running. An ended runner is *settled* once the
-//! cluster knows that none of its processes is left.
+//! A *runner* is a program that the cluster runs. It is *placed* when it is assigned to a host, and each placement begins a new
+//! *epoch*, which is identified by the Raft log position of that placement. A runner is *lost* while the cluster cannot tell
+//! whether it is running. An ended runner is *settled* once the cluster knows that none of its processes is left.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
 use crate::event::EventKind;
-use crate::id::Epoch;
+use crate::id::StatePosition;
 use crate::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
 use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// Ends the runner's current epoch and settles it. The command emits an event that records which operator made the declaration.
+/// Ends the runner's current epoch and settles the runner. An event records which operator made the declaration.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareRunnerDead {
     /// The runner's id, a unique prefix of the id, or the runner's name.
     pub runner: String,
     /// The Raft log position of the cluster state that the operator saw. The command fails if the runner was placed after that
-    /// position. `None` skips this check. The type is `Epoch` because an epoch is also a log position: that of its placement.
+    /// position. `None` skips this check.
     ///
     /// A request with the same id and hash as an earlier one counts as a retry (rule P25). This field is left out of the hash,
     /// so that a retry is recognized even if the operator has seen newer state in between.
     #[serde(skip)]
-    pub seen: Option<Epoch>,
+    pub seen: Option<StatePosition>,
 }
 
 impl CommandHandler for DeclareRunnerDead {
@@ -50,7 +50,7 @@ impl CommandHandler for DeclareRunnerDead {
         check_not_placed_since(self.seen, [&runner])?;
         tx.emit_runner_event(EventKind::RunnerDeclaredDead, &runner, "");
         end_epoch_without_report(tx, runner, DECLARED_DEAD);
-        // The reply lists the runners that the command has stopped.
+        // This command reuses the reply `Stopping`, although the runner's epoch has already ended.
         Ok(Success::stopping(vec![id]))
     }
 }
@@ -75,11 +75,11 @@ fn check_lost_or_unsettled(runner: &RunnerRecord) -> Result<(), Rejected> {
     }
 }
 
-/// Refuses if any of `runners` was placed after the operator looked at the state. This can happen because a declaration can
-/// arrive late, for example when it is retried across a leader election (rule P2). `seen` is described at
+/// Refuses if any of `runners` was placed after the operator looked at the state. A declaration can arrive late, for example when
+/// it is retried across a leader election. It must not end an epoch that began in the meantime (rule P2). `seen` is described at
 /// [`DeclareRunnerDead::seen`].
 pub(super) fn check_not_placed_since<'a>(
-    seen: Option<Epoch>,
+    seen: Option<StatePosition>,
     runners: impl IntoIterator<Item = &'a RunnerRecord>,
 ) -> Result<(), Rejected> {
     let Some(seen) = seen else { return Ok(()) };

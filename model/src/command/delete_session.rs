@@ -35,7 +35,7 @@ impl CommandHandler for DeleteSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = require_session(tx.state(), self.session)?.clone();
-        // A session cannot be deleted while it has an owner: a runner (the command that runs its coding agent) that has not
+        // A session cannot be deleted while it has an owner: a runner (the program that runs its coding agent) that has not
         // ended, or whose processes might still be alive.
         session.check_no_owner(tx.state())?;
         // A fork is a session that begins as a copy of another session, its origin. The origin's data must stay until the fork
@@ -55,7 +55,8 @@ impl CommandHandler for DeleteSession {
             ));
         }
         tx.emit_session_event(EventKind::SessionDeleted, &session);
-        // The summary is the host's last report about the conversation, such as its title, so it is erased at once.
+        // The record stays for now, but its summary is erased at once, because that holds details of the conversation, such as
+        // the title.
         tx.put(SessionRecord { deleted: true, summary: Summary::default(), ..session }.into());
         Ok(Success::done(Reply::Done))
     }

@@ -1,8 +1,9 @@
 //! The replicated command `DrainHost`, which implements `stratavore hosts drain`. It cordons a host, which closes the host to
 //! new runners (the programs that the cluster runs), and moves existing runners away.
 //!
-//! A runner's `--on-disconnect` policy decides whether it moves. The policy `stop` allows the cluster to restart the runner on
-//! another host. The policy `keep` forbids that.
+//! A runner's `--on-disconnect` policy says what happens when its host loses contact with the leader. With `stop`, the runner is
+//! stopped and can be restarted on another host. With `keep`, it keeps running and is never started elsewhere. A drain uses the
+//! same policy to decide whether a runner moves.
 
 use serde::Serialize;
 

@@ -15,8 +15,8 @@ use crate::tx::Tx;
 /// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog is below half of its size limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DropHistory {
-    /// If true, the command turns exporting off instead, because the cluster no longer has Postgres or RabbitMQ. Nothing is
-    /// discarded now. From then on, old events are trimmed automatically without waiting for an export.
+    /// If true, the command discards nothing, and only turns exporting off. This is for a cluster that no longer has Postgres or
+    /// RabbitMQ. Afterwards, old events are trimmed automatically, whether they were exported or not.
     pub end: bool,
 }
 
@@ -33,7 +33,7 @@ impl CommandHandler for DropHistory {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The `ExportRecord` exists only while exporting is on. Its `upto` is the last exported event.
+        // `history` is the `ExportRecord`, which exists only while exporting is on. Its `upto` is the last exported event.
         let Some(history) = tx.state().export_progress().cloned() else {
             return Ok(Success::done(Reply::Done));
         };
@@ -51,7 +51,7 @@ impl CommandHandler for DropHistory {
         // part of a segment might have been exported.
         let (mut count, mut first, mut last) = (0, None, history.upto);
         while tx.state().backlog().is_half_full() {
-            // Every segment counts as full except the newest, which still receives events.
+            // A "full" segment is any segment but the newest, which still receives events.
             let Some(oldest) = tx.state().oldest_full_segment() else { break };
             tx.trim_segment(oldest);
             if oldest.last > history.upto {
@@ -72,7 +72,7 @@ impl CommandHandler for DropHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::NoteHistory;
+    use crate::command::RecordExportProgress;
     use crate::lab::Lab;
     use crate::{Command, EventId};
 
@@ -83,10 +83,10 @@ mod tests {
         lab.create_project("web", 5).unwrap();
         let drop_history = || Command::DropHistory(DropHistory { end: false });
         lab.apply_as_admin(drop_history()).unwrap();
-        // `NoteHistory` reports the export's progress. The first such report turns exporting on.
+        // The first report of progress turns exporting on.
         let progress =
-            NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1_000_000, relay: None };
-        lab.apply_as_system(Command::NoteHistory(progress)).unwrap();
+            RecordExportProgress { upto: EventId::default(), at: lab.now, bytes_max: 1_000_000, relay: None };
+        lab.apply_as_system(Command::RecordExportProgress(progress)).unwrap();
         lab.apply_as_admin(drop_history()).unwrap();
         assert_eq!(
             lab.events_of(EventKind::HistoryDropped),

@@ -22,22 +22,22 @@ const UNUSED_MS: u64 = 30 * DAY_MS;
 pub struct DropSessions {
     /// Deleted sessions whose deletion the session store has also recorded.
     pub deleted: Vec<Uuid>,
-    /// Sessions that have *rested*, which means that they have long been unused; see [`Self::is_long_unused`].
-    pub rested: Vec<Uuid>,
+    /// See [`Self::is_long_unused`].
+    pub long_unused: Vec<Uuid>,
 }
 
 impl DropSessions {
-    /// Whether the session has not run for thirty days, and its row can be rebuilt from the session store. The row cannot be
-    /// rebuilt while the session still has to be copied from its *origin*: the other session or the upload from which it was
-    /// created.
+    /// Whether the session has not run for thirty days and could have its row rebuilt from the session store. A session can be
+    /// created from an *origin*, which is another session or an upload. The row cannot be rebuilt until the session has been
+    /// copied from its origin.
     #[must_use]
     pub fn is_long_unused(session: &SessionRecord, state: &State) -> bool {
-        // `age` is not a duration. It is the current time on a second cluster clock, which decides what is old enough to delete.
-        // That clock cannot jump far ahead, so a wrong system clock does not make all sessions look old.
-        let now = state.clock().age;
+        // `retention_now` follows the cluster's time but cannot jump far ahead, so a wrong system clock does not make all
+        // sessions look old.
+        let now = state.clock().retention_now;
         !session.deleted
             && session.active_at < now.minus(UNUSED_MS)
-            // A runner is the command that runs the session's coding agent on a host.
+            // A runner is the program that runs the session's coding agent on a host.
             && session.owning_runner(state).is_none()
             && session.uncopied_origin().is_none()
     }
@@ -56,7 +56,7 @@ impl CommandHandler for DropSessions {
         let find_session = |id: &Uuid| state.session(*id);
         let deleted = self.deleted.iter().filter_map(find_session).filter(|session| session.deleted);
         let long_unused = self
-            .rested
+            .long_unused
             .iter()
             .filter_map(find_session)
             .filter(|session| Self::is_long_unused(session, state));

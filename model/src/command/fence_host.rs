@@ -1,5 +1,5 @@
 //! The replicated command `FenceHost` declares the runners on a silent host dead, so that they can be started elsewhere (rule
-//! P7 in docs/protocol.md). A *runner* is a command that the cluster runs on a host. The declaration is called a *fence*, and
+//! P7 in docs/protocol.md). A *runner* is a program that the cluster runs on a host. The declaration is called a *fence*, and
 //! it *covers* the runners that it declares dead.
 //!
 //! Each runner has a policy for when its host loses contact with the leader. A `keep` runner continues to run, and is never
@@ -17,13 +17,13 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId};
-use crate::lease::{effective_hold_ms, has_silence_outlasted, why_not_coverable};
+use crate::lease::{effective_hold_ms, has_silence_outlasted, why_not_fenceable};
 use crate::lifecycle::{HOST_FENCED, end_epoch_without_report};
 use crate::limits::DEAD_RUNNERS_PER_ENTRY_MAX;
-use crate::reply::{Code, CoveredEpoch, RefusedCoverage, Rejected, Reply};
+use crate::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Ends the host epoch and covers the listed runners. Runners with longer holds are covered by later `FenceHost` commands.
+/// Ends the host epoch and covers the listed runners. Runners whose holds have not expired yet are left to later `FenceHost` commands.
 /// Those commands carry the same `host_epoch`, even though that host epoch has ended by then.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceHost {
@@ -32,7 +32,7 @@ pub struct FenceHost {
     /// How long the host has been silent, measured by the leader's clock within the current Raft term.
     pub waited_ms: u64,
     /// The runners to cover, each with its epoch.
-    pub runners: Vec<CoveredEpoch>,
+    pub runners: Vec<FencedRun>,
 }
 
 impl CommandHandler for FenceHost {
@@ -72,15 +72,15 @@ impl FenceHost {
         let Some(host) = tx.state().host(self.host).cloned() else {
             return Err(Rejected::new(Code::HostNotFound, format!("there is no host {}", self.host), ""));
         };
-        // `fenced` is the host epoch that ended last.
-        if host.host_epoch.or(host.fenced) != Some(self.host_epoch) {
+        if host.host_epoch.or(host.ended_host_epoch) != Some(self.host_epoch) {
             let message = format!("host {} does not hold host epoch {} any more", host.name, self.host_epoch);
             return Err(Rejected::new(Code::Fenced, message, "the leader will check again automatically"));
         }
-        // `Bounded` means that the host has confirmed that it enforces holds. The host of a single-host cluster does not enforce
-        // them. `unlisted` means that the cluster does not know what the host runs: the cluster was restored from a backup or
-        // recovered by force, and the host has not sent its list of runners since.
-        if host.lease.bound != LeaseBound::Bounded || host.unlisted {
+        // A fence is safe only if the host is known to enforce holds, which is what `Bounded` means. A host does not enforce them
+        // while it is alone in the cluster, because no other host could take over its runners (rule P13). Also, after a restore or
+        // a forced recovery, the cluster does not know what a host runs until that host has sent the full list of its runners.
+        // Until then, `is_runner_list_missing` is set.
+        if host.lease.bound != LeaseBound::Bounded || host.is_runner_list_missing {
             let message = format!("host {} cannot be fenced: its runners might have no deadline", host.name);
             let advice = "wait for the host, or declare it dead by running `stratavore hosts declare-dead`";
             return Err(Rejected::new(Code::LeaseUnbounded, message, advice));
@@ -89,14 +89,14 @@ impl FenceHost {
     }
 
     /// Splits the listed runners into those that can be covered and those that cannot. A runner is covered only once.
-    fn partition_runners(&self, tx: &Tx<'_>) -> (Vec<CoveredEpoch>, Vec<RefusedCoverage>) {
+    fn partition_runners(&self, tx: &Tx<'_>) -> (Vec<FencedRun>, Vec<FenceRefusal>) {
         let (mut covered, mut refused) = (Vec::new(), Vec::new());
         for listed in &self.runners {
             match self.refusal_reason(tx, listed) {
                 None if covered.contains(listed) => {}
                 None => covered.push(*listed),
                 Some(reason) => {
-                    refused.push(RefusedCoverage { runner: listed.runner, reason: reason.to_owned() });
+                    refused.push(FenceRefusal { runner: listed.runner, reason: reason.to_owned() });
                 }
             }
         }
@@ -104,7 +104,7 @@ impl FenceHost {
     }
 
     /// Returns why the fence cannot cover this runner, or `None` if it can.
-    fn refusal_reason(&self, tx: &Tx<'_>, listed: &CoveredEpoch) -> Option<&'static str> {
+    fn refusal_reason(&self, tx: &Tx<'_>, listed: &FencedRun) -> Option<&'static str> {
         let state = tx.state();
         let runner = state.runner(listed.runner);
         let Some(runner) = runner.filter(|r| r.epoch == Some(listed.epoch) && r.host == Some(self.host))
@@ -114,11 +114,11 @@ impl FenceHost {
         let too_early = || {
             (!has_silence_outlasted(effective_hold_ms(state, runner), self.waited_ms)).then_some("too_early")
         };
-        why_not_coverable(state, runner).or_else(too_early)
+        why_not_fenceable(state, runner).or_else(too_early)
     }
 
-    /// Declares the runner's current start ended. This usually queues the runner to start again.
-    fn cover(&self, tx: &mut Tx<'_>, listed: CoveredEpoch) {
+    /// Ends the runner's current epoch. This usually queues the runner to start again.
+    fn cover(&self, tx: &mut Tx<'_>, listed: FencedRun) {
         let Some(runner) = tx.state().runner(listed.runner).cloned() else { return };
         tx.emit_runner_event(EventKind::RunnerFenced, &runner, HOST_FENCED);
         end_epoch_without_report(tx, runner, HOST_FENCED);
@@ -127,12 +127,12 @@ impl FenceHost {
 
 /// Stores the covered runners and their epochs in the host's record, so that the host cannot reconnect while it still runs one
 /// of them (rule P3). Also ends the host epoch, unless an earlier fence has already done so.
-pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[CoveredEpoch]) {
+pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[FencedRun]) {
     let id = host.id;
     host.covered.extend(covered.iter().map(|listed| (listed.runner, listed.epoch)));
     let ended = host.host_epoch.take();
     if let Some(ended) = ended {
-        host.fenced = Some(ended);
+        host.ended_host_epoch = Some(ended);
         tx.emit_host_event(EventKind::HostFenced, &host, &ended.to_string());
     }
     let was_ready = host.state == HostState::Ready;
@@ -143,7 +143,7 @@ pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[C
 }
 
 /// Checks that a command lists at least one runner and at most [`DEAD_RUNNERS_PER_ENTRY_MAX`].
-pub(super) fn check_runner_count(runners: &[CoveredEpoch]) -> Result<(), Rejected> {
+pub(super) fn check_runner_count(runners: &[FencedRun]) -> Result<(), Rejected> {
     if runners.is_empty() || runners.len() > DEAD_RUNNERS_PER_ENTRY_MAX {
         let message = format!(
             "the number of runners is {}, but must be between 1 and {DEAD_RUNNERS_PER_ENTRY_MAX}",
@@ -193,7 +193,10 @@ mod tests {
         assert_eq!(coverable_runners(&lab.state, a).len(), 1);
         assert_eq!(lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap(), [runner]);
         let host = lab.state.host(a).unwrap();
-        assert_eq!((host.host_epoch, host.fenced, host.state), (None, host_epoch, HostState::Unreachable));
+        assert_eq!(
+            (host.host_epoch, host.ended_host_epoch, host.state),
+            (None, host_epoch, HostState::Unreachable)
+        );
         assert_eq!(host.covered.get(&runner), Some(&first_epoch));
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.shown_state(), record.admitted, record.restarts), (ShownState::Pending, true, 1));
@@ -333,8 +336,7 @@ mod tests {
         for mechanism in [KillMechanism::Weak, KillMechanism::Unknown] {
             let connection = lab.state.host(a).unwrap().connection + 1;
             let mut connect = lab.connect_command(a, "boot-a", connection, None, vec![]);
-            // This field `fence` is not the leader's declaration. It holds the mechanism with which the host kills runners.
-            connect.facts.fence = mechanism;
+            connect.facts.kill_mechanism = mechanism;
             lab.as_host(a, Command::HostConnect(connect)).unwrap();
             let (starting, _) = lab.place_runner(a, Stop, false);
             assert_eq!(lab.state.runner(starting).unwrap().on_disconnect, Keep);
@@ -347,8 +349,7 @@ mod tests {
         let (mut lab, a, _) = lab_with_two_hosts();
         let (runner, epoch) = lab.place_runner(a, Stop, false);
         let mut observation = lab.build_observation(runner, epoch, 1, RunnerState::Running);
-        // Here too, the field `fence` holds the kill mechanism.
-        observation.fence = KillMechanism::Weak;
+        observation.kill_mechanism = KillMechanism::Weak;
         lab.report(a, vec![observation]).unwrap();
         assert_eq!(lab.fence(a, u64::MAX, &[runner]).unwrap_err().code, Code::NotCoverable);
     }

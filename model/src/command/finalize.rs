@@ -66,8 +66,8 @@ impl CommandHandler for Finalize {
 
 impl Finalize {
     /// Checks that every node supports the version. Non-voting nodes count too, since they also apply every Raft log entry. A
-    /// node's `max_version` is the newest cluster version that it has reported to support. The node that runs this check uses the
-    /// replicated value even for itself, so that all nodes decide alike.
+    /// node's `max_version` is the newest cluster version that the node supports, according to its last report. Every node runs
+    /// this check and must reach the same result, so a node uses the replicated `max_version` even for itself.
     fn check_all_nodes_support_version(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let too_old = tx.state().nodes().filter(|node| !node.removed && node.max_version < self.version);
         let too_old: Vec<_> =
@@ -95,7 +95,7 @@ pub(super) fn check_supports_cluster_version(version: u32, max_version: u32) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{FIRST_RELEASE, Joiner, NoteForgotten, SetNodeAddress};
+    use crate::command::{FIRST_RELEASE, Joiner, RecordForgottenHost, SetNodeAddress};
     use crate::lab::{Lab, lab_at_cluster_version};
     use crate::{Command, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role};
 
@@ -149,7 +149,7 @@ mod tests {
         let mut lab = lab_at_cluster_version(FIRST_RELEASE);
         // Any command that was added in version 6 would do; its content does not matter.
         let version_6_command =
-            Command::NoteForgotten(NoteForgotten { host: lab.fresh_host_id(), spki: [90; 32] });
+            Command::RecordForgottenHost(RecordForgottenHost { host: lab.fresh_host_id(), spki: [90; 32] });
         assert_eq!(lab.as_node(version_6_command.clone()).unwrap_err().code, Code::NotFinalized);
         finalize(&mut lab, VERSION_6).unwrap();
         lab.as_node(version_6_command).unwrap();

@@ -1,5 +1,5 @@
 //! The replicated command `FireSchedule`, which the Raft leader proposes when a schedule is due. A *schedule* launches runners at
-//! set times. A *runner* is a command that the cluster runs on a host.
+//! set times. A *runner* is a program that the cluster runs on a host.
 
 use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -34,6 +34,7 @@ impl CommandHandler for FireSchedule {
     const NAME: &'static str = "fire_schedule";
     const ALLOWED_SENDERS: Senders = Senders::System;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    // The command is refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -63,8 +64,8 @@ impl CommandHandler for FireSchedule {
                 &format!("{}: {}", self.id, schedule.skipped),
             );
         }
-        // Remove the schedule after its last occurrence, unless that occurrence was skipped. The schedule then stays, so that
-        // users can see the reason.
+        // Remove the schedule after its last occurrence. But if that occurrence was skipped, keep the schedule, so that users can
+        // see the reason.
         if schedule.next_at.is_none() && schedule.skipped.is_empty() {
             tx.remove(RowKey::Schedule(schedule.id));
         } else {
@@ -77,9 +78,9 @@ impl CommandHandler for FireSchedule {
 impl FireSchedule {
     /// Launches the runners on behalf of the schedule's creator, unless a runner from the previous launch has not ended yet.
     ///
-    /// If the launch is refused, this returns the error code and not the error message. The returned text is stored in the
-    /// replicated state, so it must be the same on every node, and messages can differ between releases (rule P22 in
-    /// docs/protocol.md).
+    /// If the launch is refused, this returns the error code. The returned text is stored in the replicated state, so it must be
+    /// the same on every node (rule P22 in docs/protocol.md). The error message would not do, because nodes that run different
+    /// releases can word it differently.
     fn launch_runners(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
         if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
             return Err("still_running");

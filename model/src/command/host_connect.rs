@@ -2,14 +2,14 @@
 //! the agent's *hello*: facts about the machine and the full list of its *runners*, the processes that the cluster runs there.
 //! The command reconciles that list with the replicated state.
 //!
-//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced.
+//! - An *epoch* is one run of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced.
 //!   Each is identified by the Raft log position at which it began. `tx.epoch()` is the position of the entry that is being
 //!   applied.
 //! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they can be started elsewhere. Those
 //!   runners are *covered* by the fence.
 //! - A runner is *lost* while the cluster cannot tell whether it runs.
 //! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Both can lose the newest log entries, and
-//!   both raise a counter called the *incarnation*. A host is then *unlisted* until it has sent the list of its runners.
+//!   both raise a counter called the *incarnation*. Each host's runner list then counts as missing until the host sends it.
 //! - A host's *lease* is the time for which it counts as present after its last contact. The lease is *bounded* if the host's
 //!   runners have a deadline at which they stop without contact, and *unbounded* if they have none. It is *bounding* while the
 //!   cluster waits for the host to confirm that it has set the deadlines.
@@ -28,7 +28,7 @@ use super::report::{ObserveResult, apply_observation, check_observation_count, r
 use crate::command::{CommandHandler, CommandResult, Observation, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
-use crate::id::{Epoch, HostId, NodeId, ProjectName};
+use crate::id::{HostId, NodeId, ProjectName, StatePosition};
 use crate::identity::Actor;
 use crate::lease::{hold_at_placement, policy_at_placement, runners_of_earlier_boots};
 use crate::lifecycle::mark_lost;
@@ -36,7 +36,7 @@ use crate::limits::{SLOTS_MAX, TEXT_BYTES_MAX};
 use crate::project::{MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::reply::{Code, ObservedKey, Rejected, Reply};
 use crate::row::Row;
-use crate::runner::{LostReason, Marks, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState, Want};
+use crate::runner::{LostReason, OnDisconnect, RunDetails, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::tx::Tx;
 
 /// The agent's hello. The node that received it proposes it to Raft.
@@ -52,7 +52,7 @@ pub struct HostConnect {
     /// The sequence number of this connection. The agent keeps the counter on its disk, and increments it for each connection.
     pub connection: u64,
     /// The agent has received every request to start a runner up to this log position (rule P14 in docs/protocol.md).
-    pub seen: Option<Epoch>,
+    pub seen: Option<StatePosition>,
     /// All runners on the host: live ones, and ended ones whose end the cluster has not acknowledged yet.
     pub observations: Vec<Observation>,
 }
@@ -73,10 +73,9 @@ impl CommandHandler for HostConnect {
         let same_boot = host.boot_id == self.boot_id;
         let rebooted = !same_boot && !host.boot_id.is_empty();
         let previous_boot_is_back = rebooted && host.previous_boot_id == self.boot_id;
-        // Refuse a hello that is older than the newest connection. This includes a hello that carries the id of the host's
-        // previous boot. Such a hello normally comes from a second machine that uses this host's identity, but an old one might
-        // merely have been delayed. If a second machine does exist, it retries with a higher connection number and is detected
-        // below.
+        // Refuse a hello that is older than the host's newest connection. From version 6 on, this also applies to a hello with
+        // the host's previous boot id, because that hello might merely have been delayed. If it comes instead from a second
+        // machine that uses this host's identity, that machine retries with a higher connection number and is detected below.
         if (same_boot || (is_version_6 && previous_boot_is_back)) && self.connection < host.connection {
             // The agent parses the number at the end of this message and continues counting from there, so keep the format.
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
@@ -92,7 +91,8 @@ impl CommandHandler for HostConnect {
         let becomes_ready = host.state != HostState::Ready || rebooted;
         let old_record = host.clone();
         let host = HostRecord {
-            unlisted: host.unlisted || (is_version_6 && self.is_new_with_live_runners(&host)),
+            is_runner_list_missing: host.is_runner_list_missing
+                || (is_version_6 && self.is_new_with_live_runners(&host)),
             ..host
         };
         let host = match host.host_epoch {
@@ -113,7 +113,7 @@ impl CommandHandler for HostConnect {
         if is_version_6 {
             self.reconcile_list(tx)
         } else {
-            self.reconcile_absent_version_5(tx, rebooted)
+            self.reconcile_list_version_5(tx, rebooted)
         }
         clear_reboot_if_resolved(tx, self.host);
         Ok(Success::done(Reply::Connected { host_epoch, acknowledged }))
@@ -121,8 +121,9 @@ impl CommandHandler for HostConnect {
 }
 
 impl HostConnect {
-    /// Whether a host that connects for the first time already has live runners. If so, a recovery has lost the log entries
-    /// of its earlier connections (rule P30), and the cluster does not know whether these runners have a deadline (rule P13).
+    /// Whether the state records no earlier connection of this host, although the host already has live runners. If so, a
+    /// recovery has lost the log entries of those connections (rule P30), and the cluster does not know whether the runners have
+    /// deadlines (rule P13).
     fn is_new_with_live_runners(&self, host: &HostRecord) -> bool {
         host.boot_id.is_empty() && self.observations.iter().any(|observation| !observation.state.is_ended())
     }
@@ -153,7 +154,7 @@ impl HostConnect {
             first.runner,
             first.epoch
         );
-        Err(Rejected::new(Code::CoveredAlive, message, "end them, then connect again"))
+        Err(Rejected::new(Code::FencedRunnerAlive, message, "end them, then connect again"))
     }
 
     /// Checks that the hello has a boot id, and that its texts, features and slots (units of room for runners) are within limits.
@@ -181,8 +182,9 @@ impl HostConnect {
         rebooted: bool,
         is_version_6: bool,
     ) -> HostRecord {
-        // A delayed hello from an earlier boot can arrive after the hello of the current boot. The current boot must then not be
-        // recorded as the previous one, or its next hello would look as if it came from a clone.
+        // `apply` refuses a delayed hello only if its boot id is the host's current or previous one. With any other boot id, the
+        // hello gets here and looks like a reboot. But the boot in `host.boot_id` is still running, so its id must not be moved
+        // to `previous_boot_id`. Otherwise its next hello would seem to come from a clone.
         let is_delayed = is_version_6 && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {
@@ -191,8 +193,7 @@ impl HostConnect {
             cpu_milli: self.facts.cpu_milli,
             memory_bytes: self.facts.memory_bytes,
             features: self.facts.features.clone(),
-            // Despite its name, this field holds the mechanism by which the host kills a runner's processes.
-            fence: self.facts.fence,
+            kill_mechanism: self.facts.kill_mechanism,
             memory_pressure: false,
             previous_boot_id: if rebooted && !is_delayed { host.boot_id } else { host.previous_boot_id },
             boot_id: self.boot_id.clone(),
@@ -228,8 +229,9 @@ impl HostConnect {
     }
 }
 
-/// Marks a runner as lost because the host's list lacks it. The runner must stay lost until the host reports on it (rule P14).
-/// An earlier reason `HostUnreachable` is therefore replaced, because the host's next lease renewal would clear that reason.
+/// Marks a runner as lost because the host's list lacks it. The runner must stay lost until the host reports on it (rule P14). If
+/// the runner is already lost with the reason `HostUnreachable`, the host's next lease renewal would end that state. That reason
+/// is therefore replaced with `NotListed`.
 fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let lost = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
     mark_lost(tx, RunnerRecord { lost, ..runner }, LostReason::NotListed);
@@ -238,8 +240,8 @@ fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// The most runners in one hello. This is more than a host can run, and about as many as fit in one Raft log entry.
 pub const LISTED_MAX: usize = 65_536;
 
-/// How many runners that the cluster does not know are recorded for one host between two recoveries (rule P14). The limit leaves
-/// room for all runners that the lost log entries could have started on the host. Further ones keep running, but are not shown.
+/// The most orphans (see [`ORPHANED`]) that are recorded for one host between two recoveries (rule P14). The limit leaves room
+/// for all runners that the lost log entries could have started on the host. Further orphans keep running, but are not shown.
 const UNKNOWN_RUNNERS_MAX: u32 = 8192;
 
 /// Maximum features per host.
@@ -259,30 +261,30 @@ fn begin_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord
     let cluster = tx.state().cluster();
     let is_fresh_boot = rebooted || host.boot_id.is_empty();
     let bound = match () {
-        () if tx.state().present_host_count() == 1 => LeaseBound::Unbounded,
-        () if host.unlisted => LeaseBound::Bounding,
+        () if tx.state().registered_host_count() == 1 => LeaseBound::Unbounded,
+        () if host.is_runner_list_missing => LeaseBound::Bounding,
         () if is_fresh_boot => LeaseBound::Bounded,
         () => host.lease.bound,
     };
-    // During maintenance (an announced absence of the nodes), hosts extend their runners' deadlines. `widened_ms` is the longest
-    // extension that this host might have received.
-    let earlier_extension_ms = if is_fresh_boot && !host.unlisted { 0 } else { host.lease.widened_ms };
-    let widened_ms =
+    // During maintenance (an announced absence of the nodes), hosts extend their runners' deadlines.
+    let earlier_extension_ms =
+        if is_fresh_boot && !host.is_runner_list_missing { 0 } else { host.lease.max_extension_ms };
+    let max_extension_ms =
         earlier_extension_ms.max(cluster.map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now())));
     let ttl_ms = cluster.map_or(host.lease.ttl_ms, |cluster| cluster.lease.ttl_ms);
     let new_epoch = tx.epoch();
-    // If a fence has ended the previous host epoch, it has moved that epoch from `host_epoch` to `fenced`.
-    let previous_epoch = host.host_epoch.or(host.fenced);
+    // If a fence has ended the previous host epoch, it has moved that epoch from `host_epoch` to `ended_host_epoch`.
+    let previous_epoch = host.host_epoch.or(host.ended_host_epoch);
     HostRecord {
         host_epoch: Some(new_epoch),
-        fenced: None,
+        ended_host_epoch: None,
         covered: BTreeMap::new(),
         rebooted: previous_epoch
             .filter(|_| rebooted)
             .map(|old| Reboot { old, at: new_epoch })
             .or(host.rebooted),
-        lease: HostLease { ttl_ms, bound, widened_ms },
-        unlisted: false,
+        lease: HostLease { ttl_ms, bound, max_extension_ms },
+        is_runner_list_missing: false,
         ..host
     }
 }
@@ -325,9 +327,9 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     // If the runner has ended both in the state and on the host, there is nothing to adopt. If it has ended only in the
     // state, then the lost log entries restarted it, and the new epoch is adopted.
     let ended_on_both = !runner.is_live() && observation.state.is_ended();
-    // `launched_in` is the incarnation in which the runner was launched or last placed on a host. The report is outdated if its
-    // epoch began in an earlier incarnation.
-    let is_outdated = Some(observation.epoch.incarnation) < runner.launched_in;
+    // `placed_in_incarnation` is the incarnation in which the runner was last assigned to a host, or else in which it was created.
+    // A report about an epoch from an earlier incarnation is outdated.
+    let is_outdated = Some(observation.epoch.incarnation) < runner.placed_in_incarnation;
     // Only an epoch from before the last recovery can have been lost.
     let began_after_recovery = observation.epoch.incarnation >= tx.epoch().incarnation;
     if !is_newer || began_after_recovery || ended_on_both || is_outdated {
@@ -339,9 +341,8 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     if is_version_6 && is_on_other_host {
         return;
     }
-    // If a user has killed the runner since the recovery, the adopted epoch must be stopped too. `killed_in` is the incarnation
-    // in which the user did so.
-    let was_killed = is_version_6 && runner.marks.killed_in == Some(tx.epoch().incarnation);
+    // If a user has killed the runner since the recovery, the adopted epoch must be stopped too.
+    let was_killed = is_version_6 && runner.run_details.killed_in_incarnation == Some(tx.epoch().incarnation);
     // If another runner has taken this runner's name in the meantime, this runner gets a new name.
     let name_is_free = state.live_runner_named(&runner.name).is_none_or(|other| other.id == runner.id);
     let new_name = format!("{ORPHANED}-{}", runner.id).parse().ok().filter(|_| !name_is_free);
@@ -361,13 +362,16 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
         rev: 0,
         exit: None,
         ended_at: None,
-        // A runner counts as settled unless it has ended without proof that all its processes are gone.
+        // `settled` is false only for a runner that has ended without proof that all its processes are gone.
         settled: true,
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),
-        // `marks` are notes about the previous epoch, so they are reset. Only `killed_in` is kept, because another host might
-        // list an even newer epoch that must be stopped too.
-        marks: Marks { killed_in: runner.marks.killed_in, ..Marks::default() },
+        // `run_details` are notes about the previous epoch, so they are reset. Only `killed_in_incarnation` is kept: another host might
+        // list an even newer epoch of a killed runner, and that epoch must be stopped too.
+        run_details: RunDetails {
+            killed_in_incarnation: runner.run_details.killed_in_incarnation,
+            ..RunDetails::default()
+        },
         ..runner.clone()
     };
     tx.emit_runner_event(EventKind::RunnerRecovered, &runner, "listed by its host");
@@ -424,8 +428,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         pinned: Some(host),
         rev: observation.rev,
         pid: observation.pid,
-        // Despite its name, this field holds the mechanism by which the host kills the runner's processes.
-        fence: observation.fence,
+        kill_mechanism: observation.kill_mechanism,
         exit: None,
         reason: ORPHANED.into(),
         created_at,
@@ -438,9 +441,9 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         restarts: 0,
         settled: true,
         retry: None,
-        launched_in: None,
+        placed_in_incarnation: None,
         earlier: Vec::new(),
-        marks: Marks::default(),
+        run_details: RunDetails::default(),
     };
     tx.emit_runner_event(
         EventKind::SystemAlert,

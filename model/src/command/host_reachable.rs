@@ -47,10 +47,10 @@ impl CommandHandler for HostReachable {
     }
 }
 
-/// Returns `lease` with the current maintenance extension recorded in its field `widened_ms`.
+/// Returns `lease` with the current maintenance extension recorded in it.
 ///
-/// *Maintenance* is a planned outage of the Raft nodes. So that runners survive it, the hosts' leases are extended (rule P13).
-/// Before the leader fences a silent host, it therefore waits longer, by the extension that is recorded for that host.
+/// *Maintenance* is a planned outage of the Raft nodes. The hosts' leases are extended so that runners survive the outage (rule P13).
+/// The leader must therefore wait longer before it fences a silent host. The extra wait is the extension recorded in that host's lease.
 ///
 /// A host that was unreachable when the maintenance began did not receive the extension. Its extension is recorded only once the
 /// host is reachable again, because recording it earlier would needlessly delay fencing the host.
@@ -61,7 +61,7 @@ pub(super) fn with_maintenance_extension(tx: &Tx<'_>, lease: HostLease) -> HostL
         return lease;
     }
     let extension_ms = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
-    HostLease { widened_ms: lease.widened_ms.max(extension_ms), ..lease }
+    HostLease { max_extension_ms: lease.max_extension_ms.max(extension_ms), ..lease }
 }
 
 #[cfg(test)]

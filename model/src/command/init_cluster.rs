@@ -67,8 +67,8 @@ impl CommandHandler for InitCluster {
             raised_at_index: 0,
             maintenance: None,
             former_cas: Vec::new(),
-            // No removed node knows the CA's private key.
-            ca_lost_at: 0,
+            // The CA is *exposed* once a removed node knows its private key. No node has been removed yet.
+            ca_exposed_at_index: 0,
             // The session store, which holds the conversations and files of coding agents, has not been used yet.
             has_store: false,
             resources: Default::default(),
@@ -77,10 +77,12 @@ impl CommandHandler for InitCluster {
             quotas: Default::default(),
             configured_quotas: String::new(),
         })));
-        // `now` is the cluster time. `age` is also a point in time, and decides when data is old enough to delete. It follows
-        // `now` at a limited speed, so that a wrong system clock cannot delete everything at once. A request whose id was created
-        // before `dedup_floor` is refused, because the cluster can no longer tell whether it is a duplicate.
-        tx.put_clock(ClockRecord { now, age: now, dedup_floor: Millis(0) });
+        // - `now` is the cluster time.
+        // - `retention_now` is a second clock, which decides when data is old enough to delete. It follows `now` at a limited
+        //   speed, so that a wrong system clock cannot delete everything at once.
+        // - `dedup_floor` is the earliest creation time that a request may have (the time is part of the request's id). Older
+        //   requests are refused, because the cluster detects retries by their ids and remembers only recent ones.
+        tx.put_clock(ClockRecord { now, retention_now: now, dedup_floor: Millis(0) });
         tx.put(Row::from(NodeRecord {
             id: self.node,
             addresses: self.node_addresses.clone(),

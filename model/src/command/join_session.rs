@@ -18,7 +18,7 @@ use crate::tx::Tx;
 pub struct JoinSession {
     pub session: Uuid,
     pub epoch: Epoch,
-    /// The resume point: where the conversation ends, as far as a majority of the nodes has stored it.
+    /// The resume point: the end of the part of the conversation that a majority of the nodes has stored.
     pub after: Option<JournalPosition>,
 }
 
@@ -40,8 +40,8 @@ impl CommandHandler for JoinSession {
                 Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
             // A user can request a host for the session's next epoch. That epoch has now begun, so the request is obsolete.
             session.requested_host = None;
-            // `summary` still holds the status that the previous epoch reported. Its `closed` flag means that the epoch has ended
-            // and all of its data is saved.
+            // Reset `summary`, which still holds the status that the previous epoch reported. `closed` would mean that the session's
+            // latest epoch has ended and all of its data is saved.
             session.summary.closed = false;
             session.summary.activity = "starting".into();
             session.summary.detail.clear();

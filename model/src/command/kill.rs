@@ -3,7 +3,7 @@
 //! in docs/protocol.md).
 //!
 //! A runner is *live* until it has ended. It is *lost* while the cluster cannot tell whether it runs. An ended runner is
-//! *settled* once it is proven that none of its processes is left. An *epoch* is one start of a runner.
+//! *settled* once it is proven that none of its processes is left. An *epoch* is one run of a runner.
 //!
 //! The *cluster version* selects the behaviour of commands, and an operator raises it once all nodes are upgraded. Version 6
 //! fixed bugs in this command. At a lower version the old behaviour stays, so that old and new nodes apply log entries
@@ -23,7 +23,7 @@ use crate::query::{require_project, resolve_runner};
 use crate::reply::{Code, Rejected};
 use crate::restart::Retry;
 use crate::role::{Roles, UserRole};
-use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
+use crate::runner::{RunDetails, RunnerRecord, RunnerState, Want};
 use crate::state::State;
 use crate::tx::Tx;
 
@@ -124,19 +124,20 @@ impl Kill {
         }
         let end_as =
             |state, reason: &str, settled| EpochEnd { state, exit: None, reason: reason.into(), settled };
-        // After the cluster is restored from a backup, a host is *unlisted* until it has reported its runners. Such a host might
-        // be running this runner without the cluster's knowledge. So while any host is unlisted, the kill is noted in the
-        // runner's `marks.killed_in`. A host that later reports the runner is then told to stop it (rule P30). The noted value is
-        // the cluster's current *incarnation*, a number that rises with each restore.
-        let has_unlisted_hosts = tx.state().hosts_without_runner_list().len() > 0;
-        let killed_in = has_unlisted_hosts.then(|| tx.state().incarnation()).or(runner.marks.killed_in);
+        // After a restore from a backup, each host must send the list of its runners (rule P30). A host that has not sent it yet
+        // might be running this runner without the cluster's knowledge. So the kill is recorded in `killed_in_incarnation`, and a
+        // host that later reports the runner is told to stop it. The cluster's *incarnation* is a number that rises with each restore.
+        let are_runner_lists_missing = tx.state().hosts_without_runner_list().len() > 0;
+        let killed_in_incarnation = are_runner_lists_missing
+            .then(|| tx.state().incarnation())
+            .or(runner.run_details.killed_in_incarnation);
         // The record after the kill. `want` is what the runner's host should do with it, and `stop_request_id` identifies the
         // last request to stop or restart it.
         let killed = RunnerRecord {
             want: Want::Stop { force: self.force },
             restart_wanted: false,
             stop_request_id: tx.request_id.or(runner.stop_request_id),
-            marks: Marks { killed_in, ..runner.marks },
+            run_details: RunDetails { killed_in_incarnation, ..runner.run_details },
             ..runner.clone()
         };
         if !runner.is_live() {
@@ -152,11 +153,11 @@ impl Kill {
             let settled = false;
             end_epoch(tx, killed, end_as(RunnerState::Failed, CLOSED_WHILE_LOST, settled));
         } else {
-            // The runner is on a host, which must stop it. Take only the marks from `killed`, because `ask_to_stop` makes the
-            // other changes itself.
-            let runner = RunnerRecord { marks: killed.marks, ..runner };
-            if has_unlisted_hosts {
-                // Store `killed_in` here, because `ask_to_stop` writes nothing if the runner was already stopping.
+            // The runner is on a host, which must stop it. Take only `run_details.killed_in_incarnation` from `killed`, because
+            // `ask_to_stop` makes the other changes itself.
+            let runner = RunnerRecord { run_details: killed.run_details, ..runner };
+            if are_runner_lists_missing {
+                // Store `killed_in_incarnation` here, because `ask_to_stop` writes nothing if the runner was already stopping.
                 tx.put_runner(runner.clone());
             }
             ask_to_stop(tx, runner, self.force, AfterStop::End);
@@ -173,7 +174,8 @@ fn collect_killable<'a>(
     let killable: Vec<_> = runners.by_ref().take(runners_max).collect();
     if runners.next().is_some() {
         let message = format!("one request kills at most {KILLED_MAX} runners");
-        // Pending runners have no host yet, so a kill ends them at once. Without them, the rest fit into one request.
+        // `KILLED_MAX` is far more than a cluster is meant to run at once, so most of these runners are pending. A pending runner
+        // has no host yet, so a kill ends it at once, and the repeated request no longer selects it.
         let next_step = "reduce the number by killing the pending runners by id, in batches, then repeat this request; \
                          the current release of `stratavore kill` does that automatically";
         return Err(Rejected::new(Code::TooMany, message, next_step));

@@ -1,5 +1,5 @@
 //! The replicated command `LabelHost`, which implements `stratavore hosts label`. Labels are `key=value` tags by which users
-//! select hosts for their runners (the commands that the cluster runs).
+//! select hosts for their runners (the programs that the cluster runs).
 
 use serde::Serialize;
 
@@ -57,7 +57,7 @@ impl CommandHandler for LabelHost {
             }
             changed = true;
         }
-        // "set" is the name of the argument that an error message blames.
+        // If the labels are invalid, the error names "set" as the bad argument.
         check_labels("set", &host.labels)?;
         if changed {
             tx.emit_host_event(EventKind::HostLabeled, &host, &format_labels(&host.labels));

@@ -1,8 +1,8 @@
 //! The replicated command `Launch`, behind `stratavore launch`. It creates pending runners, which the scheduler later places on
-//! hosts. A runner is one command that the cluster runs. It can have a session: a coding agent's conversation and files.
+//! hosts. A runner is one program that the cluster runs. It can have a session: a coding agent's conversation and files.
 //!
-//! A project has `max_runners` places, and a runner that gets one is `admitted`. Other quotas limit CPU and memory. If an
-//! operator exempts a runner from quotas and budgets, `spec.god` holds the reason; otherwise it is empty.
+//! A project has `max_runners` places, and a runner that gets one is `admitted`. Other quotas limit CPU and memory. An operator
+//! can exempt a runner from quotas and budgets. `spec.god` holds the reason for the exemption, and is empty if there is none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::query::{require_project, resolve_host};
 use crate::reply::{Code, Rejected};
 use crate::restart::Retry;
 use crate::room::{Capacity, count_fitting_after_queue, estimate_capacity, scarce_resource};
-use crate::runner::{Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerSpec, RunnerState, Want};
+use crate::runner::{OnDisconnect, QUOTA_REACHED, RunDetails, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::session::{self, SessionSpec, owner};
 use crate::tx::Tx;
 
@@ -57,7 +57,7 @@ pub(super) struct WithoutIds<'a> {
 
 impl Launch {
     pub(super) fn without_ids(&self) -> WithoutIds<'_> {
-        // Omit generated ids. A retry may also upload its settings (`home`) and files (`origin`) again, under new storage keys.
+        // Omit what a retry may regenerate: the ids, and the names of the uploaded user settings (`home`) and directory (`origin`).
         let session = self.spec.session.clone().map(|session| {
             let id = if session.resumes { session.id } else { uuid::Uuid::nil() };
             Box::new(SessionSpec { id, home: String::new(), origin: None, ..*session })
@@ -66,7 +66,7 @@ impl Launch {
             project: &self.project,
             count: self.ids.len(),
             name: self.name.as_ref(),
-            // A retry may also come from a terminal of another size, or find `.stratavore.yaml` (held in `file`) changed.
+            // Omit the terminal size and `file` (the settings from `.stratavore.yaml`), because both may differ in a retry.
             spec: RunnerSpec { rows: 0, cols: 0, file: None, session, ..self.spec.clone() },
             no_queue: self.no_queue,
         }
@@ -76,7 +76,7 @@ impl Launch {
 impl CommandHandler for Launch {
     const NAME: &'static str = "launch";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The backlog is the events that still await export to Postgres or RabbitMQ.
+    // A launch is refused when too many events still await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
@@ -163,7 +163,7 @@ impl Launch {
         }
         spec.slots = spec.slots.max(1); // A slot is a unit of a host's capacity.
         spec.isolation = spec.isolation.max(project.isolation);
-        // Below cluster version 6, some nodes might not know these fields and would drop them (rule P22 in docs/protocol.md).
+        // Before cluster version 6, reset the newer fields, because older nodes would drop them (rule P22 in docs/protocol.md).
         if !tx.state().is_version_at_least(VERSION_6) {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
             spec.isolation = crate::Isolation::Process;
@@ -175,7 +175,7 @@ impl Launch {
         // A batch is a launch whose runners must all start together.
         crate::queue::check_batch(project, &spec, self.ids.len())?;
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
-        owner::validate_and_complete_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
+        owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {
             // The hold is how long a runner is allowed to keep running while its host has no contact with the leader.
             check_hold(&spec, cluster)?;
@@ -263,7 +263,7 @@ impl Launch {
         let wait_reason = match estimate_capacity(tx.state(), &need, count) {
             Capacity::Enough => "",
             Capacity::Full => Code::NoCapacity.as_str(),
-            Capacity::NoSuitableHost => Code::NoHost.as_str(),
+            Capacity::NoSuitableHost => Code::NoSuitableHost.as_str(),
         };
         if !self.no_queue {
             return Ok(wait_reason);
@@ -272,8 +272,8 @@ impl Launch {
             check_all_fit(tx, &need, self.ids.len())?;
             return Ok(wait_reason);
         }
-        let (code, message) = if wait_reason == Code::NoHost.as_str() {
-            (Code::NoHost, "no ready host meets the requirements of this runner".to_owned())
+        let (code, message) = if wait_reason == Code::NoSuitableHost.as_str() {
+            (Code::NoSuitableHost, "no ready host meets the requirements of this runner".to_owned())
         } else if fits_nowhere(tx.state().hosts(), &need) {
             (
                 Code::NoCapacity,
@@ -302,7 +302,7 @@ impl Launch {
     ) {
         let retry = Retry::for_policy(spec.restart);
         // The incarnation is a number that rises with each restore or forced recovery of the cluster.
-        let launched_in = tx.state().cluster().map(|cluster| cluster.incarnation.n);
+        let placed_in_incarnation = tx.state().cluster().map(|cluster| cluster.incarnation.n);
         let runner = RunnerRecord {
             id,
             name,
@@ -319,9 +319,9 @@ impl Launch {
             on_disconnect: OnDisconnect::Keep,
             hold_ms: 0,
             pinned,
-            rev: 0, // The number of the latest status report from its host.
+            rev: 0, // The sequence number of the runner's latest status report.
             pid: 0,
-            fence: KillMechanism::Unknown, // How the host will kill the runner's processes.
+            kill_mechanism: KillMechanism::Unknown, // How the host will kill the runner's processes.
             exit: None,
             reason: reason.to_owned(),
             created_at: tx.now(),
@@ -334,12 +334,12 @@ impl Launch {
             restarts: 0,
             settled: true, // False only for an ended runner whose processes might still be alive.
             retry,
-            launched_in,
-            earlier: Vec::new(),     // The runner's earlier starts.
-            marks: Marks::default(), // Extra facts about the current start, such as its deadline.
+            placed_in_incarnation,
+            earlier: Vec::new(),                // The runner's earlier starts.
+            run_details: RunDetails::default(), // Extra facts about the current start, such as its deadline.
         };
         tx.emit_runner_event(EventKind::RunnerLaunched, &runner, "");
-        let runner = owner::take_ownership(tx, runner);
+        let runner = owner::make_session_owner(tx, runner);
         crate::quota::record_launch(tx, &runner);
         if !reason.is_empty() {
             tx.emit_runner_event(EventKind::RunnerQueued, &runner, reason);
@@ -431,10 +431,10 @@ mod tests {
         lab.add_connected_host("a", 10);
         lab.create_project("web", 1).unwrap();
         let reply = launch(&mut lab, |_| {}).unwrap();
-        assert!(matches!(reply, Reply::Launched { queued, .. } if queued.is_empty()));
+        assert!(matches!(reply, Reply::Launched { queued: wait_reason, .. } if wait_reason.is_empty()));
         let reply = launch(&mut lab, |_| {}).unwrap();
-        let Reply::Launched { runners, queued } = reply else { panic!("{reply:?}") };
-        assert_eq!(queued, QUOTA_REACHED);
+        let Reply::Launched { runners, queued: wait_reason } = reply else { panic!("{reply:?}") };
+        assert_eq!(wait_reason, QUOTA_REACHED);
         assert_eq!(lab.state.runner(runners[0]).unwrap().reason, QUOTA_REACHED);
         let refused = launch(&mut lab, |l| l.no_queue = true).unwrap_err();
         assert_eq!(refused.code, Code::QuotaReached);
@@ -445,7 +445,7 @@ mod tests {
     fn no_queue_distinguishes_no_host_from_no_capacity() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        assert_eq!(launch(&mut lab, |l| l.no_queue = true).unwrap_err().code, Code::NoHost);
+        assert_eq!(launch(&mut lab, |l| l.no_queue = true).unwrap_err().code, Code::NoSuitableHost);
         lab.add_connected_host("a", 1);
         launch(&mut lab, |l| l.no_queue = true).unwrap();
         // The queued runner will take the only slot.
@@ -454,7 +454,7 @@ mod tests {
             l.no_queue = true;
             l.spec.labels.insert("gpu".into(), "yes".into());
         });
-        assert_eq!(labelled.unwrap_err().code, Code::NoHost);
+        assert_eq!(labelled.unwrap_err().code, Code::NoSuitableHost);
     }
 
     #[test]

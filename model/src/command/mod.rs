@@ -23,7 +23,6 @@ mod create_bearer;
 mod create_project;
 mod create_schedule;
 mod create_token;
-mod cut_keys;
 mod declare_host_dead;
 mod declare_runner_dead;
 mod delete_session;
@@ -37,24 +36,24 @@ mod host_connect;
 mod host_reachable;
 mod host_unreachable;
 mod init_cluster;
+mod init_store;
 mod join_session;
 mod kill;
 mod label_host;
 mod launch;
-mod lease_bounded;
+mod mark_lease_bounded;
 mod move_session;
-mod note_delivery;
-mod note_forgotten;
-mod note_history;
-mod note_listening;
-mod note_node;
-mod note_pressure;
-mod note_programs;
-mod note_sessions;
 mod open_question;
-mod open_store;
 mod preempt;
 mod raise_incarnation;
+mod record_delivery;
+mod record_export_progress;
+mod record_forgotten_host;
+mod record_listener_progress;
+mod record_memory_pressure;
+mod record_node_event;
+mod record_programs;
+mod record_session_summaries;
 mod redeem_token;
 mod register_key;
 mod remove_channel;
@@ -71,6 +70,7 @@ mod reset_budget;
 mod reset_clock;
 mod restart;
 mod revoke_bearer;
+mod revoke_keys;
 mod revoke_token;
 mod set_budget;
 mod set_maintenance;
@@ -127,8 +127,8 @@ pub(crate) trait CommandHandler {
 
     /// The project that the command concerns. For some commands, the sender's role is checked in this project.
     ///
-    /// If a user's command emits no event, for example because it is refused, an event is added to record the request in the
-    /// audit chain. That event names this project.
+    /// The audit chain also records a user's command that emits no event of its own, such as a refused command. A generic event
+    /// is emitted for such a command, and names this project.
     fn project(&self) -> Option<&ProjectName> {
         None
     }
@@ -148,8 +148,8 @@ pub(crate) enum Senders {
     Users,
     /// Only the cluster itself, usually a background task of the leader.
     System,
-    /// Nodes, and the cluster itself. For example, a node sends such a command on behalf of a client that is just joining the
-    /// cluster, and so cannot be a sender itself.
+    /// Nodes, and the cluster itself. For example, a client that is still joining the cluster cannot be a sender, so a node
+    /// sends the command on the client's behalf.
     Nodes,
     /// The command overrides [`CommandHandler::is_allowed_for`], for example so that a host can report only about itself (rule
     /// P18).
@@ -171,9 +171,9 @@ impl Senders {
 /// P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogRefusal {
-    /// Never. This is for commands that stop runners, report what happened on a host, or help to repair the cluster.
+    /// The command is never refused. This is for commands that stop runners, report what happened on a host, or help to repair the cluster.
     Never,
-    /// When the backlog is full. This is for new requests that do not start runners.
+    /// The command is refused while the backlog is full. This is for new requests that do not start runners.
     WhenFull,
     /// A user's command is refused when the backlog is three quarters full, and any other sender's when it is full. This is for
     /// commands that start runners, because a runner causes events for as long as it runs.
@@ -215,7 +215,7 @@ macro_rules! commands {
 
             /// The cluster version since which the command is allowed: its `MIN_CLUSTER_VERSION`.
             #[must_use]
-            pub const fn since(&self) -> u32 {
+            pub const fn min_cluster_version(&self) -> u32 {
                 match self {
                     $(Self::$name(_) => $name::MIN_CLUSTER_VERSION,)*
                     Self::Batch(_) => FIRST_RELEASE,
@@ -291,8 +291,8 @@ commands! {
     remove_schedule::RemoveSchedule,
     add_channel::AddChannel in Box,
     remove_channel::RemoveChannel,
-    note_delivery::NoteDelivery,
-    note_listening::NoteListening,
+    record_delivery::RecordDelivery,
+    record_listener_progress::RecordListenerProgress,
     stop_overdue::StopOverdue,
     open_question::OpenQuestion in Box,
     answer_question::AnswerQuestion,
@@ -323,8 +323,9 @@ commands! {
     trim::Trim,
     reset_clock::ResetClock,
     fence_host::FenceHost,
-    // Records that a host's runners have their normal deadlines, at which they stop if the host loses contact with the cluster.
-    lease_bounded::LeaseBounded,
+    // A host's lease is *bounded* if its runners have deadlines, at which they stop if the host has lost contact with the cluster.
+    // A cluster's only host has no deadlines, and maintenance extends them. This records that they are back to normal afterwards.
+    mark_lease_bounded::MarkLeaseBounded,
     confirm_reboot::ConfirmReboot,
     stop_waiting_for_host::StopWaitingForHost,
     declare_runner_dead::DeclareRunnerDead,
@@ -335,14 +336,14 @@ commands! {
     set_maintenance::SetMaintenance,
     reserve_node::ReserveNode,
     // After a restore, revokes the public keys that had been revoked since the backup was made.
-    cut_keys::CutKeys,
+    revoke_keys::RevokeKeys,
     adopt_runner::AdoptRunner,
-    note_node::NoteNode,
-    note_history::NoteHistory,
+    record_node_event::RecordNodeEvent,
+    record_export_progress::RecordExportProgress,
     drop_history::DropHistory,
     change_ca::ChangeCa,
     // After a restore, records a host that the cluster no longer knows, because it joined after the backup was made.
-    note_forgotten::NoteForgotten,
+    record_forgotten_host::RecordForgottenHost,
     set_secret::SetSecret,
     charge_usage::ChargeUsage,
     set_budget::SetBudget,
@@ -351,13 +352,13 @@ commands! {
     set_prices::SetPrices,
     trim_spending::TrimSpending,
     // Records that the session store, which holds the conversations and files of coding agents, is in use.
-    open_store::OpenStore,
+    init_store::InitStore,
     join_session::JoinSession,
-    note_sessions::NoteSessions,
-    note_programs::NotePrograms,
+    record_session_summaries::RecordSessionSummaries,
+    record_programs::RecordPrograms,
     move_session::MoveSession,
     preempt::Preempt,
-    note_pressure::NotePressure,
+    record_memory_pressure::RecordMemoryPressure,
     delete_session::DeleteSession,
     drop_sessions::DropSessions,
     adopt_session::AdoptSession in Box,
@@ -365,16 +366,16 @@ commands! {
 
 pub use assign::{PLACEMENTS_MAX, Placement};
 pub use change_ca::FORMER_CAS_MAX;
-pub use cut_keys::CUT_KEYS_MAX;
 pub use host_connect::LISTED_MAX;
 pub use kill::Selector;
 pub use launch::LAUNCH_COUNT_MAX;
-pub use note_node::NodeNote;
-pub use note_sessions::SessionNote;
+pub use record_node_event::NodeNote;
+pub use record_session_summaries::SessionNote;
 pub use redeem_token::Joiner;
 pub use report::{OBSERVATIONS_MAX, Observation};
 pub use reserve_node::RESERVED_MAX;
 pub(crate) use reserve_node::is_reserved;
+pub use revoke_keys::REVOKE_KEYS_MAX;
 pub use trim::{EventRetention, SETTLED_RUNNERS_MAX};
 
 /// The newest cluster version that this program supports (rule P22).

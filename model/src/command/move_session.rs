@@ -1,6 +1,6 @@
 //! The replicated command `MoveSession`, which implements `stratavore move`.
 //!
-//! A *session* is a conversation with a coding agent. It runs in a *runner*, a command that the cluster runs on a host. That
+//! A *session* is a conversation with a coding agent. It runs in a *runner*, a program that the cluster runs on a host. That
 //! runner is the session's *owner*. A move stops the runner, and the cluster then starts it again, with the same id, on another
 //! host.
 
@@ -50,12 +50,12 @@ impl CommandHandler for MoveSession {
         let state = tx.state();
         let mut session = require_session(state, self.session)?.clone();
         let host = resolve_host(state, &self.host)?;
-        // A session is lost if its host does not answer. It might still be running there, so it must not start elsewhere.
-        // `check_no_owner` returns the error that explains this.
+        // A session is lost if its host does not answer. The session might still be running there, so it must not start
+        // elsewhere. `check_no_owner` is called only for its error message, which explains this to the user.
         if session.shown_state(state) == "lost" {
             session.check_no_owner(state)?;
         }
-        // The session can move only if the cluster wants its owner to keep running or to restart.
+        // The session can move only if its owner is meant to keep running or to restart.
         let owner =
             session.owning_runner(state).filter(|owner| owner.want == Want::Run || owner.restart_wanted);
         let Some(mut runner) = owner.cloned() else {

@@ -21,7 +21,7 @@ use crate::tx::Tx;
 pub struct OpenQuestion {
     pub host: HostId,
     pub session: Uuid,
-    /// The epoch in which the question was asked. A session's coding agent runs in a *runner* (a command that the cluster runs),
+    /// The epoch in which the question was asked. A session's coding agent runs in a *runner* (a program that the cluster runs),
     /// and each start of a runner has its own epoch.
     pub epoch: Epoch,
     /// The question's id.
@@ -52,7 +52,7 @@ impl CommandHandler for OpenQuestion {
         }
         let session = require_session(state, self.session)?;
         // Accept the question only from the current epoch of the runner that now runs the session. `Code::Fenced` tells the
-        // host that its epoch is no longer the current one.
+        // host that `self.epoch` is no longer the current one.
         let runner = session
             .owning_runner(state)
             .filter(|owner| {

@@ -1,4 +1,4 @@
-//! The replicated command `Preempt`, which frees capacity on a host for a waiting runner. A *runner* is one command that the
+//! The replicated command `Preempt`, which frees capacity on a host for a waiting runner. A *runner* is one program that the
 //! cluster runs on a host. The capacity is freed by *parking* other runners, the *victims*, each of which runs a coding-agent
 //! session. A parked runner is stopped, and its session resumes later.
 //!
@@ -41,22 +41,23 @@ impl CommandHandler for Preempt {
         for id in &self.victims {
             let runner = tx.state().runner(*id).filter(|runner| runner.host == Some(self.host));
             let runner = runner.cloned().ok_or_else(|| outdated_error(*id))?;
-            // A victim yields to the waiting runner if it has a lower priority, or if it is `Blocked`. A `Busy` victim, whose
-            // coding agent is working, cannot be parked yet.
+            // A victim must give way if its priority is lower than the waiting runner's. A victim that is out of budget
+            // (`OutOfBudget`) must give way whatever its priority. A `Busy` victim cannot be parked yet, because its coding agent is
+            // working.
             let preemptibility = Preemptibility::of(tx.state(), &runner, tx.now());
             let preemptibility = preemptibility
                 .filter(|preemptibility| preemptibility.yields_to(&runner, waiting.spec.priority));
             let (reason, request_cost) = match preemptibility {
                 // The session cannot work anyway, because its budget does not cover `cost`, the cost of its next request to a
                 // language model. It stays parked until the budget covers that cost.
-                Some(Preemptibility::Blocked(cost)) => (Reason::Budget, cost),
+                Some(Preemptibility::OutOfBudget(cost)) => (Reason::Budget, cost),
                 Some(Preemptibility::Idle) => (Reason::Preempted, Cost::default()),
                 Some(Preemptibility::Busy) | None => return Err(outdated_error(*id)),
             };
             park(tx, runner, Parked { reason, room_for: Some(self.runner), request: request_cost });
         }
         // Record the host on which room was made for the waiting runner.
-        waiting.marks.nominated = Some(self.host);
+        waiting.run_details.nominated = Some(self.host);
         tx.put_runner(waiting);
         Ok(Success::done(Reply::Done))
     }

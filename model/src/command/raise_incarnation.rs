@@ -3,10 +3,10 @@
 //! newest log entries. The *incarnation* is a number that each recovery raises. It is part of every id that is made from a log
 //! index, so an id stays unique even if the index of a lost entry is used again.
 //!
-//! A *runner* is a command that the cluster runs. To *place* it is to assign it to a host, and each such start is an *epoch*. To
-//! *fence* a host is to declare its runners dead after the host has gone silent. A *host epoch* lasts from when the cluster
-//! admits a host until the host reboots or is fenced. When a host connects, it sends its *runner list*, which names all runners
-//! that it has. The host's flag `unlisted` is set while the cluster waits for that list.
+//! A *runner* is a program that the cluster runs. To *place* it is to assign it to a host. Each placement begins a new *epoch*
+//! of the runner. To *fence* a host is to declare its runners dead after the host has gone silent. A *host epoch* lasts from when
+//! the cluster admits a host until the host reboots or is fenced. When a host connects, it sends its *runner list*, which names
+//! all runners that it has. After a recovery, the cluster waits for every host's list.
 
 use std::sync::Arc;
 
@@ -95,12 +95,17 @@ fn end_host_epochs(tx: &mut Tx<'_>) {
     let is_member = |host: &&HostRecord| host.state != HostState::Removed;
     let hosts: Vec<_> = tx.state().hosts().filter(is_member).cloned().collect();
     for host in hosts {
-        // Despite its name, `fenced` holds the host epoch that ended last, even if no fence ended it. `unknown_runners` counts
-        // the runners that the host has reported since the last recovery and that the cluster does not know.
-        let fenced = host.host_epoch.or(host.fenced);
-        let host = HostRecord { host_epoch: None, fenced, unlisted: true, unknown_runners: 0, ..host };
-        // A host in the state `Joined` has never connected, as far as the recovered state knows. It is marked `unlisted` too,
-        // because the lost log entries might have recorded a connection.
+        let ended_host_epoch = host.host_epoch.or(host.ended_host_epoch);
+        let host = HostRecord {
+            host_epoch: None,
+            ended_host_epoch,
+            is_runner_list_missing: true,
+            // A host can report runners that the cluster does not know. Their count starts again at each recovery.
+            unknown_runners: 0,
+            ..host
+        };
+        // A host in the state `Joined` has never connected, as far as the recovered state knows. Its runner list counts as
+        // missing too, because the lost log entries might have recorded a connection.
         if host.state == HostState::Joined { tx.put_host(host) } else { mark_unreachable(tx, host) }
     }
 }
@@ -248,7 +253,7 @@ mod tests {
         assert_eq!(lab.fence(a, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         lab.connect(a, "boot-a", 2, vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)]);
         assert_eq!(lab.fence(a, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
-        // The host confirms that its runners have deadlines, and that these are *normal*: not extended for maintenance.
+        // The host confirms that its runners have deadlines. *Normal* deadlines are not extended for maintenance.
         lab.confirm_normal_deadlines(a).unwrap();
         lab.fence(a, u64::MAX, &[runner]).unwrap();
     }

@@ -4,8 +4,8 @@
 //!
 //! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). Two special cases follow a restore from a backup:
 //!
-//! - When a backup is made, the cluster registers a *reserved* key and node id for the node that will be restored from it. The
-//!   restore adds that node to the restored cluster by creating a token and redeeming it for the reserved key.
+//! - A restored cluster starts with one new node. That node's key and id are *reserved*: they were registered in advance, when
+//!   the backup was made. To add the node, the restore creates a token and redeems it for the reserved key.
 //! - A *forgotten* host joined after the backup was made. When it tries to connect, the restored cluster creates a row for it
 //!   with the hash of its key, but does not register the key. The host is refused until it joins again.
 
@@ -173,7 +173,7 @@ impl RedeemToken {
             None => None,
         };
         if forgotten.is_none() {
-            check_below_limit("hosts", tx.state().present_host_count(), HOSTS_MAX)?;
+            check_below_limit("hosts", tx.state().registered_host_count(), HOSTS_MAX)?;
         }
         let name = match name {
             Some(name) => name,

@@ -35,7 +35,7 @@ impl CommandHandler for RegisterKey {
             let message = format!("the current key is not valid for {identity}");
             return Err(Rejected::new(Code::IdentityRemoved, message, "join again with a new token"));
         }
-        // The new key is already registered, for example because this command is a retry.
+        // The new key might already be registered, for example if this command is a retry. Then there is nothing to do.
         if tx.state().key(&self.new).is_some_and(is_valid_for_sender) {
             return Ok(Success::done(Reply::Done));
         }
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_two_newest_keys_are_valid() {
-        // `Lab` is a state machine for tests. The host is named "a" and has a capacity of 4. `as_host` sends a command from it.
+        // `Lab` is a state machine for tests. The host is named "a" and has a capacity of 4. `as_host` sends a command as that host.
         let mut lab = Lab::new();
         let host = lab.add_connected_host("a", 4);
         let first = lab.state.host(host).unwrap().spki;

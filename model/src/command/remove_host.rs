@@ -1,6 +1,6 @@
 //! The replicated command `RemoveHost`, which implements `stratavore hosts remove` (rule P18 in docs/protocol.md).
 //!
-//! A *runner* is a process that the cluster runs on a host, and an *epoch* is one start of a runner. A runner's policy says what
+//! A *runner* is a process that the cluster runs on a host, and an *epoch* is one run of a runner. A runner's policy says what
 //! happens when its host loses contact with the leader. A `keep` runner keeps running and is never replaced. A `stop` runner
 //! stops after a time called its *hold*. Once the hold has passed, the leader *fences* the runner: it declares the runner dead,
 //! so that the runner can start elsewhere.
@@ -55,8 +55,7 @@ impl CommandHandler for RemoveHost {
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
         let live_count = runners.iter().filter(|runner| runner.is_live()).count();
         let is_forgotten = tx.state().is_forgotten(&host);
-        // `unlisted` means that the host has not reported all its runners since the restore.
-        if is_forgotten && host.unlisted && !self.force {
+        if is_forgotten && host.is_runner_list_missing && !self.force {
             let message = format!(
                 "host {} has not reported its runners: it joined after the restored backup was made",
                 host.name
@@ -82,15 +81,15 @@ impl CommandHandler for RemoveHost {
         revoke_keys(tx, &Actor::Host(id));
         tx.emit_host_event(EventKind::HostRemoved, &host, "");
         // A *host epoch* is unrelated to a runner's epoch. It is one period during which the host is admitted to the cluster, and
-        // the removal ends the current period. The field `fenced` holds the host epoch that ended last. The leader must refer to
-        // that host epoch when it later fences the host's `stop` runners.
-        let last_host_epoch = host.host_epoch.or(host.fenced);
+        // the removal ends the current period. The leader must refer to the ended host epoch when it later fences the host's
+        // `stop` runners.
+        let last_host_epoch = host.host_epoch.or(host.ended_host_epoch);
         tx.put_host(HostRecord {
             state: HostState::Removed,
             host_epoch: None,
-            fenced: last_host_epoch,
+            ended_host_epoch: last_host_epoch,
             gateway: None, // The node that the host last connected to.
-            unlisted: false,
+            is_runner_list_missing: false,
             draining: false,
             since: tx.now(),
             ..host
@@ -105,17 +104,20 @@ impl CommandHandler for RemoveHost {
 /// Handles one runner of the removed host (rule P18). If the runner can be fenced, it is marked as lost and waits for the fence.
 /// Otherwise its epoch ends now.
 ///
-/// A runner whose epoch ends now might be queued for a restart. An example is a runner that asked for `stop`, but is treated as
-/// `keep` because its host cannot reliably kill it (rule P11). Every runner on a host has a hold, whatever its policy. If the
-/// host is connected, the restart is delayed by that hold, because the host can take that long to stop the runner. If the host is
-/// disconnected, no delay is added: the removal counts as the operator's assurance that nothing runs there.
+/// Whether a runner can be fenced depends on the policy in force, but whether it restarts depends on the policy that it asked for.
+/// So a runner whose epoch ends now might still be queued for a restart. An example is a runner that asked for `stop` and for
+/// restarts, on a host that cannot reliably kill it: there, the policy in force is `keep` (rule P11).
+///
+/// A connected host can take as long as the runner's hold to stop the runner, so the restart is delayed by that hold. (Even a
+/// `keep` runner has a value for its hold.) If the host is disconnected, no delay is added: the removal counts as the operator's
+/// assurance that nothing runs there.
 fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, is_disconnected: bool) {
     // Until the cluster is upgraded to version 6, it keeps the previous release's behaviour, so that all nodes decide alike.
     if !tx.state().is_version_at_least(VERSION_6) {
         return version_5::release_from_removed_host(tx, runner);
     }
-    // A runner also waits if the only evidence of its end is that its host has reported a reboot. That report might come from a
-    // clone of the machine, while the original still runs the runner (rule P8).
+    // Besides `stop` runners, a runner waits for the fence if the only evidence of its end is that its host has reported a
+    // reboot. That report might come from a clone of the machine, while the original still runs the runner (rule P8).
     let awaits_fence = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
         || awaits_reboot_confirmation(tx.state(), &runner);
     if runner.is_live() && awaits_fence {

@@ -18,8 +18,8 @@ use crate::tx::Tx;
 
 /// Removes a node: its keys stop working immediately, and its id is never reused.
 ///
-/// A node id can be *reserved* for the node that will restore a backup, and the backup then contains a key for that id. This
-/// command also accepts a reserved id, so that the key in a stolen backup can be revoked.
+/// Restoring a backup creates a new node. The cluster *reserves* an id for that node when the backup is made, and the backup
+/// contains a private key for that id. This command also accepts a reserved id, so that the key in a stolen backup can be revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveNode {
     pub node: NodeId,

@@ -14,7 +14,7 @@ use crate::state::State;
 use crate::tx::Tx;
 
 /// Removes a project together with its secrets, budgets and ended runners, so that a later project of the same name does not
-/// inherit them. A *runner* is one command that the cluster runs on a host, such as a coding agent.
+/// inherit them. A *runner* is one program that the cluster runs on a host, such as a coding agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveProject {
     pub project: ProjectName,
@@ -49,8 +49,8 @@ impl CommandHandler for RemoveProject {
         // (`tx.actor`), so these are the project's secrets.
         let secrets = state.secrets_of(holder_key(tx.actor, Some(project)));
         // Budgets are stored under a key called their *scope*. A project has two scopes: one for its ordinary budgets, and
-        // `file_scope` for the budget that comes from `max_tokens_per_day` in its configuration file.
-        let scopes = [format!("project:{project}"), crate::quota::file_scope(project.as_str())];
+        // one for the budget that comes from `max_tokens_per_day` in its configuration file.
+        let scopes = [format!("project:{project}"), crate::quota::project_file_scope(project.as_str())];
         let budgets = scopes.iter().flat_map(|scope| crate::spending::budgets(state, Some(scope)));
         let row_keys: Vec<_> = runner_keys
             .chain(secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())))
@@ -72,13 +72,16 @@ impl CommandHandler for RemoveProject {
 /// `settled` once it is proven that none of its processes is left.
 fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
     // After a restore from a backup, the cluster does not know what is running until each host has sent the list of its runners.
-    // If a user kills a runner before then, `marks.killed_in` records the cluster's *incarnation*, a number that each restore
-    // raises. The runner's row must be kept until all lists have arrived, so that a host that turns out to be running it can be
-    // told to stop it (rule P30 in docs/protocol.md).
+    // A runner that a user kills in the meantime might therefore turn out to be running on one of those hosts. The cluster needs
+    // the runner's row to tell that host to stop it, so the row must be kept until all lists have arrived (rule P30 in
+    // docs/protocol.md). For such a runner, `run_details.killed_in_incarnation` holds the cluster's *incarnation* (a number that
+    // each restore raises) at the time of the kill.
     let lists_are_missing = state.hosts_without_runner_list().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);
     if let Some(runner) = runners.find(|runner| {
-        runner.is_live() || !runner.settled || (lists_are_missing && runner.marks.killed_in.is_some())
+        runner.is_live()
+            || !runner.settled
+            || (lists_are_missing && runner.run_details.killed_in_incarnation.is_some())
     }) {
         let message = format!("runner {} has not ended, or its host has not confirmed the end", runner.name);
         return Err(Rejected::new(

@@ -21,7 +21,7 @@ impl CommandHandler for RemoveSchedule {
     // Schedules exist only from cluster version 6 on. The cluster version selects the features that are enabled.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    // A retry of a request must have the same hash as the first attempt (rule P25 in docs/protocol.md).
+    // The cluster compares this hash to tell a retry from a different request with the same request id (rule P25 in docs/protocol.md).
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash_payload::<Self>(&self.id)
     }

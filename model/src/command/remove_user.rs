@@ -38,8 +38,8 @@ impl CommandHandler for RemoveUser {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (user, actor) = (require_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
         tx.emit_event(EventKind::UserRemoved, &format!("user {}", user.name));
-        // Take away all roles. This fails if the user is the last admin. If the user is one of several admins, it also revokes
-        // the join tokens and API tokens that the user created.
+        // Take away all roles. `store_roles` fails if the user is the last admin. If the user is one of several admins,
+        // `store_roles` also revokes the join tokens and API tokens that the user created.
         store_roles(tx, user.clone(), Roles::default())?;
         tx.put(Row::User(UserRecord { removed: true, ..user }));
         let channels = tx.state().channels().filter(|channel| channel.owner == self.user);
@@ -47,7 +47,8 @@ impl CommandHandler for RemoveUser {
         channels.into_iter().for_each(|channel| tx.remove(channel));
         let keys: Vec<_> = tx.state().keys_of(&actor).cloned().collect();
         keys.into_iter().for_each(|key| tx.put(Row::Key(KeyRecord { removed: true, ..key })));
-        // The holder of a secret is a person or a project. `None` means no project, so only personal secrets are deleted.
+        // The holder of a secret is a person or a project. With `None` for the project, `holder_key` selects the user's personal
+        // secrets. The secrets of projects are kept.
         let secrets = tx.state().secrets_of(holder_key(&actor, None));
         let secrets: Vec<_> =
             secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();

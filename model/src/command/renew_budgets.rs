@@ -39,9 +39,8 @@ impl CommandHandler for RenewBudgets {
             if budget.spent > 0 {
                 Budget::emit_event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
             }
-            // A grant is a part of a budget that a host is allowed to spend without asking. Each budget stores the Raft log
-            // position at which its period began, and storing a new position invalidates the earlier grants. `tx.epoch()` is this
-            // command's log position.
+            // A grant is a part of a budget that a host is allowed to spend without asking. `reset_at` invalidates all existing
+            // grants by storing a new Raft log position in the budget. `tx.epoch()` is this command's log position.
             let log_position = tx.epoch();
             let renewed = Budget { window: self.window, ..budget.reset_at(log_position) };
             tx.put(Spending::Budget(renewed).into());

@@ -1,13 +1,13 @@
-//! The replicated command `Report` applies a host's observations of its *runners* (the commands that the cluster runs).
+//! The replicated command `Report` applies a host's observations of its *runners* (the programs that the cluster runs).
 //!
-//! An *epoch* is one start of a runner. A *shim* is the process that supervises one runner. A runner is *lost* while the cluster
+//! An *epoch* is one run of a runner. A *shim* is the process that supervises one runner. A runner is *lost* while the cluster
 //! cannot tell whether it runs. An ended runner is *settled* once it is proven that none of its processes is left. The leader
 //! *fences* a silent host by declaring its runners dead, so that they can start elsewhere. A *host epoch* lasts from when the
 //! cluster accepts a host's connection until the host reboots or is fenced.
 //!
 //! A host that seems to have rebooted might be a clone, with the original machine still running. Runners from before the reboot
-//! are therefore only marked as belonging to an earlier boot (`marks.boot`). They count as ended once the original has sent
-//! nothing for long enough.
+//! are therefore only marked as belonging to an earlier boot (`run_details.boot`). They count as ended once the original machine
+//! has been silent for long enough.
 //!
 //! The *cluster version* is raised once every node is upgraded. Version 6 fixed bugs in this command. At lower versions the old
 //! behaviour (partly in the module `version_5`) is kept, so that old and new nodes apply log entries alike.
@@ -24,8 +24,8 @@ use crate::lease::{hold_at_placement, policy_at_placement};
 use crate::lifecycle::{self, DECLARED_DEAD, EpochEnd, HOST_FENCED, HOST_REBOOTED, clear_lost, end_epoch};
 use crate::limits::truncate_text;
 use crate::reply::{Code, ObservedKey, Rejected, Reply};
-use crate::restart::LastStart;
-use crate::runner::{Exit, LostReason, Marks, RunnerRecord, RunnerState};
+use crate::restart::PastStart;
+use crate::runner::{Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
 use crate::time::Millis;
 use crate::tx::Tx;
 
@@ -47,8 +47,8 @@ pub struct Observation {
     pub exit: Option<Exit>,
     pub reason: String,
     pub started_at: Option<Millis>,
-    /// The mechanism by which the host kills the runner's whole process tree. It is unrelated to the leader's fencing of a host.
-    pub fence: KillMechanism,
+    /// The mechanism by which the host kills the runner's whole process tree.
+    pub kill_mechanism: KillMechanism,
 }
 
 /// What one host has observed since its last report.
@@ -121,7 +121,7 @@ pub(super) fn require_member_host(tx: &Tx<'_>, id: HostId) -> Result<HostRecord,
 pub(super) enum ObserveResult {
     /// The observation was applied, or is stale and no longer needed.
     Acknowledge,
-    /// The observation is of a runner that has not ended and that the cluster does not know (rule P14 in docs/protocol.md).
+    /// Do not acknowledge: the cluster does not know the runner, and the runner has not ended (rule P14 in docs/protocol.md).
     UnknownRunner,
 }
 
@@ -157,7 +157,7 @@ pub(super) fn apply_observation(tx: &mut Tx<'_>, host: HostId, observation: &Obs
         return ObserveResult::Acknowledge;
     }
     let mut runner = clear_lost_mark(tx, host, runner, observation);
-    // Until the shim reports, all observations have revision 0, so those are applied although their revision is not higher.
+    // Until the shim reports, the revision stays at 0. An equal revision therefore counts as newer if it is 0.
     if observation.rev > runner.rev || runner.rev == 0 {
         runner.lost = runner.lost.filter(|_| !has_ended);
         apply_to_live_runner(tx, runner, observation);
@@ -186,11 +186,11 @@ fn clear_lost_mark(
     }
     // A running process shows that the runner's machine has not rebooted, so the mark of an earlier boot is removed (rule P8).
     let has_process = observation.rev > 0 && !observation.state.is_ended();
-    let boot = runner.marks.boot.filter(|_| !has_process);
-    let found = RunnerRecord { marks: Marks { boot, ..runner.marks }, ..runner };
+    let boot = runner.run_details.boot.filter(|_| !has_process);
+    let found = RunnerRecord { run_details: RunDetails { boot, ..runner.run_details }, ..runner };
     clear_lost(tx, found.clone());
     let found = RunnerRecord { lost: None, ..found };
-    if boot != runner.marks.boot {
+    if boot != runner.run_details.boot {
         tx.put_runner(found.clone());
     }
     found
@@ -206,17 +206,17 @@ fn is_only_due_to_reboot(
     let exit_reason = observation.exit.as_ref().map(|exit| exit.reason.as_str());
     let has_reason = |reason: &str| observation.reason == reason || exit_reason == Some(reason);
     if tx.state().is_version_at_least(VERSION_6) {
-        return runner.marks.boot.is_some()
+        return runner.run_details.boot.is_some()
             && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(has_reason);
     }
     let reboot = tx.state().host(host).and_then(|host| host.rebooted);
     has_reason(HOST_REBOOTED) && reboot.is_some_and(|reboot| observation.epoch < reboot.at)
 }
 
-/// The reason that a host reports for a runner that it was told to remove. An apparent reboot makes the cluster give that order.
+/// The reason that a host reports for a runner that the cluster told it to remove, such as a runner from before an apparent reboot.
 const NOT_WANTED: &str = "not_wanted";
 
-/// The reason that a host reports if it cannot find a runner's shim. A clone does so, as it has none of the original's processes.
+/// The reason that a host reports if it cannot find a runner's shim. A clone reports it, as it has none of the original's processes.
 const SHIM_LOST: &str = "shim_lost";
 
 /// Settles a runner that has already ended, or records which of its processes are left (rule P15).
@@ -240,12 +240,12 @@ fn apply_to_ended_runner(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Ob
 }
 
 /// Handles a late report of how an epoch really ended. The cluster had assumed that the runner died with its host, and had queued
-/// it for a restart. If the runner is still queued, the real end replaces the assumed end. Nothing changes if the real end also
-/// calls for a restart and left no processes, because the queued restart is then correct.
+/// it for a restart. If the runner is still queued, the reported end replaces the assumed one, unless the queued restart is correct
+/// anyway: the runner left no processes behind, and would also be restarted after the reported end.
 fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
     let is_requeued = runner.state == RunnerState::Pending
         && runner.retry.as_ref().is_some_and(|retry| retry.involuntary_restarts > 0);
-    let is_assumed_end = |last: &&LastStart| {
+    let is_assumed_end = |last: &&PastStart| {
         let assumed = [HOST_FENCED, HOST_REBOOTED, DECLARED_DEAD].contains(&last.exit.reason.as_str());
         assumed && last.host == host && last.epoch == observation.epoch
     };
@@ -296,8 +296,8 @@ fn apply_to_live_runner(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: 
     if observation.pid != 0 {
         runner.pid = observation.pid;
     }
-    if observation.fence != KillMechanism::Unknown {
-        runner.fence = observation.fence;
+    if observation.kill_mechanism != KillMechanism::Unknown {
+        runner.kill_mechanism = observation.kill_mechanism;
     }
     let is_version_6 = tx.state().is_version_at_least(VERSION_6);
     let started_at = observation
@@ -312,8 +312,8 @@ fn apply_to_live_runner(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: 
     if to.is_ended() {
         let reported_end = extract_end(observation);
         if has_just_started && is_version_6 {
-            // Let `end_epoch` see that the runner ran. This matters if the reported reason is a failure of the host, because some
-            // runners (those launched with `--on-disconnect keep`) are then restarted only if they never ran.
+            // `end_epoch` must see that the runner ran. After a failure of the host, a runner that was launched with
+            // `--on-disconnect keep` is restarted only if it never ran.
             runner.state = RunnerState::Running;
         }
         return if is_version_6 {

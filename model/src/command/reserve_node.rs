@@ -1,6 +1,6 @@
 //! The replicated command `ReserveNode`, which `stratavore cluster snapshot` sends when it makes a backup. It reserves a node id
-//! and a public key for the node that will be restored from that backup (rules P18 and P30 in docs/protocol.md). A key is
-//! identified by the hash of its SubjectPublicKeyInfo (`spki`).
+//! and a public key for a future node: the *restored node*, which is created when someone restores that backup (rules P18 and P30
+//! in docs/protocol.md). A key is identified by the hash of its SubjectPublicKeyInfo (`spki`).
 
 use std::sync::Arc;
 
@@ -22,9 +22,9 @@ pub const RESERVED_MAX: usize = 32;
 
 /// Registers a public key under the next node id. The private key is stored only in the backup.
 ///
-/// Host agents accept only nodes with registered keys (rule P18), so they must know the restored node's key in advance. A
-/// certificate from the cluster's certificate authority is not enough: a removed node still knows the authority's private key,
-/// and could issue itself a certificate.
+/// Host agents accept only nodes with registered keys (rule P18), so they must know the restored node's key in advance. They
+/// cannot rely on a certificate from the cluster's certificate authority instead: a removed node still knows the authority's
+/// private key, and could issue itself a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReserveNode {
     pub spki: SpkiHash,

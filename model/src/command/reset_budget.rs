@@ -16,7 +16,7 @@ use crate::tx::Tx;
 /// Resets the spending of a scope's budgets, or removes the budgets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetBudget {
-    /// Selects the budgets by whose spending they count, such as `global` or `project:NAME`.
+    /// Selects the budgets of this scope. A scope, such as `global` or `project:NAME`, says whose spending a budget counts.
     pub scope: String,
     /// Selects the budgets of this period. `None` selects all periods.
     pub period: Option<Period>,

@@ -4,7 +4,7 @@
 //! this command can set it back. Its `ClockRecord` holds three times:
 //!
 //! - `now` is cluster time itself.
-//! - `age` is a second clock, which decides when data is old enough to be deleted. It follows `now` at a limited speed.
+//! - `retention_now` is a second clock, which decides when data is old enough to be deleted. It follows `now` at a limited speed.
 //! - `dedup_floor` protects against applying a retried request twice. Every request id contains its creation time. An id created
 //!   before the floor is refused, because the cluster might no longer remember whether it has applied that request.
 //!
@@ -35,8 +35,9 @@ pub struct ResetClock {
 }
 
 impl ResetClock {
-    /// A special value of `to` that stands for the leader's timestamp on this Raft entry (rule P4). A real time would differ
-    /// between attempts. This value does not, so a retry is recognised as the same request (rule P25).
+    /// A special value of `to` that stands for the leader's timestamp on this Raft entry (rule P4). An actual timestamp in `to`
+    /// would differ between a request and its retry. This value stays the same, so a retry is recognised as the same request
+    /// (rule P25).
     pub const LEADER_TIME: Millis = Millis(0);
 }
 
@@ -65,17 +66,18 @@ impl CommandHandler for ResetClock {
         if to >= clock.now {
             let message =
                 "the cluster's time is not ahead of its nodes' clocks, so there is nothing to lower";
-            return Err(Rejected::bad_argument("to", message, "time that is behind moves forward by itself"));
+            let advice = "no action is needed: if the cluster's time is behind, it catches up automatically";
+            return Err(Rejected::bad_argument("to", message, advice));
         }
         let reason = format!("the cluster's time was lowered from {} to {to}", clock.now);
-        // The floor must come down to the new time, or every new request id would be refused. A lower floor is unsafe: the
-        // wrong time might have made the cluster forget earlier requests, and a retry of one would be applied again (rule P25).
-        // Cluster versions before 6 keep their old, unsafe behaviour. They subtract `DEDUP_KEPT_MS`, the time for which requests
-        // are remembered.
+        // `dedup_floor` must come down to the new time, or every new request id would be refused. Lowering it further is unsafe:
+        // the wrong time might have made the cluster forget earlier requests, and a retry of such a request would be applied
+        // again (rule P25). Cluster versions before 6 keep their old, unsafe behaviour. They lower it by a further
+        // `DEDUP_KEPT_MS`, the time for which requests are remembered.
         let new_floor = if is_version_6_or_later { to } else { to.minus(DEDUP_KEPT_MS) };
         tx.put_clock(ClockRecord {
             now: to,
-            age: clock.age.min(to),
+            retention_now: clock.retention_now.min(to),
             dedup_floor: clock.dedup_floor.min(new_floor),
         });
         end_maintenance(tx, to);

@@ -86,7 +86,7 @@ impl CommandHandler for Restart {
 const REQUESTED_BY_USER: &str = "asked for";
 
 /// Ends the back-off of a pending runner, if it has one. `runner` is the new record, in which the caller has already cleared the
-/// back-off. So only the old record in the state shows whether there was one.
+/// back-off. So this function looks at the old record in the state to see whether the runner had a back-off.
 fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let is_backing_off =
         |runner: &RunnerRecord| runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
@@ -102,8 +102,8 @@ fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// Refuses a runner whose command line is unknown. That is the case if the cluster has no record of the launch, and learned of
 /// the runner only from its host's report (rule P14 in docs/protocol.md).
 ///
-/// The check is skipped below cluster version 6. Such a cluster can still have nodes of an older release, which lack the check,
-/// and all nodes must get the same result.
+/// All nodes must get the same result, but older releases lack this check. It is therefore skipped below cluster version 6,
+/// where some nodes might still run such a release.
 fn check_command_line_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
     if !runner.is_command_unknown() || !tx.state().is_version_at_least(VERSION_6) {
         return Ok(());

@@ -55,7 +55,6 @@ impl CommandHandler for RevokeBearer {
         };
         // Revoking a bearer twice is not an error.
         if record.removed {
-            // Despite its name, `with_token_or_device_id` also takes the id of a device or of a one-time link.
             return Ok(Success::with_token_or_device_id(id));
         }
         if let (BearerKind::Token, Actor::User(user)) = (bearer.kind, &record.identity) {

@@ -78,23 +78,25 @@ impl CommandHandler for SetBudget {
             amount: self.amount,
             action: self.action.or_else(|| existing.map(|existing| existing.action)).unwrap_or(Action::Park),
             time_zone: self.time_zone.clone(),
-            // An ongoing window is kept, because hosts have grants that last until its end. A new time zone therefore applies
-            // from the next window on.
+            // An ongoing window is kept, because hosts have grants that last until the window ends. A new time zone therefore
+            // applies only from the next window on.
             window: ongoing.map_or(self.window, |ongoing| ongoing.window),
             // The Raft log position at which the window began; `tx.epoch()` is the position of this command. Grants that were
             // issued before that position are invalid.
             opened: ongoing.map_or_else(|| tx.epoch(), |ongoing| ongoing.opened),
             spent: ongoing.map_or_else(|| self.billed_in_window(state), |ongoing| ongoing.spent),
             granted: ongoing.map_or(0, |ongoing| ongoing.granted),
-            // The cost of the largest model request that has had to wait for hosts to give back unused grants.
+            // `wanted` is the cost of the largest model request that has had to wait because the rest of the budget was granted
+            // to other sessions. Setting the budget resets it.
             wanted: 0,
-            // The highest percentage of the amount for which a warning was emitted. Raising the amount resets it.
+            // `warned` is the highest percentage of `amount` for which a warning was emitted. Raising `amount` resets `warned`.
             warned: ongoing
                 .filter(|ongoing| ongoing.amount >= self.amount)
                 .map_or(0, |ongoing| ongoing.warned),
         };
         Budget::emit_event(&self.scope, tx, EventKind::BudgetSet, &budget.to_string());
-        // A budget also emits an event when it refuses a model request, but no request is involved here.
+        // Emit the warnings that the spending so far calls for. A refused model request would cause a warning too, but this
+        // command refuses none.
         let request_refused = false;
         for (kind, reason) in budget.take_due_warnings(request_refused) {
             Budget::emit_event(&self.scope, tx, kind, &reason);

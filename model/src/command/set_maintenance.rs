@@ -1,9 +1,9 @@
 //! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md).
 //!
-//! *Maintenance* is an announced absence of the Raft nodes, during which leases and holds are extended ("widened" in field
-//! names). A host's *lease* is how long the host counts as present; the leader renews it with *grants*. The *hold* of a runner (a
-//! program on a host) is how long the runner is allowed to keep running while its host has no contact with the leader. A *fence*
-//! is the leader's declaration that the runners on a silent host are dead, which allows them to start elsewhere.
+//! *Maintenance* is an announced absence of the Raft nodes, during which leases and holds are extended. A host's *lease* is how
+//! long the host counts as present; the leader renews it with *grants*. The *hold* of a runner (a program on a host) is how long
+//! the runner is allowed to keep running while its host has no contact with the leader. A *fence* is the leader's declaration
+//! that the runners on a silent host are dead, which allows them to start elsewhere.
 //!
 //! From each grant, a host computes the *deadlines* by which it must have stopped its runners. A *host epoch* begins when the
 //! cluster admits a host that connects, and lasts until the host is fenced or connects after a reboot. Only a host that has a
@@ -67,11 +67,11 @@ impl CommandHandler for SetMaintenance {
         }
         let maintenance = match self.for_ms {
             0 => cluster.maintenance.map(|current| current.ending_no_later_than(now)),
-            // Every lease and hold is extended by the length of the maintenance. `at` is the Raft index of this command.
+            // Every lease and hold is extended by the length of the maintenance.
             extension_ms => Some(Maintenance {
                 until: now.plus(extension_ms),
-                hold_ms: extension_ms,
-                at: tx.position.index,
+                extension_ms,
+                begun_at_index: tx.position.index,
                 automatic,
             }),
         };
@@ -83,8 +83,9 @@ impl CommandHandler for SetMaintenance {
 }
 
 /// Records the extension in the row (the `HostRecord`) of each host that can get extended grants from now on. A row keeps the
-/// largest extension until the host confirms that its deadlines are back to normal. The command `LeaseBounded` records that.
-fn extend_all_leases(tx: &mut Tx<'_>, widen_ms: u64) {
+/// largest extension until the host confirms that its deadlines are back to normal. The command `MarkLeaseBounded` then clears
+/// the extension.
+fn extend_all_leases(tx: &mut Tx<'_>, extension_ms: u64) {
     // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Older
     // releases did not skip such a host. All nodes must compute the same state, so the skipping starts only at cluster version 6.
     let is_at_least_version_6 = tx.state().is_version_at_least(VERSION_6);
@@ -92,11 +93,11 @@ fn extend_all_leases(tx: &mut Tx<'_>, widen_ms: u64) {
         host.state == HostState::Ready || (!is_at_least_version_6 && host.state != HostState::Removed)
     };
     let needs_extension = |host: &&HostRecord| {
-        host.host_epoch.is_some() && can_get_grants(host) && host.lease.widened_ms < widen_ms
+        host.host_epoch.is_some() && can_get_grants(host) && host.lease.max_extension_ms < extension_ms
     };
     let hosts: Vec<_> = tx.state().hosts().filter(needs_extension).cloned().collect();
     for host in hosts {
-        tx.put_host(HostRecord { lease: HostLease { widened_ms: widen_ms, ..host.lease }, ..host });
+        tx.put_host(HostRecord { lease: HostLease { max_extension_ms: extension_ms, ..host.lease }, ..host });
     }
 }
 
@@ -110,13 +111,13 @@ mod tests {
 
     const MINUTE: u64 = 60_000;
 
-    // Values for `running` in `Lab::place_runner(host, policy, running)`: whether the runner is known to be running. `policy`
-    // says what happens to the runner when its host loses contact: `Stop` after the hold, or `Keep` running.
+    // In `Lab::place_runner(host, policy, running)`, `policy` says what the runner does when its host loses contact: `Stop` after
+    // the hold, or `Keep` running. `running` says whether the runner is known to be running, and is one of these two constants.
     const RUNNING: bool = true;
     const STARTING: bool = false;
 
     #[test]
-    fn p13_a_fence_honours_the_widest_lease_that_a_host_may_still_hold() {
+    fn p13_a_fence_waits_for_the_longest_lease_that_a_host_might_still_have() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
@@ -124,23 +125,24 @@ mod tests {
         let (runner, _) = lab.place_runner(a, Stop, RUNNING);
         let (starting, _) = lab.place_runner(a, Keep, STARTING);
         lab.set_maintenance(20 * MINUTE).unwrap();
-        assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 20 * MINUTE);
-        // The host has been silent for a normal hold or a normal lease. With the extension, that is too short for a fence.
+        assert_eq!(grant_terms(&lab.state, a).unwrap().extension_ms, 20 * MINUTE);
+        // The second argument of `fence` is how long the host has been silent. Without maintenance, these silences would be long
+        // enough: `runner` would have outlived its hold, and `starting` the lease. Now the hold and the lease are both extended.
         assert!(lab.fence(a, HOLD_EXPIRED_MS, &[runner]).is_err());
         assert!(lab.fence(a, WAIT_FOR_LEASE_MS, &[starting]).is_err());
-        // Once the maintenance has expired, new grants are not extended, and they ask the host to shorten its deadlines. A
-        // fence still needs the longer silence until the host confirms that it has done so.
+        // Once the maintenance has expired, new grants are not extended, and they ask the host to shorten its deadlines. Until
+        // the host confirms the shorter deadlines, a fence must still wait for the extended hold.
         lab.advance_clock(21 * MINUTE);
         // The cluster's time advances only when a command is applied. Which command does not matter.
         lab.cordon("b", true).unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
-        assert_eq!((terms.widen_ms, terms.must_shorten_deadlines), (0, true));
+        assert_eq!((terms.extension_ms, terms.must_shorten_deadlines), (0, true));
         assert!(lab.fence(a, HOLD_EXPIRED_MS, &[runner]).is_err());
         lab.confirm_normal_deadlines(a).unwrap();
-        assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 0);
+        assert_eq!(lab.state.host(a).unwrap().lease.max_extension_ms, 0);
         lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
         // The other host has not confirmed normal deadlines, so its row keeps the extension.
-        assert_eq!(lab.state.host(b).unwrap().lease.widened_ms, 20 * MINUTE);
+        assert_eq!(lab.state.host(b).unwrap().lease.max_extension_ms, 20 * MINUTE);
     }
 
     #[test]
@@ -155,9 +157,9 @@ mod tests {
         assert_eq!(coverable_runners(&lab.state, a)[0].hold_ms, 20 * MINUTE + 120_000);
         // The host reconnects after a reboot. Its new host epoch gets the extension too.
         lab.connect(a, "boot-a2", 2, vec![]);
-        assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 20 * MINUTE);
+        assert_eq!(lab.state.host(a).unwrap().lease.max_extension_ms, 20 * MINUTE);
         lab.set_maintenance(0).unwrap();
-        assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 0);
+        assert_eq!(grant_terms(&lab.state, a).unwrap().extension_ms, 0);
         assert!(grant_terms(&lab.state, a).unwrap().must_shorten_deadlines);
     }
 
@@ -173,11 +175,11 @@ mod tests {
         lab.apply_as_admin(Command::ResetClock(crate::command::ResetClock { to: maintenance_start }))
             .unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
-        assert_eq!((terms.widen_ms, terms.must_shorten_deadlines), (0, false));
+        assert_eq!((terms.extension_ms, terms.must_shorten_deadlines), (0, false));
         lab.now = maintenance_start;
         let b = lab.state.host_named(&"b".parse().unwrap()).unwrap().id;
         assert_eq!(
-            grant_terms(&lab.state, b).unwrap().widen_ms,
+            grant_terms(&lab.state, b).unwrap().extension_ms,
             0,
             "a host whose row still has the extension gets no extended grant either"
         );
@@ -190,14 +192,17 @@ mod tests {
         let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
         lab.set_maintenance(MINUTE).unwrap();
         lab.advance_clock(10 * MINUTE);
-        // `maintenance: 0` says that the confirmation was made before any maintenance was set. The error code `Fenced` means here
-        // that the confirmation is outdated.
-        let outdated_confirmation =
-            Command::LeaseBounded(crate::command::LeaseBounded { host: a, host_epoch, maintenance: 0 });
+        // The command records that the host has confirmed normal deadlines. `maintenance: 0` says that the host did so before any
+        // maintenance was set. The error code `Fenced` means here that the confirmation is outdated.
+        let outdated_confirmation = Command::MarkLeaseBounded(crate::command::MarkLeaseBounded {
+            host: a,
+            host_epoch,
+            maintenance: 0,
+        });
         assert_eq!(lab.apply_as_system(outdated_confirmation).unwrap_err().code, Code::Fenced);
-        assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, MINUTE);
+        assert_eq!(lab.state.host(a).unwrap().lease.max_extension_ms, MINUTE);
         lab.confirm_normal_deadlines(a).unwrap();
-        assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 0);
+        assert_eq!(lab.state.host(a).unwrap().lease.max_extension_ms, 0);
     }
 
     fn maintenance_command(for_ms: u64) -> Command {

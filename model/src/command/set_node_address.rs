@@ -53,8 +53,9 @@ impl CommandHandler for SetNodeAddress {
 }
 
 impl SetNodeAddress {
-    /// Refuses a loopback address if another node has a remote address. Nodes can therefore switch from loopback to remote
-    /// addresses one at a time, but cannot switch back (rule P21).
+    /// Refuses a loopback address if another node has a remote address, because that node could not connect to this one. A
+    /// remote address is always accepted. Nodes can therefore switch from loopback to remote addresses one at a time, but cannot
+    /// switch back (rule P21).
     fn check_reachable_by_peers(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let remote_node = find_node_with_other_reach(tx, Reach::Loopback, Some(self.node));
         let Some(other) = remote_node.filter(|_| Reach::of(&self.addresses) == Reach::Loopback) else {

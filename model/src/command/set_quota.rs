@@ -31,7 +31,7 @@ pub struct SetQuota {
 impl CommandHandler for SetQuota {
     const NAME: &'static str = "set_quota";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The backlog consists of the events that still await export to Postgres or RabbitMQ.
+    // This command is refused while the backlog (the events that still await export to Postgres or RabbitMQ) is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     // The hash is used to check that a retried request has the same content as the original.

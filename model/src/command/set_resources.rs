@@ -1,6 +1,6 @@
 //! The replicated command `SetResources`, which implements `stratavore hosts resources` and `stratavore cluster resources`. A
 //! *countable resource* is something with a name and a limited amount, such as GPUs or licences. Runners, the programs that the
-//! cluster runs on its hosts, reserve units of it.
+//! cluster runs on its hosts, reserve units of such resources.
 
 use serde::Serialize;
 

@@ -14,8 +14,8 @@ use crate::row::RowKey;
 use crate::secret::{SecretRecord, holder_key};
 use crate::tx::Tx;
 
-/// The maximum total size of the names and values of one holder's secrets. There is a limit because they are all sent to the host
-/// whenever a runner starts.
+/// The maximum total size of the names and values of one holder's secrets. There is a limit because all these secrets are sent to
+/// a runner's host whenever the runner starts.
 const BYTES_MAX: usize = 32 * 1024;
 
 /// Sets or removes a secret of the caller, or of a project.

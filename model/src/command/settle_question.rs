@@ -2,8 +2,8 @@
 //! coding agent, such as Claude Code, for a permission, a choice or the approval of a plan.
 //!
 //! A question can be answered in two ways: through the cluster, which passes the answer on to the host, or directly at the coding
-//! agent's terminal. The coding agent accepts the first answer that reaches it, so only its host can report which answer was
-//! accepted (rule S7 in docs/protocol.md).
+//! agent's terminal. The coding agent accepts the first answer that reaches it, so only the coding agent's host can report which
+//! answer was accepted (rule S7 in docs/protocol.md).
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -73,11 +73,11 @@ impl SettleQuestion {
             }
             _ => false,
         };
-        // An empty reason for closing means that an answer was accepted.
         match question.closed.as_ref().map(|closed| closed.at) {
+            // The last argument is the reason for closing. An empty reason means that an answer was accepted.
             None => close_question(tx, question, if is_answer_accepted { "" } else { WITHDRAWN }),
-            // The coding agent's exit was reported before this outcome, and has already closed the question. That happens when
-            // the coding agent runs only briefly. Change the reason, to record that the answer was accepted.
+            // The question is already closed, because the coding agent's exit was reported before this outcome. That happens
+            // when the coding agent runs only briefly. Clear the reason, to record that the answer was accepted.
             Some(closed_at) if is_answer_accepted => {
                 question.closed = Some(Closed { because: String::new(), at: closed_at });
                 tx.put(question.into());

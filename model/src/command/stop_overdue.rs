@@ -1,5 +1,5 @@
 //! The replicated command `StopOverdue` enforces `stratavore launch --max-runtime`. The Raft leader proposes it when a runner (a
-//! command that the cluster runs) has reached its maximum run time.
+//! program that the cluster runs) has reached its maximum run time.
 
 use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success, VERSION_6};
 use crate::lifecycle::{AfterStop, ask_to_stop};
@@ -17,14 +17,14 @@ impl CommandHandler for StopOverdue {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // Stop only a limited number of runners, so that one Raft entry is quick to apply. The number is borrowed from the
-        // command that assigns runners to hosts, hence the name `PLACEMENTS_MAX`.
+        // Stop only a limited number of runners, so that one Raft entry is quick to apply. This reuses `PLACEMENTS_MAX`, the
+        // limit on how many runners one entry can assign to hosts.
         let overdue =
             tx.state().overdue(tx.now()).take(PLACEMENTS_MAX).filter_map(|id| tx.state().runner(id));
         let force = false;
         for mut runner in overdue.cloned().collect::<Vec<_>>() {
             // Record why the runner is stopped, so that its exit is reported as caused by the time limit.
-            runner.marks.overdue = true;
+            runner.run_details.overdue = true;
             ask_to_stop(tx, runner, force, AfterStop::End);
         }
         Ok(Success::done(Reply::Done))

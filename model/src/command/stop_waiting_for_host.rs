@@ -29,7 +29,7 @@ pub struct StopWaitingForHost {
 }
 
 impl CommandHandler for StopWaitingForHost {
-    // "Forgo" means that the cluster does without the host's list of runners.
+    // The cluster forgoes (does without) the host's list of runners.
     const NAME: &'static str = "forgo_list";
     const ALLOWED_SENDERS: Senders = Senders::System;
     // The command is the leader's own decision, so it is valid only in the Raft term in which it was made.
@@ -37,8 +37,8 @@ impl CommandHandler for StopWaitingForHost {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = require_member_host(tx, self.host)?;
-        // After a recovery, `unlisted` is true until the host has sent its list or the wait has ended.
-        if !host.unlisted {
+        // There is nothing to do if the host has sent its list, or if the wait has already ended.
+        if !host.is_runner_list_missing {
             return Ok(Success::done(Reply::Host(self.host)));
         }
         // Below, `NotCoverable` means that the cluster cannot be sure that the host's runners have stopped.
@@ -55,27 +55,26 @@ impl CommandHandler for StopWaitingForHost {
             return Err(Rejected::new(Code::NotCoverable, message, "the leader keeps waiting"));
         }
         tx.emit_host_event(EventKind::HostWaitEnded, &host, "");
-        tx.put_host(HostRecord { unlisted: false, ..host });
+        tx.put_host(HostRecord { is_runner_list_missing: false, ..host });
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
-/// Returns the reason why the host might have a runner that never stops by itself, or `None` if it cannot have one. With such a
-/// runner, no wait is long enough and the list is required (rule P30).
+/// Waiting cannot replace the host's list if the host might have a runner that outlasts the wait (rule P30). Returns the reason why
+/// the host might have such a runner, or `None` if it cannot have one.
 fn why_list_is_required(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> {
-    // A host's lease is how long it counts as present after its last sign of life. A cluster's only host has an
-    // unbounded lease. With such a lease, holds are not enforced.
+    // A host's lease is how long it counts as present after its last sign of life. If the cluster has just one host, the lease
+    // is unbounded, and holds are not enforced.
     if host.lease.bound != LeaseBound::Bounded {
         return Some("its lease is unbounded");
     }
     // Cluster maintenance extends the lease and the holds, so a runner could outlast the usual longest hold.
-    if host.lease.widened_ms > 0 {
+    if host.lease.max_extension_ms > 0 {
         return Some("its lease was extended for maintenance");
     }
-    // `fence` is the mechanism with which the host kills runners.
-    if !host.fence.is_strong() {
-        // The host has no reliable way to kill all processes of a runner, so it treats every runner as `keep` (rule P11). That
-        // includes runners that only the lost log entries assigned to it.
+    if !host.kill_mechanism.is_strong() {
+        // The host has no reliable way to kill all processes of a runner, so it treats every runner as `keep` (rule P11). The
+        // recovered state might show no runner on the host, but a lost log entry might have started one there.
         return Some("it treats every runner as `keep`");
     }
     let is_keep = |on_disconnect| on_disconnect == OnDisconnect::Keep;
@@ -83,7 +82,7 @@ fn why_list_is_required(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> 
         return Some("it had `keep` runners");
     }
     // The recovered state can contain `keep` runners that are on no host. A lost log entry might have started one of them on this
-    // host. That is only possible if the runner was queued before the recovery, whose log index is `raised_at_index`.
+    // host. That is only possible if the runner was queued before the recovery. `raised_at_index` is the recovery's log index.
     let recovery_index = tx.state().cluster().map_or(0, |cluster| cluster.raised_at_index);
     let might_have_keep_runner = tx.state().runners().any(|runner| {
         is_keep(runner.spec.on_disconnect)
@@ -104,8 +103,8 @@ mod tests {
     /// The shortest wait that the command accepts: the default longest hold, plus 1 % for clock drift.
     const REQUIRED_WAIT_MS: u64 = 606_000;
 
-    /// Returns a simulated cluster just after a recovery, its two hosts, and a runner that has this policy and runs on the
-    /// first host.
+    /// Simulates a cluster just after a recovery. Returns the cluster, its two hosts, and a runner that has `policy` and runs on
+    /// the first host.
     fn recovered_cluster(policy: OnDisconnect) -> (Lab, HostId, HostId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
@@ -143,7 +142,7 @@ mod tests {
         let mut lab = Lab::new();
         let (a, b) = lab.two_hosts(4);
         let mut connect = lab.connect_command(a, "boot-a", 2, None, vec![]);
-        connect.facts.fence = crate::KillMechanism::Weak;
+        connect.facts.kill_mechanism = crate::KillMechanism::Weak;
         lab.as_host(a, Command::HostConnect(connect)).unwrap();
         record_recovery(&mut lab);
         assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
@@ -168,7 +167,7 @@ mod tests {
     #[test]
     fn p30_no_wait_is_long_enough_if_the_lease_is_unbounded_or_extended() {
         let mut lab = Lab::new();
-        // A cluster's only host has an unbounded lease.
+        // This cluster has just one host, so the host's lease is unbounded.
         let host = lab.add_connected_host("a", 4);
         record_recovery(&mut lab);
         assert_eq!(stop_waiting(&mut lab, host, u64::MAX).unwrap_err().code, Code::NotCoverable);

@@ -1,5 +1,5 @@
-//! The replicated command `TaintHost`, which implements `stratavore hosts taint`. A taint is a tag that reserves a host: a runner
-//! (a command that the cluster runs) is placed on that host only if it was launched with the option to tolerate the tag.
+//! The replicated command `TaintHost`, which implements `stratavore hosts taint`. A taint is a tag that reserves a host. The
+//! host then takes only the runners (commands that the cluster runs) that were launched with `--tolerate` for that tag.
 
 use serde::Serialize;
 

@@ -1,17 +1,17 @@
 //! The replicated command `Trim` deletes old data, so that the replicated state does not grow without limit (rules P25, P26 in
 //! docs/protocol.md). It deletes:
 //!
-//! - *Settled runners*. A runner is one command that the cluster runs on a host. It is settled once it has ended and its
+//! - *Settled runners*. A runner is one program that the cluster runs on a host. It is settled once it has ended and its
 //!   processes are proven to be gone.
 //! - Join tokens that are used, revoked or expired.
 //! - Removed hosts.
 //! - Events. They are deleted in *segments*, which are runs of consecutive events.
 //! - *Dedup rows*. Each holds a recent request id and its reply, so that a retried request takes effect only once. A request id
-//!   contains its creation time. Ids that are older than the *dedup floor* are refused, because their rows might have been
-//!   deleted.
+//!   contains its creation time. The cluster refuses an id that was created before a time called the *dedup floor*, because the
+//!   id's row might have been deleted.
 //!
-//! Ages are measured on the *trim clock* (`ClockRecord::age`). It follows the timestamps of the Raft log entries, but at a
-//! limited speed, so that a leader with a wrong clock cannot make everything old at once.
+//! Ages are measured on the *trim clock* (`ClockRecord::retention_now`). It follows the timestamps of the Raft log entries, but
+//! at a limited speed, so that a leader with a wrong clock cannot make everything old at once.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub struct Trim {
 /// The most rows of each kind that one trim removes. This keeps the database write small; later trims remove the rest.
 const ROWS_PER_TRIM_MAX: usize = 10_000;
 
-/// Number of rows over a limit that justifies an extra trim.
+/// An extra trim is due once the dedup rows or the settled runners exceed their limit by this many.
 const SURPLUS_FOR_EXTRA_TRIM: usize = 1000;
 
 /// How long a settled runner is kept, counted from the time at which it ended.
@@ -69,11 +69,10 @@ impl Trim {
     /// far too many of them. These extra trims enforce the limits even under heavy load.
     #[must_use]
     pub fn is_due(state: &State) -> bool {
-        let trim_clock = state.clock().age;
-        // `time_for_trimming` is the time from which a row's age is counted.
+        let trim_clock = state.clock().retention_now;
         let has_old_dedup_row = state
             .oldest_dedup_row()
-            .is_some_and(|row| row.time_for_trimming() < trim_clock.minus(DEDUP_KEPT_MS));
+            .is_some_and(|row| row.retention_start() < trim_clock.minus(DEDUP_KEPT_MS));
         let oldest_settled =
             state.settled_runners().next().filter(|(ended_at, _)| is_exported(state, *ended_at));
         let has_surplus_runners = oldest_settled.is_some_and(|(ended_at, _)| {
@@ -93,8 +92,8 @@ impl CommandHandler for Trim {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let clock = tx.state().clock();
         let advance_max = self.elapsed_ms.saturating_mul(TRIM_CLOCK_SPEED_MAX);
-        let trim_clock = clock.now.min(clock.age.plus(advance_max)).max(clock.age);
-        tx.put_clock(ClockRecord { age: trim_clock, ..clock });
+        let trim_clock = clock.now.min(clock.retention_now.plus(advance_max)).max(clock.retention_now);
+        tx.put_clock(ClockRecord { retention_now: trim_clock, ..clock });
         trim_dedup(tx, trim_clock, DEDUP_ROWS_MAX);
         trim_runners(tx, trim_clock);
         trim_tokens(tx, trim_clock);
@@ -134,12 +133,12 @@ fn trim_dedup(tx: &mut Tx<'_>, trim_clock: Millis, rows_kept: usize) {
     let mut floor = tx.state().clock().dedup_floor.max(window_start);
     for _ in 0..ROWS_PER_TRIM_MAX {
         let Some(row) = tx.state().oldest_dedup_row() else { break };
-        let age_counted_from = row.time_for_trimming();
+        let age_counted_from = row.retention_start();
         if age_counted_from >= window_start && tx.state().dedup_row_count() <= rows_kept {
             break;
         }
-        // Once this row is gone, a retry would look like a new request. To refuse the retry, raise the floor above the time in
-        // its id.
+        // Once this row is gone, a retry would look like a new request. To refuse the retry, raise the floor above the creation
+        // time of the request id.
         floor = floor.max(uuid_creation_time(&row.request_id).map_or(Millis(0), |id_time| id_time.plus(1)));
         let key = RowKey::Dedup(row.request_id, row.actor.clone());
         tx.remove(key);
@@ -165,8 +164,8 @@ fn trim_runners(tx: &mut Tx<'_>, trim_clock: Millis) {
 /// Whether a runner that ended at `ended_at` has been exported to the optional Postgres database. It is always true in a cluster
 /// without Postgres. The export reads the runner's row, so the row must stay until it is exported (rule P26).
 fn is_exported(state: &State, ended_at: Millis) -> bool {
-    // `progress.at` is the time up to which the export is complete. A cluster without Postgres can export its events to RabbitMQ
-    // instead, and only then is `progress.relay` set. Runners are not kept for that export.
+    // `progress.at` is the time up to which the export is complete. If `progress.relay` is set, the cluster has no Postgres and
+    // exports its events only to RabbitMQ. Trimming a runner does not wait for the export to RabbitMQ.
     let postgres_progress = state.export_progress().filter(|progress| progress.relay.is_none());
     postgres_progress.is_none_or(|progress| ended_at < progress.at)
 }
@@ -185,8 +184,8 @@ fn trim_tokens(tx: &mut Tx<'_>, trim_clock: Millis) {
     }
 }
 
-/// Deletes the hosts that were removed long ago, unless a runner still refers to them as its actual host or its required
-/// (`pinned`) host.
+/// Deletes the rows of hosts that were removed from the cluster long ago. A row stays while a runner still names the host, either
+/// as the host that it was placed on or as the host that it requires (`pinned`).
 fn trim_hosts(tx: &mut Tx<'_>, trim_clock: Millis) {
     let is_old = |host: &&HostRecord| {
         host.state == HostState::Removed && host.since < trim_clock.minus(REMOVED_HOST_KEPT_MS)
@@ -206,7 +205,7 @@ fn trim_hosts(tx: &mut Tx<'_>, trim_clock: Millis) {
 mod tests {
     use super::*;
     use crate::apply::TimestampedEntry;
-    use crate::command::{LAUNCH_COUNT_MAX, NoteHistory, SetQuota};
+    use crate::command::{LAUNCH_COUNT_MAX, RecordExportProgress, SetQuota};
     use crate::lab::Lab;
     use crate::tx::Counters;
     use crate::{Actor, Code, Command, Entry, EventId, LogPosition, Role, RunnerState};
@@ -241,10 +240,9 @@ mod tests {
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 1);
         lab.advance_clock(1000);
-        // `NoteHistory` is the command that records how far the export to Postgres has got.
         let exported_until = |at| {
             let upto = EventId::default();
-            Command::NoteHistory(NoteHistory { upto, at, bytes_max: u64::MAX, relay: None })
+            Command::RecordExportProgress(RecordExportProgress { upto, at, bytes_max: u64::MAX, relay: None })
         };
         let before = lab.now;
         lab.apply_as_system(exported_until(before)).unwrap();
@@ -377,7 +375,7 @@ mod tests {
         lab.add_connected_host("a", 4);
         lab.create_token(Role::User);
         lab.remove_host("a").unwrap();
-        // The other token is the one with which the host joined.
+        // There are two tokens: the one with which the host joined, and the one from `create_token`.
         assert_eq!((lab.state.tokens().len(), lab.state.hosts().len()), (2, 1));
         lab.advance_clock(REMOVED_HOST_KEPT_MS + HOUR_MS);
         trim(&mut lab, REMOVED_HOST_KEPT_MS + HOUR_MS);

@@ -2,10 +2,10 @@
 //! (rule P26 in docs/protocol.md). A *session* is one conversation of a coding agent. The command treats the rows as follows:
 //!
 //! - A `Charge` is one line of the bill, for one day. The oldest lines are merged.
-//! - A `Budget` limits spending. A session's budget is removed once that session no longer exists.
+//! - A `Budget` limits spending per period, such as a day or a month. A session's budget is removed once that session no longer exists.
 //! - A `Limit` holds the rate limits that a model provider last reported. It is removed when it is old.
-//! - A `Meter` holds what a session used during one run of its coding agent, and the parts of budgets that are set aside for
-//!   that run. It is removed when it is old and the coding agent has ended.
+//! - A `Meter` holds what a session used during one run of its coding agent, and its *grants*, the parts of budgets that are
+//!   set aside for that run. It is removed when it is old and the coding agent has ended.
 //! - `Prices` holds the prices of models. It is never removed.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -34,12 +34,11 @@ impl TrimSpending {
     }
 
     fn removable_rows(self, state: &State) -> impl Iterator<Item = &Spending> {
-        // The cluster has a separate clock that decides when data is old enough to delete (rule P4). Despite its name, `age` is
-        // a point in time: the current time on that clock.
-        let now = state.clock().age;
-        // A meter or limit is old if it was last updated before `cutoff`. `METER_RETENTION_MS` is 30 days, and two more days make
-        // that longer than any month. So even a monthly budget has been reset since then, and has nothing set aside for an old
-        // meter.
+        // The cluster has a separate clock that decides when data is old enough to delete (rule P4).
+        let now = state.clock().retention_now;
+        // A meter or limit is old if it was last updated before `cutoff`. `METER_RETENTION_MS` is 30 days, so `cutoff` is 32
+        // days ago, which is more than any month. So an old meter's grants have expired, and it is safe to remove them:
+        // a grant is valid only until its budget's period ends, and even a monthly period has ended since `cutoff`.
         let cutoff = now.minus(METER_RETENTION_MS + 2 * DAY_MS);
         // Day 0 marks a merged line.
         let daily_lines = charges(state).filter(|charge| charge.day > 0).count();

@@ -15,8 +15,8 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UseTerminal {
     pub runner: RunnerId,
-    /// The kind of access: `send` (input without attaching), `attach`, `steal` (taking the keyboard from someone) or `exec`. When
-    /// another runner sends a message to this runner or stops it, the value is `message from runner ID` or `stop from runner ID`.
+    /// The kind of access: `send` (input without attaching), `attach`, `steal` (taking the keyboard from someone) or `exec`. Another
+    /// runner can also message or stop this runner. The value is then `message from runner ID` or `stop from runner ID`.
     pub how: String,
 }
 
@@ -38,9 +38,9 @@ impl CommandHandler for UseTerminal {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
             tx.emit_runner_event(EventKind::TerminalUsed, &runner, &self.how);
-            // If the runner runs a session (a conversation with a coding agent), mark that session as active. Otherwise the
-            // cluster could take the session for idle before the coding agent reacts to the input, and stop it to make room for
-            // other runners. `is_placed` means that the runner is assigned to a host and has not ended.
+            // If the runner runs a session (a conversation with a coding agent), mark that session as active. The coding agent
+            // needs time to react to the input. Without the mark, the cluster could meanwhile consider the session idle and stop
+            // it to make room for other runners. `is_placed` means that the runner is assigned to a host and has not ended.
             if let Some(session) = session_of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed())
             {
                 tx.put(SessionRecord { active_at: tx.now(), ..session.clone() }.into());

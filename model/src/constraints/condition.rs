@@ -1,5 +1,5 @@
 //! A condition on a host, parsed from the argument of `launch --require`, `--forbid`, `--prefer` or `--avoid`. The scheduler
-//! evaluates conditions to choose a host for a *runner*, a command that the cluster runs.
+//! evaluates conditions to choose a host for a *runner*, a program that the cluster runs.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -81,8 +81,8 @@ pub enum Condition {
     Host(String),
     /// `feature:WORD`: the host advertises that feature.
     Feature(String),
-    /// `program:NAME` or `program:NAME>=2.1`: the host has that program. Only as many parts of the version are compared as the
-    /// condition gives, so `=2.1` matches 2.1.3.
+    /// `program:NAME` or `program:NAME>=2.1`: the host has that program. The host's version is cut to as many parts as the
+    /// condition's version has, so `=2.1` matches 2.1.3.
     Program(String, Option<(Comparison, Vec<u32>)>),
     /// `group:NAME`: a runner of that group is on the host.
     Group(Group),
@@ -120,8 +120,8 @@ impl Condition {
 }
 
 impl HostRecord {
-    /// Returns the rest of each host feature that begins with `program:NAME`. The rest is empty for the feature that says the
-    /// program is installed, and `=VERSION` for the feature that gives its version.
+    /// A host advertises an installed program with the feature `program:NAME`, and its version with `program:NAME=VERSION`. This
+    /// method strips the prefix `program:NAME` from each feature that has it, and returns what is left.
     fn program_suffixes<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.features
             .iter()
@@ -242,7 +242,7 @@ mod tests {
     }
 
     proptest! {
-        /// This matters because the Raft log stores conditions as text.
+        /// The Raft log stores conditions as text, so a condition must survive being printed and parsed again.
         #[test]
         fn a_condition_round_trips_through_text(text in "(host:|feature:|program:|group:)?[a-c:/ä ]{0,3}[<>=]{0,2}[0-9. +]{0,12}") {
             if let Ok(condition) = text.parse::<Condition>() {

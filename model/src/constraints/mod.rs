@@ -1,4 +1,4 @@
-//! Constraints on which host a runner is placed on. A *runner* is one command that the cluster runs, and a *launch* is the
+//! Constraints on which host a runner is placed on. A *runner* is one program that the cluster runs, and a *launch* is the
 //! request to start runners. The constraints are validated when the cluster processes the launch, and the scheduler reads them.
 //! The basic needs of a runner, such as CPU, memory and the `key=value` labels that its host must have, are in [`crate::Need`].
 //!
@@ -218,7 +218,7 @@ fn is_shared(state: &State, name: &str, amount: u64) -> Result<bool, Rejected> {
         )),
         None if find_host_with_resource(state, name).is_some() => Ok(false),
         None => Err(Rejected::new(
-            Code::NoHost,
+            Code::NoSuitableHost,
             format!("neither a host nor the cluster has a resource {name}"),
             format!(
                 "to declare it, run `stratavore hosts resources HOST {name}=N` or `stratavore cluster resources {name}=N`"

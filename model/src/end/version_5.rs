@@ -1,11 +1,11 @@
-//! What happens after a runner (a command that the cluster runs) has ended, under the rules of cluster version 5. The cluster
-//! version is the set of features in force, and 5 is that of Stratavore's first release. Under these rules, whether the runner
+//! What happens after a runner (a program that the cluster runs) has ended, under the rules of cluster version 5. The cluster
+//! version is the set of features in force, and Stratavore's first release had version 5. Under these rules, whether the runner
 //! restarts depends on how the cluster first learns of the end, for example from the host's report or from a reboot of the host.
 //! Clusters that have not been upgraded to version 6 need exactly this behaviour (rule P22 in docs/protocol.md), so it must not
 //! change. [`crate::lifecycle`] and a few commands call this module.
 //!
 //! Terms:
-//! - An *epoch* is one start of a runner.
+//! - An *epoch* is one run of a runner.
 //! - A runner is *live* until it has ended. An ended runner is *settled* once it is proven that none of its processes is left.
 //! - A runner is *lost* while the cluster cannot tell whether it runs.
 //! - A runner's `on_disconnect` setting says what happens when its host loses contact with the cluster. A `stop` runner is then
@@ -28,9 +28,9 @@ use crate::lifecycle::{
     AfterStop, CLOSED_WHILE_LOST, EpochEnd, HOST_FENCED, HOST_REBOOTED, KILLED, LOST_WITH_HOST,
     admit_waiting, ask_to_stop, mark_lost, record_end, requeue,
 };
-use crate::restart::{self, LastStart, RESTART_LIMIT, RESTARTS_MAX, Retry, STABLE_MS, backoff_ms};
+use crate::restart::{self, PastStart, RESTART_LIMIT, RESTARTS_MAX, Retry, STABLE_MS, backoff_ms};
 use crate::runner::{
-    EarlierBoot, Exit, LostReason, Marks, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want,
+    EarlierBoot, Exit, LostReason, OnDisconnect, RestartPolicy, RunDetails, RunnerRecord, RunnerState, Want,
 };
 use crate::time::Millis;
 use crate::tx::Tx;
@@ -155,7 +155,7 @@ fn queue_restart(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
         .clone()
         .unwrap_or_else(|| Arc::new(Exit { reason: runner.reason.clone(), ..Exit::default() }));
     let exit_description = exit.describe();
-    let last_start = runner.epoch.zip(runner.host).map(|(epoch, host)| LastStart { epoch, host, exit });
+    let last_start = runner.epoch.zip(runner.host).map(|(epoch, host)| PastStart { epoch, host, exit });
     let when = if delay_ms == 0 { String::from("now") } else { format!("in {} s", delay_ms / 1000) };
     let why = format!(
         "{}: {exit_description}; {} {when}",
@@ -171,8 +171,8 @@ pub(crate) fn end_runner(tx: &mut Tx<'_>, runner: RunnerRecord, ending: EpochEnd
     let (project, why) = (runner.project.clone(), ending.reason.clone());
     let runner = record_end(tx, runner, ending);
     if runner.restart_wanted && runner.settled {
-        // Queue the runner before `admit_waiting` hands out quota places, so that it can take back the one that it has just
-        // freed.
+        // Queue the runner before `admit_waiting` hands out quota places, so that the runner can take back the place that it has
+        // just freed.
         requeue(tx, runner, &why);
     } else if runner.restart_wanted {
         tx.put_runner(RunnerRecord { restart_wanted: false, ..runner });
@@ -181,9 +181,9 @@ pub(crate) fn end_runner(tx: &mut Tx<'_>, runner: RunnerRecord, ending: EpochEnd
 }
 
 /// Ends an epoch without a report from its host, because the end is proven in another way or an operator has declared it (rules
-/// P8, P15). A runner that had already ended only becomes settled. A `stop` runner is queued again at once, unless someone had
-/// asked to end it (rule P9). After a fence, the same applies to a `keep` runner that was never reported running, because it
-/// still counts as `stop` (rule P10).
+/// P8, P15). A runner that had already ended only becomes settled. A live `stop` runner is queued again at once, unless someone
+/// had asked to end it (rule P9). After a fence, a `keep` runner that was never reported running is treated in the same way,
+/// because it still counts as `stop` (rule P10).
 pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     let fenced_while_starting = reason == HOST_FENCED && runner.state == RunnerState::Starting;
     let should_restart = fenced_while_starting || runner.on_disconnect == OnDisconnect::Stop;
@@ -228,7 +228,7 @@ pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
         end_runner(tx, runner, make_end(RunnerState::Terminated, KILLED, true));
     } else if runner.lost.is_some() && force {
         // End the runner without proof. When its host reconnects, the host is told to stop any remaining processes (rule P15).
-        // Setting `want` keeps the restart policy from restarting the runner after that.
+        // The runner then becomes settled, and its restart policy would restart it if `want` were still `Run`.
         let has_restart_policy = runner.retry.is_some();
         let want = if has_restart_policy { Want::Stop { force: true } } else { runner.want };
         let runner = RunnerRecord { restart_wanted: false, want, ..runner };
@@ -238,9 +238,9 @@ pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
     }
 }
 
-/// Handles a runner on a removed host (rule P18). The runner might still be running there. If the leader will be able to declare
-/// it dead once the host has been silent for long enough (a fence), the runner is only marked as lost now, and is placed
-/// elsewhere after that declaration. Otherwise it ends now.
+/// Handles a runner on a removed host (rule P18). The runner might still be running there. If a fence can later declare the
+/// runner dead, the runner is only marked as lost now. It is placed elsewhere after the fence, once the host has been silent for
+/// long enough. If no fence is possible, the runner ends now.
 pub(crate) fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord) {
     // `effective_policy` is the `on_disconnect` setting that actually applies. It is `keep` if the host cannot be fenced.
     let awaits_fence = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
@@ -262,17 +262,17 @@ pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
     let now = tx.now();
     let on_hosts: Vec<_> = tx.state().runners().filter(|r| r.occupied_host().is_some()).cloned().collect();
     for runner in on_hosts {
-        // Version 6 records an unconfirmed reboot of the host in the runner's `marks.boot` (rule P8). A *host epoch*, unlike a
-        // runner's epoch, is a period during which the host counts as present. The host gets a new one when it connects after a
-        // fence or a reboot. `host_epoch` is the one from before the reboot. The reboot is confirmed once the host has sent
-        // nothing under that host epoch for longer than the runner could survive without contact with the cluster.
+        // Version 6 records an unconfirmed reboot of the host in the runner's `run_details.boot` (rule P8). `host_epoch` identifies
+        // the lease that the host had before the reboot; it is unrelated to the runner's epoch. The reboot is confirmed once that
+        // lease has gone without renewal for longer than the runner could survive without contact with the cluster.
         //
-        // During maintenance (an announced absence of the nodes), runners may survive longer without contact, so the confirmation
-        // must wait longer too. `widened_ms` is that extra time. The migration adds none.
+        // When an operator announces downtime of the Raft nodes for maintenance, runners may survive longer without contact, so the
+        // confirmation must wait longer too. `max_extension_ms` is that extra time. The migration adds none.
         let boot = earlier_boot_epoch(tx.state(), &runner)
-            .map(|host_epoch| EarlierBoot { host_epoch, widened_ms: 0 });
+            .map(|host_epoch| EarlierBoot { host_epoch, max_extension_ms: 0 });
         // An ended runner occupies a host only until it is settled, so the ended runners in `on_hosts` are all unsettled. Version
-        // 5 decides on their restart when they settle. Version 6 decides as soon as a runner ends, so the decision is made now.
+        // 5 would decide on their restart when they settle. Version 6 expects that decision to have been made when they ended, so
+        // the migration makes it now.
         let has_ended = !runner.is_live();
         let decision = has_ended.then(|| decide_restart(&runner, runner.state, runner.exit.as_deref(), now));
         let retry = match (decision, &runner.retry) {
@@ -285,7 +285,8 @@ pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
             continue;
         }
         let restart_wanted = runner.restart_wanted || retry.is_some();
-        let (retry, marks) = (retry.or_else(|| runner.retry.clone()), Marks { boot, ..runner.marks });
-        tx.put_runner(RunnerRecord { retry, marks, restart_wanted, ..runner });
+        let (retry, run_details) =
+            (retry.or_else(|| runner.retry.clone()), RunDetails { boot, ..runner.run_details });
+        tx.put_runner(RunnerRecord { retry, run_details, restart_wanted, ..runner });
     }
 }

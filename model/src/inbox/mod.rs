@@ -2,7 +2,7 @@
 //! docs/protocol.md). A question asks for a permission, a choice or the approval of a plan. The question's row in the replicated
 //! state holds at most the beginning of a long text; the full text stays on the host where the coding agent runs.
 //!
-//! A *runner* is a command that the cluster runs, here a coding agent, and an *epoch* is one start of a runner. A question
+//! A *runner* is a program that the cluster runs, here a coding agent, and an *epoch* is one run of a runner. A question
 //! belongs to one epoch. It is closed when the coding agent confirms the answer or withdraws the question, or when the epoch
 //! ends.
 
@@ -42,12 +42,12 @@ const CHOICES_MAX: usize = 16;
 /// The maximum size of a label, that is, of a choice or a tool name.
 const LABEL_BYTES_MAX: usize = 200;
 
-// The choices of a question that asks for a permission.
+// The possible answers to a question that asks for a permission.
 pub const ALLOW: &str = "allow";
 pub const DENY: &str = "deny";
 pub const ALWAYS: &str = "always";
 
-// The kinds of question: the permission to use a tool, a choice between options, and the approval of a plan.
+// The kinds of question. `TOOL` asks for permission to use a tool, `OPTIONS` for a choice, and `PLAN` for the approval of a plan.
 pub const TOOL: &str = "tool";
 pub const OPTIONS: &str = "options";
 pub const PLAN: &str = "plan";
@@ -246,7 +246,7 @@ pub(crate) fn close_question(tx: &mut Tx<'_>, question: QuestionRecord, reason: 
     }
 }
 
-/// Closes those questions of this runner whose epoch has ended.
+/// Closes each of the runner's questions that was asked in an epoch that has ended.
 pub(crate) fn close_questions_of_ended_epochs(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let outdated: Vec<_> = tx
         .state()

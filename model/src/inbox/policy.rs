@@ -1,6 +1,6 @@
-//! Policies answer a coding agent's request to use a tool, so that no person has to. Such a request is one kind of *question*
-//! that a coding agent can ask. A policy either allows or denies the request. The `OpenQuestion` command, which records a new
-//! question, consults the policies.
+//! A *policy* automatically allows or denies a coding agent's request to use a tool, so that no person has to answer. Such a
+//! request is one kind of *question* that a coding agent can ask. The `OpenQuestion` command, which records a new question,
+//! consults the policies.
 //!
 //! A policy's pattern is matched against the request's subject, which is the command, path or URL that the tool would use.
 
@@ -85,8 +85,8 @@ fn is_operator(c: char) -> bool {
     c.is_control() || ";&|<>$`(){}".contains(c)
 }
 
-/// Whether the pattern of an allowing policy matches. Here `*` never matches a shell operator or `..`, so a `*` cannot allow a
-/// second command or a path outside a directory.
+/// Whether the pattern of an allowing policy matches. Here `*` never matches a shell operator or `..`. So `git status*` does not
+/// allow `git status; rm x`, and `docs/*` does not allow `docs/../key`.
 fn allow_pattern_matches(pattern: &str, subject: &str) -> bool {
     let count_operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
     // Counts `..` components. Quotes and backslashes are removed first, because a shell would remove them too.
@@ -94,7 +94,7 @@ fn allow_pattern_matches(pattern: &str, subject: &str) -> bool {
         let plain = text.replace(['\'', '"', '\\'], "");
         plain.split(['/', ' ', '=']).filter(|part| *part == "..").count()
     };
-    // An operator or `..` that a `*` has matched would make the count in the subject higher than the count in the pattern.
+    // If a `*` matched an operator or `..`, the subject would contain more of them than the pattern does.
     count_operators(pattern) == count_operators(subject)
         && count_parent_dirs(pattern) >= count_parent_dirs(subject)
         && glob_matches(pattern, subject)

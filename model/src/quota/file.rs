@@ -1,5 +1,5 @@
 //! Validates the limits that come with a launch, and turns the token limits among them into budgets. A *launch* is the request to
-//! start a *runner*, which is one command that the cluster runs. The limits come from `--token-limit` and from the project's
+//! start a *runner*, which is one program that the cluster runs. The limits come from `--token-limit` and from the project's
 //! `.stratavore.yaml`, here called "the file".
 //!
 //! *Tokens* are a language model's units of text. A *budget* limits spending, and its *scope* says whose spending it counts, such
@@ -37,7 +37,7 @@ pub struct ProjectFile {
 /// Returns the scope of the file's budget. A session of `project` counts against that budget if the file had a
 /// `max_tokens_per_day` limit when the session was launched.
 #[must_use]
-pub fn file_scope(project: &str) -> String {
+pub fn project_file_scope(project: &str) -> String {
     format!("file:{project}")
 }
 
@@ -49,14 +49,16 @@ impl RunnerSpec {
         self.session.as_ref().is_some_and(|session| session.agent != "command")
     }
 
-    /// Whether the runner's spending counts against the file's budget (see [`file_scope`]).
+    /// Whether the runner's spending counts against the file's budget (see [`project_file_scope`]).
     #[must_use]
     pub fn has_file_budget(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.tokens_per_day > 0)
     }
 
-    /// Whether the file was read for this launch. This is false if the session starts in an empty (scratch) directory. It is also
-    /// false if the launch resumes or forks a session, because the launch then inherits that session's copy of the file.
+    /// Whether the file was read for this launch. It is not read in three cases:
+    /// - The session starts in an empty (scratch) directory.
+    /// - The launch forks a session, and inherits that session's copy of the file.
+    /// - The launch resumes a session that began as a fork or from an uploaded directory, and inherits its copy of the file.
     fn was_file_read(&self) -> bool {
         self.session.as_ref().is_none_or(|session| {
             // `origin` is what the session is copied from: an uploaded directory or, for a fork, another session.
@@ -127,8 +129,9 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         match existing {
             None => store_budget(tx, new),
             Some(existing) if was_file_read && existing.amount != amount => {
-                // `warned` is the highest percentage of the limit for which a warning was issued. Raising the limit restarts the
-                // warnings. `wanted` is the cost of the largest model request that has had to wait for this budget.
+                // `warned` is the highest percentage of the limit for which a warning was issued. If the limit is raised,
+                // `warned` is reset, so that the warnings are issued again. `wanted` is the cost of the largest model request
+                // that has had to wait for this budget.
                 let warned = if existing.amount > amount { existing.warned } else { 0 };
                 store_budget(tx, Budget { amount, warned, wanted: 0, ..existing });
             }
@@ -143,7 +146,7 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
 /// budget begins with a window that has already ended. The Raft leader then replaces that window with the current day.
 fn new_file_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
     Budget {
-        scope: file_scope(runner.project.as_str()),
+        scope: project_file_scope(runner.project.as_str()),
         period: Period::Daily,
         unit: Unit::Tokens,
         amount,

@@ -1,6 +1,6 @@
 //! Checks whether more runners (commands that the cluster runs) fit within the quotas on the number of runners, CPU and memory.
-//! The scheduler uses this code to plan which runners to place on hosts, and to explain why a runner is waiting. The final check
-//! before a runner is placed uses it too, so the three cannot disagree.
+//! This code is used to plan which runners to place on hosts, to explain why a runner is waiting, and for the final check before
+//! a runner is placed. So the plan, the explanation and the check cannot disagree.
 //!
 //! Arrays of three amounts are indexed by [`Resource`]. A runner uses as much quota as the CPU and memory that it requested. If
 //! it requested no CPU or no memory, a default amount, called its *share*, is counted instead.
@@ -36,8 +36,8 @@ impl<'a> Usage<'a> {
         }
     }
 
-    /// Returns a quota that would be exceeded by `count` more runners with this spec. If there are several such quotas, it
-    /// prefers one that would be exceeded even if all other runners ended.
+    /// Returns a quota that would be exceeded by `count` more runners with this spec. If there are several such quotas, one that
+    /// would be exceeded even if all other runners ended takes precedence.
     #[must_use]
     pub fn exceeded_quota(&self, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<Excess> {
         let quotas = ApplicableQuotas::of(self.state, project, spec).filter(|_| count > 0)?;
@@ -54,8 +54,8 @@ impl<'a> Usage<'a> {
                 }
             };
             let (needed, limit) = (per_runner[resource_index] * count as u128, u128::from(limit));
-            // `together` means that the runners must all start at once. Otherwise they can run one after another, and only one
-            // runner has to fit at a time.
+            // `needed` decides whether the quota is exceeded now, and `needed_at_once` whether the runners could ever fit.
+            // With `together`, they must all start at once. Without it, they could run one at a time.
             let needed_at_once = if spec.together { needed } else { per_runner[resource_index] };
             (used + needed > limit).then(|| Excess {
                 scope,

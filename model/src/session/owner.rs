@@ -37,7 +37,7 @@ const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 ///
 /// A session with the workspace `Auto` normally works directly in the launch's working directory. It gets its own git worktree
 /// instead if the launch has several runners, if the session is a copy, or if another session is working in that directory.
-pub(crate) fn validate_and_complete_spec(
+pub(crate) fn validate_and_complete_session_spec(
     state: &State,
     project: &ProjectName,
     spec: &mut RunnerSpec,
@@ -45,8 +45,8 @@ pub(crate) fn validate_and_complete_spec(
 ) -> Result<(), Rejected> {
     check_requested_host(state, spec)?;
     let Some(session_spec) = spec.session.as_deref_mut() else { return Ok(()) };
-    // `scope` is the name under which the origin's data is stored. `agent` names the kind of coding agent, `needs` a feature that
-    // the host must have, and `home` the user's stored settings.
+    // These fields hold names: `agent` (the kind of coding agent), `needs` (a required host feature), `home` (the user's stored
+    // settings) and `scope` (the origin's stored data).
     let scope = session_spec.origin.as_ref().map(|origin| &origin.scope);
     let longest_name = [&session_spec.agent, &session_spec.needs, &session_spec.home]
         .into_iter()
@@ -118,7 +118,11 @@ pub(crate) fn check_fits_on_host(
         return Ok(());
     };
     let message = format!("host {} cannot take session {}: {}", host.name, session.name, misfit.as_str());
-    Err(Rejected::new(Code::NoHost, message, "run `stratavore hosts` to see the hosts, or name another host"))
+    Err(Rejected::new(
+        Code::NoSuitableHost,
+        message,
+        "run `stratavore hosts` to see the hosts, or name another host",
+    ))
 }
 
 /// Turns an exit with [`NOT_STARTED_EXIT_CODE`] into a failed start if the session was resuming automatically. In that case
@@ -141,7 +145,7 @@ pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut EpochEnd) {
 
 /// If the spec of a newly launched runner asks for a session, makes the runner the owner of that session, and creates or updates
 /// the session's record.
-pub(crate) fn take_ownership(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
+pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
     let Some(session_spec) = runner.spec.session.as_deref() else { return runner };
     let previous = tx.state().session(session_spec.id).filter(|_| session_spec.resumes).cloned();
     // For a new session, `session_spec.id` is only a seed. The real id is a hash of the seed and the runner's id, so that every

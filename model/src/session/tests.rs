@@ -5,8 +5,8 @@
 
 use super::*;
 use crate::command::{
-    Command, DeleteSession, DropSessions, JoinSession, MoveSession, NotePrograms, NoteSessions, SessionNote,
-    SetSecret,
+    Command, DeleteSession, DropSessions, JoinSession, MoveSession, RecordPrograms, RecordSessionSummaries,
+    SessionNote, SetSecret,
 };
 use crate::lab::{Lab, admin};
 use crate::runner::OnDisconnect;
@@ -18,7 +18,8 @@ const NEEDS: &str = "program:claude";
 /// Adds a host that has the sessions' program.
 fn host(lab: &mut Lab, name: &str) -> HostId {
     let host = lab.add_connected_host(name, 10);
-    lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec![NEEDS.into()] })).unwrap();
+    lab.as_host(host, Command::RecordPrograms(RecordPrograms { host, features: vec![NEEDS.into()] }))
+        .unwrap();
     host
 }
 
@@ -109,7 +110,7 @@ fn s2_the_first_resume_point_of_an_epoch_counts_and_an_older_epoch_changes_nothi
             epoch,
             summary: Summary { turns, tree: "/t".into(), ..Default::default() },
         }];
-        lab.as_host(host, Command::NoteSessions(NoteSessions { host, notes })).unwrap();
+        lab.as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes })).unwrap();
     }
     let row = lab.state.session(session).unwrap();
     assert_eq!(
@@ -125,7 +126,7 @@ fn s3_a_deleted_session_keeps_its_row_until_the_store_records_the_deletion() {
     let delete = Command::DeleteSession(DeleteSession { session });
     assert_eq!(lab.apply_as_admin(delete.clone()).unwrap_err().code, Code::SessionOwned);
     lab.kill(&[runner], false).unwrap();
-    let drop_row = Command::DropSessions(DropSessions { deleted: vec![session], rested: vec![session] });
+    let drop_row = Command::DropSessions(DropSessions { deleted: vec![session], long_unused: vec![session] });
     lab.apply_as_system(drop_row.clone()).unwrap();
     lab.apply_as_admin(delete).expect("neither deleted nor old, so it is still there");
     assert!(lab.state.session(session).unwrap().deleted);
@@ -163,7 +164,7 @@ fn a_second_session_in_a_directory_gets_a_worktree_and_a_host_needs_the_program(
         lab.apply_as_admin(Command::MoveSession(MoveSession { session, host: "bare".into() }))
             .unwrap_err()
             .code,
-        Code::NoHost
+        Code::NoSuitableHost
     );
 }
 

@@ -5,8 +5,8 @@
 //! - A budget's *scope* says whose spending it counts, such as `global` or `project:NAME`.
 //! - A budget's *window* is its current period.
 //! - A *grant* is a part of a budget that a host is allowed to spend without asking the cluster again.
-//! - A *meter* is the record of the usage and grants of one start of a session.
-//! - A *runner* is the command that runs a session's coding agent on a host.
+//! - A *meter* records the usage and grants of a session during one run of its coding agent. Each restart gets a new meter.
+//! - A *runner* is the program that runs a session's coding agent on a host.
 //! - To *park* a session is to stop its runner, and resume the session later.
 //!
 //! An operator can exempt a runner from budgets. The field `RunnerSpec::god` holds the reason for the exemption, and is empty if
@@ -19,9 +19,9 @@ use uuid::Uuid;
 
 use super::{Cost, Grant, Meter, Spending, budgets};
 use crate::event::EventKind;
-use crate::id::{Epoch, ProjectName};
+use crate::id::{ProjectName, StatePosition};
 use crate::identity::Actor;
-use crate::quota::file_scope;
+use crate::quota::project_file_scope;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::secret;
@@ -106,9 +106,8 @@ pub struct Budget {
     pub action: Action,
     pub time_zone: String,
     pub window: Window,
-    /// The position of the Raft log entry that began the window (the type `Epoch` is a log position). Grants that were issued
-    /// before this entry are invalid.
-    pub opened: Epoch,
+    /// The position of the Raft log entry that began the window. Grants that were issued before this entry are invalid.
+    pub opened: StatePosition,
     pub spent: u64,
     /// The total that hosts have been granted from this budget and have not spent yet.
     pub granted: u64,
@@ -137,9 +136,9 @@ impl Budget {
         format!("budget\0{}\0{}\0{}", self.scope, self.period.as_str(), self.unit.as_str())
     }
 
-    /// Returns this budget with nothing spent. `opened` is the log position of the reset. Changing it invalidates all existing
+    /// Returns this budget with nothing spent. `opened` is the log position of the reset. A new `opened` invalidates all existing
     /// grants, including the grants of hosts that have disconnected and will never return them.
-    pub(crate) fn reset_at(self, opened: Epoch) -> Self {
+    pub(crate) fn reset_at(self, opened: StatePosition) -> Self {
         Self { opened, spent: 0, granted: 0, wanted: 0, warned: 0, ..self }
     }
 
@@ -229,8 +228,8 @@ pub fn project_of_scope(state: &State, scope: &str) -> Option<ProjectName> {
     }
 }
 
-/// The default time zone for a project's budgets. This is the first that exists of: the project's time zone, the time zone of an
-/// existing budget of the project, the time zone of a global budget, and UTC.
+/// The default time zone for a project's budgets. This is the project's own time zone, if it has one. The fallbacks are, in order:
+/// the time zone of an existing budget of the project, the time zone of a global budget, and UTC.
 #[must_use]
 pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
     let project_zone =
@@ -242,8 +241,8 @@ pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
         .map_or("UTC", String::as_str)
 }
 
-/// Call this after a project's time zone has changed. It sets the new time zone on each budget of the project or its sessions
-/// that has the `former` time zone. The change takes effect when that budget's next period begins.
+/// Call this after a project's time zone has changed. It updates the budgets of the project and of its sessions: each budget that
+/// has the `former` time zone gets the new one. The change takes effect when the budget's next period begins.
 pub(crate) fn update_budget_time_zones(tx: &mut Tx<'_>, project: &ProjectName, former: &str) {
     let state = tx.state();
     let zone = time_zone_of(state, project);
@@ -278,16 +277,16 @@ impl Meter {
         format_scopes(&self.project, &self.person, self.session)
     }
 
-    /// Every budget that counts this meter's spending. If this session was started by another session, directly or indirectly,
-    /// the budgets with that session's `session:` scope are included (`inherited_scopes`).
+    /// Every budget that counts this meter's spending. A session can start other sessions, so the meter's session can have
+    /// ancestors. The budgets in the ancestors' `session:` scopes are included (`inherited_scopes`).
     pub(super) fn budgets<'a>(&self, state: &'a State) -> Vec<&'a Budget> {
         let runner = self.runner.and_then(|id| state.runner(id));
-        let project_file_scope =
-            runner.filter(|runner| runner.spec.has_file_budget()).map(|_| file_scope(&self.project));
-        // The spec holds the settings of the launch. If the runner's record is gone, the session's copy is used.
+        let file_scope =
+            runner.filter(|runner| runner.spec.has_file_budget()).map(|_| project_file_scope(&self.project));
+        // The spec holds the settings of the launch. If the runner's record is gone, the session's copy of the spec is used.
         let spec = runner.map(|runner| &runner.spec).or_else(|| Some(&state.session(self.session)?.spec));
         let inherited = spec.into_iter().flat_map(|spec| spec.inherited_scopes());
-        let all = self.scopes().into_iter().chain(project_file_scope).chain(inherited);
+        let all = self.scopes().into_iter().chain(file_scope).chain(inherited);
         all.flat_map(|scope| budgets(state, Some(&scope))).collect()
     }
 
@@ -330,8 +329,8 @@ pub(crate) fn blocking_budget<'a>(
 ) -> Option<&'a Budget> {
     let session = runner.spec.session.as_ref().filter(|_| request_cost != Cost::default())?;
     let scopes = session_scopes(runner.project.as_str(), &runner.created_by, session.id);
-    let project_file_scope = runner.spec.has_file_budget().then(|| file_scope(runner.project.as_str()));
-    let scopes = scopes.into_iter().chain(project_file_scope).chain(runner.spec.inherited_scopes());
+    let file_scope = runner.spec.has_file_budget().then(|| project_file_scope(runner.project.as_str()));
+    let scopes = scopes.into_iter().chain(file_scope).chain(runner.spec.inherited_scopes());
     let mut all = scopes.flat_map(|scope| budgets(state, Some(&scope)));
     all.find(|budget| budget.action == Action::Park && budget.unit.measure(request_cost) > budget.unspent())
 }
@@ -368,7 +367,7 @@ pub(crate) fn check_launch(
     // budget dates from an earlier launch. It is ignored if the file now sets no limit. It is also ignored if the file sets a
     // higher limit, because this launch then raises the budget.
     let file_limit = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
-    let file_budgets = budgets(tx.state(), Some(&file_scope(project.as_str())));
+    let file_budgets = budgets(tx.state(), Some(&project_file_scope(project.as_str())));
     let scopes = scopes.into_iter().chain(spec.inherited_scopes());
     let all = scopes.flat_map(|scope| budgets(tx.state(), Some(&scope)));
     all.chain(file_budgets.filter(|budget| (1..=budget.amount).contains(&file_limit))).find(refuses).map_or(

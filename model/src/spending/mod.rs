@@ -1,5 +1,5 @@
-//! The rows of the replicated state that record budgets, and what sessions spend at model providers (rules S9, S10 in
-//! docs/protocol.md). A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the command that runs
+//! The rows of the replicated state that record budgets and the sessions' spending at model providers (rules S9, S10 in
+//! docs/protocol.md). A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the program that runs
 //! the coding agent on a host.
 //!
 //! Amounts are whole model tokens and millionths of a dollar. This crate does no price or calendar calculations: each host
@@ -7,7 +7,7 @@
 //!
 //! - A *ledger* is a host's local count of one runner's usage. The host reports the ledger's running totals.
 //! - A *grant* is a part of a budget that a host is allowed to spend without asking again.
-//! - An *epoch* is one start of a session. It is identified by a position in the Raft log, which has the type `Epoch`.
+//! - An *epoch* is one run of a session's runner. Each start begins a new epoch, identified by a position in the Raft log.
 //! - A *meter* is the row with the usage and grants of one epoch.
 //! - The *bill* sums all usage by day.
 //! - An *account* is a customer account at a model provider.
@@ -29,13 +29,13 @@ pub use self::budget::{
 };
 pub(crate) use self::settle::compute_report_effects;
 pub use self::settle::{GrantRequest, Total, UsageReport};
-use crate::id::{Epoch, HostId, RunnerId};
+use crate::id::{Epoch, HostId, RunnerId, StatePosition};
 use crate::row::Row;
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A meter is kept for at least 30 days after its last report. It records which usage was already charged, so that none is
-/// charged twice.
+/// A meter is kept for at least 30 days after its last report. The meter records which usage was already charged, so that no
+/// usage is charged twice.
 ///
 /// A host can report usage for an epoch that has no meter. Usage that is less than 30 days old is then charged: if it had been
 /// charged before, the meter would still exist. Older usage is skipped, because a deleted meter might have counted it.
@@ -113,9 +113,9 @@ pub struct Reading {
 pub struct Grant {
     /// The [`Budget::key`] of the budget that it comes from.
     pub budget: String,
-    /// The Raft log position at which the budget's period began. The grant becomes invalid when a new period begins, which
-    /// changes [`Budget::opened`].
-    pub opened: Epoch,
+    /// A copy of [`Budget::opened`], the Raft log position at which the budget's period began. The grant is valid only
+    /// while this copy equals the budget's `opened`, which changes when a new period begins.
+    pub opened: StatePosition,
     /// How much of the grant is not spent yet, in the budget's unit.
     pub left: u64,
 }
@@ -138,7 +138,7 @@ pub struct Meter {
     pub revision: u64,
     /// Why the last [`GrantRequest`] was refused, as a message for the user.
     pub refusal: String,
-    /// What happens to the model request that needed the refused grant: it fails if this is true, and waits otherwise.
+    /// After a refusal, whether the model request that needed the grant fails (`true`) or waits (`false`).
     pub stop: bool,
     /// Whether the coding agent and all its model requests have ended.
     pub closed: bool,

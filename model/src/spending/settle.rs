@@ -1,8 +1,8 @@
-//! Computes the effects of a host's report on model token usage: charges, new grants, warnings, and runners to stop. It does
-//! not change the replicated state, so a node can also use it to skip reports that would change nothing.
+//! Hosts report how many model tokens they have used. This module computes a report's effects: charges, new grants, warnings, and
+//! runners to stop. It does not change the replicated state, so a node can also use it to skip reports that would change nothing.
 //!
-//! - A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the command that runs the coding
-//!   agent. An *epoch* is one start of the session's runner. To *park* a runner is to stop it so that its session resumes later.
+//! - A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the program that runs the coding
+//!   agent. An *epoch* is one run of the session's runner. To *park* a runner is to stop it so that its session resumes later.
 //! - A *budget* limits the tokens or dollars spent in a period. Its `action` says what happens when it runs out: `Stop`, `Park`
 //!   or `Warn`. A budget is *enforced* unless it only warns.
 //! - The *proxy* is the process on a host that model requests go through. It counts a runner's usage in a file, a *ledger*. The
@@ -25,14 +25,14 @@ use crate::id::{Epoch, HostId, RunnerId};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A grant is the amount that the host needs now, plus an extra. The extra is `1 / GRANT_DIVISOR` of what the budget has
-/// available beyond that need. It lets the session keep working through an outage of the cluster, and still leaves most of the
-/// budget for other sessions.
+/// A grant is the amount that the host needs now, plus a margin. The margin is `1 / GRANT_DIVISOR` of what the budget has
+/// available beyond that need. The margin lets the session keep working through an outage of the cluster, and still leaves most
+/// of the budget for other sessions.
 const GRANT_DIVISOR: u64 = 16;
 /// The maximum number of totals (`readings`) that a meter stores. A meter that is full gets no further grants.
 const READINGS_MAX: usize = 1024;
-/// The maximum number of provider rate limits that are accepted from one report. It also caps the time windows, such as five
-/// hours or one week, of each rate limit.
+/// The maximum number of provider rate limits that are accepted from one report. It is also the maximum number of time windows
+/// (such as five hours or one week) in one rate limit.
 const LIMITS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 128;
 
@@ -129,8 +129,8 @@ pub(crate) fn compute_report_effects(
         Settlement { state, now, meter, budgets, charges: BTreeMap::new(), effects: Effects::default() };
     for total in &report.totals {
         let (item, increase) = settlement.record_total(&total.reading);
-        // A meter is kept for at least `METER_RETENTION_MS` after its last report. If there is no stored meter, an older total
-        // might have been charged to a meter that has since been deleted, so it is skipped.
+        // A meter can be deleted once its last report is older than `METER_RETENTION_MS`. A total of that age might already have
+        // been charged through a deleted meter. So such a total is charged only if the meter is still stored.
         if increase != Usage::default() && (stored_meter.is_some() || total.age_ms < METER_RETENTION_MS) {
             settlement.charge(
                 item,
@@ -169,8 +169,8 @@ pub(crate) fn compute_report_effects(
 /// A session's `resume_point` records its current epoch and that epoch's host. Both must match the report. An epoch is still
 /// current when its first report arrives, because the host sends that report before the coding agent starts.
 ///
-/// If the epoch began before a restore from a backup, it does not have to be the current one, because the restore might have
-/// lost both the meter and the session.
+/// A restore from a backup might have lost both the meter and the session. So an epoch that began before a restore is accepted
+/// even if it is not a session's current epoch.
 fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter> {
     let session = state.session(report.session);
     let resume_point =
@@ -238,8 +238,8 @@ impl Settlement<'_> {
         for budget in &mut self.budgets {
             let grant = self.meter.grants.iter_mut().find(|grant| budget.has_issued(grant));
             // Skip usage from before the budget's current period (`window`), unless the meter has a grant for the current
-            // period. The host reported all earlier usage when it asked for that grant. Any further usage therefore belongs to
-            // the current period, even if its reported time is earlier.
+            // period. When the host asked for that grant, it reported all its usage up to that moment. So this usage occurred
+            // after the grant request and belongs to the current period, whatever `used_at` says.
             if used_at < budget.window.since && grant.is_none() {
                 continue;
             }
@@ -281,8 +281,8 @@ impl Settlement<'_> {
         line.usage = line.usage.plus(usage);
     }
 
-    /// Takes the meter's grants back and issues new ones (rule S10). The waiting model request gets a grant from every enforced
-    /// budget or from none. If it gets none, the meter keeps only enough of its old grants for the model requests in flight.
+    /// Takes the meter's grants back and issues new ones (rule S10). If a model request is waiting, either all enforced budgets
+    /// grant its cost or none does. If none does, the meter keeps only enough of its old grants for the model requests in flight.
     fn replace_grants(&mut self, request: GrantRequest) {
         let returned = std::mem::take(&mut self.meter.grants);
         let returned_amount = |budget: &Budget| {
@@ -297,8 +297,8 @@ impl Settlement<'_> {
                 (budget.unit.measure(request.running), budget.unit.measure(request.next));
             let left = if is_covered && waiting > 0 {
                 let needed = in_flight.saturating_add(waiting);
-                // `free` is the amount that is neither spent nor granted. The extra must leave `reserved_for_waiting` free.
-                // That amount is for an earlier model request, of any session, that had to wait for grants to be returned.
+                // `free` is the amount that is neither spent nor granted. An earlier model request, of any session, might have had
+                // to wait for grants to be returned. `reserved_for_waiting` is kept for that request, so the margin excludes it.
                 needed
                     + (budget.free() - needed).saturating_sub(budget.reserved_for_waiting()) / GRANT_DIVISOR
             } else {
@@ -315,8 +315,8 @@ impl Settlement<'_> {
         }
     }
 
-    /// Returns whether every enforced budget covers the request. Records the reason for a refusal in the meter. It also emits
-    /// warnings, and records in a budget's `wanted` field that a model request is waiting for it.
+    /// Returns whether every enforced budget covers the request. If one does not, records the reason in the meter. Also emits
+    /// warnings. If the model request must wait for other sessions' grants, notes its cost in the budget's `wanted` field.
     fn check_budgets_cover(&mut self, request: GrantRequest) -> bool {
         // There are two reasons to refuse: a budget is exhausted, or its remainder is granted to other sessions. Each is stored
         // as a pair: whether the model request must fail instead of waiting, and the message for the user.
@@ -335,7 +335,7 @@ impl Settlement<'_> {
                 self.effects.add_warnings(budget, request_refused);
                 let message =
                     format!("{budget} does not cover the next request; `stratavore budget set` raises it");
-                // `max` prefers a refusal that makes the request fail.
+                // `true` sorts after `false`, so `max` prefers a refusal that makes the model request fail.
                 exhausted = exhausted.max(Some((budget.action == Action::Stop, message)));
             } else if is_period_current && waiting > budget.free() {
                 budget.wanted = budget.reserved_for_waiting().max(waiting);
@@ -358,9 +358,10 @@ impl Effects {
     }
 }
 
-/// Converts the times in a provider's rate limit from durations since the report to timestamps. `until` is the time before
-/// which no request should be sent. A recently stored `until` is never moved earlier: this report might come from a response
-/// that was already in flight when the provider told another host to wait.
+/// A host reports the times in a provider's rate limit as durations from now. This function converts them to timestamps.
+///
+/// `until` is the time before which no model request should be sent. The report might be based on a response that was already in
+/// flight when the provider told another host to wait. So a recently stored `until` is never moved earlier.
 fn with_absolute_times(state: &State, now: Millis, reported: &Limit) -> Limit {
     let (account, model) = (sanitize_name(&reported.account), sanitize_name(&reported.model));
     // 0 means that there is no such time.

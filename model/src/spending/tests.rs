@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::command::{
-    ChargeUsage, Command, JoinSession, NotePrograms, RenewBudgets, SetBudget, TrimSpending,
+    ChargeUsage, Command, JoinSession, RecordPrograms, RenewBudgets, SetBudget, TrimSpending,
 };
 use crate::lab::Lab;
 use crate::{Code, EventKind, Rejected, SessionSpec, Want, session};
@@ -24,8 +24,11 @@ impl Fixture {
         let mut lab = Lab::new();
         lab.create_project("web", 50).unwrap();
         let host = lab.add_connected_host("a", 50);
-        lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec!["program:x".into()] }))
-            .unwrap();
+        lab.as_host(
+            host,
+            Command::RecordPrograms(RecordPrograms { host, features: vec!["program:x".into()] }),
+        )
+        .unwrap();
         Self { lab, host }
     }
 

@@ -61,8 +61,8 @@ pub(super) struct LazyDigest {
     digest: Digest,
     /// For each row that has changed since the last flush, the old content, whose hash `digest` still includes.
     pending_changes: BTreeMap<RowKey, Row>,
-    /// The hashes of the rows that have changed at least once. Such a row is likely to change again, and its old hash can then be
-    /// subtracted without being computed again. Most rows never change, so their hashes are not cached.
+    /// The hashes that `flush` has computed for changed rows. A row that has changed is likely to change again. The next flush
+    /// can then subtract the cached hash instead of hashing the old content. Most rows never change, and are not in this cache.
     cached_hashes: BTreeMap<RowKey, HashWords>,
 }
 
@@ -113,7 +113,7 @@ impl LazyDigest {
     }
 }
 
-/// Always equal, so that comparing two states compares only their rows; the digest is derived from those.
+/// Any two `LazyDigest`s are equal, so that comparing two states ignores their digests. A digest is only derived from the rows.
 impl PartialEq for LazyDigest {
     fn eq(&self, _: &Self) -> bool {
         true

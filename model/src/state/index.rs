@@ -3,7 +3,7 @@
 //!
 //! Terms used here:
 //!
-//! - A *runner* is a command that the cluster runs. It is *pending* until it is *placed* on a host, and *live* until it ends.
+//! - A *runner* is a program that the cluster runs. It is *pending* until it is *placed* on a host, and *live* until it ends.
 //! - An ended runner is *settled* once it is proven that none of its processes is left.
 //! - A project has a limit on its number of runners. A runner is *admitted* once it counts towards that limit.
 //! - A runner is *queued* if it is admitted and still pending.
@@ -49,12 +49,12 @@ pub(super) struct Index {
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
     /// The sum of the slots that the queued runners need.
     pub(super) queued_slots: u64,
-    /// What all placed runners count against quotas, as `[runners, thousandths of a CPU core, bytes of memory]`.
+    /// The total usage of all placed runners for the purpose of quotas, as `[runners, thousandths of a CPU core, bytes of memory]`.
     pub(super) quota_use: [u128; 3],
     /// Queued runners that are waiting to be retried, each with the earliest time at which it can be placed.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
-    /// Queued runners for which the scheduler has chosen a host and is making room there, by telling other runners to stop and
-    /// resume later.
+    /// Queued runners that wait for capacity on a host that the scheduler has chosen for them. The scheduler frees the capacity by
+    /// stopping other runners, which resume later.
     pub(super) nominated: BTreeSet<RunnerId>,
     /// The times at which placed runners reach their maximum run time. Runners that have been asked to stop are left out.
     pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
@@ -70,11 +70,11 @@ pub(super) struct Index {
     /// The sum of the free slots of the hosts in `placeable`.
     pub(super) free_slots: u64,
     /// The hosts that have yet to send the full list of their runners after a recovery of the cluster, such as a restore.
-    pub(super) unlisted: BTreeSet<HostId>,
+    pub(super) hosts_without_runner_list: BTreeSet<HostId>,
     /// The hashes of the registered public keys (in SPKI form), ordered by the user, host or node that owns the key.
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
-    /// The rows by which retried requests are recognised. They are ordered oldest first, which is the order in which they are
-    /// trimmed from the state. The `Uuid` is the request id.
+    /// The rows that record past requests, so that a retry can be recognised. The oldest row comes first, and is the first to be
+    /// deleted from the state. The `Uuid` is the request id.
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
     /// The number and total size of the events in the cluster's event log.
     pub(super) events: EventTotals,
@@ -98,8 +98,8 @@ pub(super) struct ProjectUse {
     pub(super) reserved: [u128; 3],
     /// The countable resources, such as GPUs, that the placed runners hold.
     pub(super) countable_resources: Amounts,
-    /// Like [`Index::quota_use`], for this project only. It can differ from `reserved`, because a runner that requests no CPU or
-    /// memory still counts against quotas with a default share.
+    /// Like [`Index::quota_use`], for this project only. It can differ from `reserved`: if a runner requests no CPU or memory,
+    /// quotas count a default amount for it.
     pub(super) quota_use: [u128; 3],
 }
 
@@ -121,7 +121,7 @@ fn update_set<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &
 
 /// Whether two versions of a host's row have the same entries in every index.
 fn has_same_index_entries(one: &HostRecord, other: &HostRecord) -> bool {
-    let indexed = |host: &HostRecord| (host.state, host.cordoned, host.unlisted, host.slots);
+    let indexed = |host: &HostRecord| (host.state, host.cordoned, host.is_runner_list_missing, host.slots);
     indexed(one) == indexed(other) && one.name == other.name
 }
 
@@ -168,7 +168,8 @@ impl Index {
                 load.update_resources_and_groups(constraints, false);
                 adjust_amounts(&mut self.shared_resource_use, &constraints.shared, false);
                 if let Some(group) = &constraints.group {
-                    // The host stays in the set while it has other runners of the group. Adding it again changes nothing.
+                    // Remove the host from the group's set only if it has no other runner of the group. Otherwise the call adds
+                    // the host again, which changes nothing.
                     let has_members_left = load.member_count(group) > 0;
                     update_set(&mut self.group_hosts, &group.key, host, has_members_left);
                 }
@@ -196,8 +197,8 @@ impl Index {
                 self.queued_slots -= slots;
             }
             self.update_backing_off(runner, adding);
-            // `marks.nominated` is the host on which the scheduler is making room for this runner, if any.
-            if runner.marks.nominated.is_some() && adding {
+            // `run_details.nominated` is the host on which the scheduler is making room for this runner, if any.
+            if runner.run_details.nominated.is_some() && adding {
                 self.nominated.insert(runner.id);
             } else {
                 self.nominated.remove(&runner.id);
@@ -205,7 +206,7 @@ impl Index {
         }
         // `want` is the runner's desired state. It is no longer `Run` once the runner has been asked to stop.
         if let Some(deadline) =
-            runner.marks.deadline.filter(|_| runner.state.is_placed() && runner.want == Want::Run)
+            runner.run_details.deadline.filter(|_| runner.state.is_placed() && runner.want == Want::Run)
         {
             if adding {
                 self.deadlines.insert((deadline, runner.id))
@@ -247,7 +248,7 @@ impl Index {
             .flat_map(|constraints| constraints.amounts());
         // `share` is the default amount of CPU and memory for a runner that requested none.
         let quota_amounts =
-            if is_pending { [0; 3] } else { runner.marks.share.counted_amounts(&runner.spec) };
+            if is_pending { [0; 3] } else { runner.run_details.share.counted_amounts(&runner.spec) };
         let adjusted = |sums: [u128; 3]| {
             std::array::from_fn(|at| {
                 if adding { sums[at] + quota_amounts[at] } else { sums[at] - quota_amounts[at] }
@@ -301,8 +302,8 @@ impl Index {
             return;
         }
         self.hosts_by_name.insert(host.name.clone(), host.id);
-        if host.unlisted {
-            self.unlisted.insert(host.id);
+        if host.is_runner_list_missing {
+            self.hosts_without_runner_list.insert(host.id);
         }
         if host.state == HostState::Ready && !host.cordoned {
             let free = self.free_slots_of(host);
@@ -317,7 +318,7 @@ impl Index {
         if host.state != HostState::Removed {
             self.hosts_by_name.remove(&host.name);
         }
-        self.unlisted.remove(&host.id);
+        self.hosts_without_runner_list.remove(&host.id);
         let free = self.free_slots_of(host);
         if self.placeable.remove(&(free, host.id)) {
             self.free_slots -= u64::from(free);
@@ -338,7 +339,7 @@ impl Index {
     }
 
     pub(super) fn update_dedup(&mut self, row: &DedupRecord, adding: bool) {
-        let entry = (row.time_for_trimming(), row.actor.clone(), row.request_id);
+        let entry = (row.retention_start(), row.actor.clone(), row.request_id);
         if adding {
             self.dedup_order.insert(entry)
         } else {

@@ -65,8 +65,8 @@ pub struct State {
     runners: BTreeMap<RunnerId, Arc<RunnerRecord>>,
     /// Keyed by request id first: nearly all ids differ, so the actors rarely need comparing.
     dedup: BTreeMap<(Uuid, Actor), Arc<DedupRecord>>,
-    /// The event log is divided into segments of consecutive events. This holds a summary of each segment, keyed by the id of its
-    /// first event. It does not hold the events themselves.
+    /// A summary of each *segment*, a run of consecutive events in the event log. The key is the id of the segment's first event.
+    /// The events themselves are not stored here.
     segments: BTreeMap<EventId, SegmentRecord>,
     /// How far the events have been exported to Postgres and RabbitMQ.
     history: Option<Arc<ExportRecord>>,
@@ -238,8 +238,8 @@ impl State {
         self.index.loads.get(&id).cloned().unwrap_or_default()
     }
 
-    /// The hosts that accept new runners, sorted by free slots, most first. A host accepts new runners if it is ready and an
-    /// operator has not closed it to them.
+    /// The hosts that accept new runners, sorted by free slots, most first. A host accepts new runners if it is ready and not
+    /// *cordoned* (closed to new runners).
     pub fn placeable_hosts(&self) -> impl Iterator<Item = (&HostRecord, HostLoad)> {
         let hosts = self.index.placeable.iter().rev();
         hosts.filter_map(|(_, id)| Some((self.hosts.get(id).map(Arc::as_ref)?, self.host_load(*id))))
@@ -257,14 +257,14 @@ impl State {
         self.index.queued_slots
     }
 
-    /// After a recovery, each host must send the full list of its runners (rule P30). These hosts have not sent it yet.
+    /// After a recovery, each host must send the full list of its runners (rule P30). Returns the hosts that have yet to do so.
     pub fn hosts_without_runner_list(&self) -> impl ExactSizeIterator<Item = HostId> + '_ {
-        self.index.unlisted.iter().copied()
+        self.index.hosts_without_runner_list.iter().copied()
     }
 
     /// The number of hosts that are not removed.
     #[must_use]
-    pub fn present_host_count(&self) -> usize {
+    pub fn registered_host_count(&self) -> usize {
         self.index.hosts_by_name.len()
     }
 
@@ -314,8 +314,8 @@ impl State {
         self.projects.get(name).map(Arc::as_ref)
     }
 
-    /// The number of a project's runners that are *admitted*: they count against the project's quota, its limit on what runs at
-    /// once.
+    /// The number of a project's *admitted* runners. A runner is admitted if it counts against the project's quota, which limits
+    /// what runs at once.
     #[must_use]
     pub fn admitted_runner_count(&self, project: &ProjectName) -> u32 {
         self.index.projects.get(project).map_or(0, |project| project.admitted)
@@ -386,7 +386,8 @@ impl State {
     pub fn runners_in_back_off(&self, now: Millis) -> impl Iterator<Item = (Millis, RunnerId)> + '_ {
         let later =
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
-        // If a back-off ends more than `BACKOFF_MAX_MS` from now, the clock was set back. Such a back-off is ignored (rule P4).
+        // No back-off is longer than `BACKOFF_MAX_MS`. If one ends later than that from now, the clock must have been set back,
+        // and the back-off is ignored (rule P4).
         let latest_end = now.plus(BACKOFF_MAX_MS);
         later.take_while(move |(until, _)| *until <= latest_end).copied()
     }

@@ -1,8 +1,8 @@
-//! Indexes runners by name, and by the ids of the requests that launched, stopped or restarted them. A *runner* is one command
+//! Indexes runners by name, and by the ids of the requests that launched, stopped or restarted them. A *runner* is one program
 //! that the cluster runs on a host, and it is *live* until it has ended.
 //!
-//! Each index is a single set of tuples. A map with a separate set for each name would use much more memory: such a set would be
-//! about a fifth of all the memory that a queued runner needs.
+//! Each index is a single set of tuples. A map with a separate set for each name would use much more memory: the set for one name
+//! would account for about a fifth of all the memory that a queued runner needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ impl RunnerLookup {
     }
 }
 
-/// Replaces one runner's `old` tuples in `set` with its `new` ones. `old` is `None` for a runner that is being added, and `new`
-/// for one that is being removed. An array element is `None` if the runner lacks the request id for that tuple.
+/// Replaces one runner's `old` tuples in `set` with its `new` ones. `old` is `None` if the runner is being added, and `new` is
+/// `None` if it is being removed. An array element is `None` if the runner lacks the request id for that tuple.
 fn replace_tuples<T: Ord, const N: usize>(
     set: &mut BTreeSet<T>,
     old: Option<[Option<T>; N]>,
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Saves memory after a runner has been read from disk. The runners of one launch are created with a single `Arc` for their
-    /// spec (the launch settings), but decoding gives each its own copy. This makes `loaded` share the spec again.
+    /// spec (the launch settings), but decoding gives each its own copy. This function makes `loaded` share the spec again.
     pub(super) fn share_spec_within_launch(&self, loaded: &mut Arc<RunnerRecord>) {
         let Some(loaded) = Arc::get_mut(loaded) else { return };
         let sibling = loaded.request_id.and_then(|request| self.runners_by_request(request).next());

@@ -1,11 +1,13 @@
 //! Queries about runners that wait to start, about the resources that runners use, and about run-time limits and schedules.
-//! The scheduler is their main user. A *runner* is one command that the cluster runs.
+//! The scheduler is their main user. A *runner* is one program that the cluster runs.
 //!
-//! *Quotas* limit a project's number of runners, and their CPU and memory. A runner that counts towards the limit on the number
-//! is *admitted*, and holds a *quota place*. A new runner goes through these stages:
+//! *Quotas* limit how many runners a project has, and how much CPU and memory they use. Each runner that counts towards the
+//! runner limit holds one *quota place*. A new runner goes through these stages:
 //! 1. It is *waiting* until it gets a quota place.
 //! 2. It is then *queued* until it gets a host.
 //! 3. It is then *placed*.
+//!
+//! A runner is *admitted* while it holds a quota place, that is, while it is queued or placed.
 //!
 //! A *batch* is a set of runners that were launched together and must start together.
 

@@ -4,7 +4,8 @@
 //!
 //! Some kinds of row have names that need explaining. A `Runner` is a command that the cluster runs on a host. A `Channel` is a
 //! destination for notifications. A `Key` is a public key, identified by its hash `spki`. A `Dedup` row remembers a request, so
-//! that a retry is recognized. A `Segment` is a section of the event log, and `History` tracks the export of those events.
+//! that a retry is recognized. A `Segment` is a section of the event log. `History` tracks how far the event log has been
+//! exported.
 
 use std::sync::Arc;
 

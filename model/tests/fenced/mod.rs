@@ -28,7 +28,7 @@ impl Run {
                 let theirs = outcome(self.lab.apply_as_system(Command::FenceHost(fence)));
                 assert_eq!(theirs, self.reference.fence(at, epoch, (waited, self.lab.now.0), &named));
             }
-            Step::LeaseBounded { host } => {
+            Step::MarkLeaseBounded { host } => {
                 if let Some(at) = self.with_epoch(host) {
                     let theirs = outcome(self.lab.confirm_normal_deadlines(self.reference.hosts[at].id));
                     assert_eq!(theirs, self.reference.lease_bounded(at, self.lab.now.0));

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 
 use stratavore_model::command::{
     Assign, ConfirmReboot, CordonHost, CreateProject, CreateToken, FenceHost, HostConnect, HostReachable,
-    HostUnreachable, InitCluster, Joiner, Kill, Launch, LeaseBounded, Observation, Placement, RedeemToken,
-    RemoveHost, Report, Restart, Selector, SetMaintenance, SetQuota,
+    HostUnreachable, InitCluster, Joiner, Kill, Launch, MarkLeaseBounded, Observation, Placement,
+    RedeemToken, RemoveHost, Report, Restart, Selector, SetMaintenance, SetQuota,
 };
 use stratavore_model::{
-    Actor, Changes, Command, CoveredEpoch, Entry, Epoch, EventKind, HostFacts, HostId, ID_ALPHABET,
+    Actor, Changes, Command, Entry, Epoch, EventKind, FencedRun, HostFacts, HostId, ID_ALPHABET,
     KillMechanism, LeaseSettings, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId,
     ObservedKey, OnDisconnect, Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId,
     RunnerSpec, RunnerState, SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
@@ -262,7 +262,7 @@ impl Lab {
             cpu_milli: 4000,
             memory_bytes: 1 << 30,
             features: vec!["pidns".into()],
-            fence: KillMechanism::PidNamespace,
+            kill_mechanism: KillMechanism::PidNamespace,
         };
         HostConnect {
             host,
@@ -319,7 +319,7 @@ impl Lab {
             exit: None,
             reason: String::new(),
             started_at: Some(self.now),
-            fence: KillMechanism::PidNamespace,
+            kill_mechanism: KillMechanism::PidNamespace,
         }
     }
 
@@ -387,15 +387,16 @@ impl Lab {
 
     pub(crate) fn fence_command(&self, host: HostId, waited_ms: u64, runners: &[RunnerId]) -> FenceHost {
         let record = self.state.host(host).unwrap();
-        let host_epoch = record.host_epoch.or(record.fenced).unwrap_or(Epoch { incarnation: 0, index: 0 });
+        let host_epoch =
+            record.host_epoch.or(record.ended_host_epoch).unwrap_or(Epoch { incarnation: 0, index: 0 });
         FenceHost { host, host_epoch, waited_ms, runners: self.covered(runners) }
     }
 
     /// Pairs each runner with its current epoch, as a fence command needs them.
-    pub(crate) fn covered(&self, runners: &[RunnerId]) -> Vec<CoveredEpoch> {
+    pub(crate) fn covered(&self, runners: &[RunnerId]) -> Vec<FencedRun> {
         let epoch = |id: &RunnerId| self.state.runner(*id).and_then(|runner| runner.epoch);
         let none = Epoch { incarnation: 0, index: 0 };
-        runners.iter().map(|id| CoveredEpoch { runner: *id, epoch: epoch(id).unwrap_or(none) }).collect()
+        runners.iter().map(|id| FencedRun { runner: *id, epoch: epoch(id).unwrap_or(none) }).collect()
     }
 
     pub(crate) fn fence(
@@ -411,7 +412,7 @@ impl Lab {
     pub(crate) fn confirm_reboot(&mut self, host: HostId, waited_ms: u64) -> Result<Vec<RunnerId>, Rejected> {
         let waiting = query::runners_of_earlier_boots(&self.state, host);
         let runners =
-            waiting.iter().map(|line| CoveredEpoch { runner: line.runner, epoch: line.epoch }).collect();
+            waiting.iter().map(|line| FencedRun { runner: line.runner, epoch: line.epoch }).collect();
         let rebooted = self.state.host(host).unwrap().rebooted;
         let host_epoch = rebooted.map_or(Epoch { incarnation: 0, index: 0 }, |reboot| reboot.old);
         fenced(self.apply_as_system(Command::ConfirmReboot(ConfirmReboot {
@@ -424,8 +425,8 @@ impl Lab {
 
     pub(crate) fn confirm_normal_deadlines(&mut self, host: HostId) -> Result<Reply, Rejected> {
         let host_epoch = self.state.host(host).unwrap().host_epoch.unwrap();
-        let maintenance = self.state.cluster().unwrap().maintenance.map_or(0, |newest| newest.at);
-        self.apply_as_system(Command::LeaseBounded(LeaseBounded { host, host_epoch, maintenance }))
+        let maintenance = self.state.cluster().unwrap().maintenance.map_or(0, |newest| newest.begun_at_index);
+        self.apply_as_system(Command::MarkLeaseBounded(MarkLeaseBounded { host, host_epoch, maintenance }))
     }
 
     pub(crate) fn set_maintenance(&mut self, for_ms: u64) -> Result<Reply, Rejected> {

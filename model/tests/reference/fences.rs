@@ -1,7 +1,7 @@
 //! The part of the naive reference model for leases, fences, reboots and an operator's `Declare…Dead` commands.
 //! To fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. Those
 //! runners are then covered by the fence. A hold is how long a restartable runner may live without contact
-//! with the cluster. Maintenance widens (lengthens) it.
+//! with the cluster. Maintenance extends it.
 
 use stratavore_model::{Code, HostRecord, HostState, LeaseBound, LostReason, RunnerId, RunnerState};
 
@@ -14,7 +14,7 @@ impl Reference {
         self.hosts.iter().filter(|host| host.state != HostState::Removed).count()
     }
 
-    /// Updates the leases after a host has joined or was removed: a cluster's only host has an unbounded lease.
+    /// Updates the leases after a host has joined or was removed: the host of a single-host cluster has an unbounded lease.
     pub(crate) fn follow_host_count(&mut self) {
         let present = self.present();
         for host in self.hosts.iter_mut().filter(|host| host.state != HostState::Removed) {
@@ -257,9 +257,9 @@ impl Reference {
 
     pub(super) fn compare_lease(&self, at: usize, theirs: &HostRecord) {
         let mine = &self.hosts[at];
-        let lease = (theirs.lease.bound, theirs.lease.widened_ms);
+        let lease = (theirs.lease.bound, theirs.lease.max_extension_ms);
         assert_eq!(lease, (mine.bound, mine.widened), "host {}", mine.name);
-        assert_eq!(theirs.fenced.map(|epoch| epoch.index), mine.fenced, "host {}", mine.name);
+        assert_eq!(theirs.ended_host_epoch.map(|epoch| epoch.index), mine.fenced, "host {}", mine.name);
         assert_eq!((theirs.draining, theirs.cloned), (mine.draining, mine.cloned), "host {}", mine.name);
         let rebooted = theirs.rebooted.map(|reboot| (reboot.old.index, reboot.at.index));
         assert_eq!(rebooted, mine.rebooted, "host {}", mine.name);

@@ -31,7 +31,7 @@ impl Reference {
             return Err(Code::DuplicateHost);
         }
         if list.iter().any(|seen| !ended(seen.state) && record.covered.contains(&(seen.runner, seen.epoch))) {
-            return Err(Code::CoveredAlive);
+            return Err(Code::FencedRunnerAlive);
         }
         if previous_is_back {
             (record.cordoned, record.cloned) = (true, true);

@@ -204,7 +204,7 @@ impl Reference {
             let queued: u32 = queue.map(|r| r.slots).sum();
             let free: u32 = open.iter().map(|h| self.free(*h)).sum();
             if open.is_empty() {
-                return Err(Code::NoHost);
+                return Err(Code::NoSuitableHost);
             }
             if queued + wanted * slots > free || !open.iter().any(|h| self.free(*h) >= slots) {
                 return Err(Code::NoCapacity);

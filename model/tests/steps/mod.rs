@@ -93,7 +93,7 @@ pub(crate) enum Step {
         list: u64,
         old: bool,
     },
-    LeaseBounded {
+    MarkLeaseBounded {
         host: u8,
     },
     ConfirmReboot {
@@ -198,7 +198,7 @@ fn fence_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (any::<(u8, u8, u64)>(), prop::bool::weighted(0.05))
             .prop_map(|((host, waited, list), old)| Step::Fence { host, waited, list, old }),
-        3 => any::<u8>().prop_map(|host| Step::LeaseBounded { host }),
+        3 => any::<u8>().prop_map(|host| Step::MarkLeaseBounded { host }),
         8 => any::<(u8, u8)>().prop_map(|(host, waited)| Step::ConfirmReboot { host, waited }),
         2 => any::<u16>().prop_map(|runner| Step::DeclareRunnerDead { runner }),
         1 => any::<u8>().prop_map(|host| Step::DeclareHostDead { host }),

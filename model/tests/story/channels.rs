@@ -2,7 +2,7 @@
 //! is repaired and is removed.
 
 use stratavore_model::channel::{Cursor, Destination, Disclosure, Preferences, Priority, Service};
-use stratavore_model::command::{AddChannel, NoteDelivery, NoteListening, RemoveChannel};
+use stratavore_model::command::{AddChannel, RecordDelivery, RecordListenerProgress, RemoveChannel};
 use stratavore_model::{Code, Command, SecretBytes};
 
 use super::Lab;
@@ -40,7 +40,7 @@ pub(super) fn life(lab: &mut Lab) {
     let progress = |lab: &Lab| lab.state.channel("first").unwrap().progress.clone();
     let note = |done, delivered, failure: &str| {
         let (channel, failure) = ("first".into(), failure.into());
-        Command::NoteDelivery(NoteDelivery { channel, done, sending: None, delivered, failure })
+        Command::RecordDelivery(RecordDelivery { channel, done, sending: None, delivered, failure })
     };
     lab.apply_as_admin(add("first", false)).unwrap();
     assert_eq!(lab.apply_as_admin(add("second", false)).unwrap_err().code, Code::NameTaken);
@@ -50,9 +50,12 @@ pub(super) fn life(lab: &mut Lab) {
     lab.apply_as_system(note(later, true, "")).unwrap();
     lab.apply_as_system(note(start, true, "")).unwrap();
     lab.apply_as_system(note(later, false, "away")).unwrap();
-    let listening =
-        NoteListening { channel: "first".into(), last_answer_id: Some("h".into()), failure: "away".into() };
-    lab.apply_as_system(Command::NoteListening(listening)).unwrap();
+    let listening = RecordListenerProgress {
+        channel: "first".into(),
+        last_answer_id: Some("h".into()),
+        failure: "away".into(),
+    };
+    lab.apply_as_system(Command::RecordListenerProgress(listening)).unwrap();
     assert!(progress(lab).failure.is_some() && progress(lab).answers_failure.is_some());
     lab.apply_as_admin(add("third", true)).unwrap();
     let repaired = progress(lab);

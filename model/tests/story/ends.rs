@@ -6,8 +6,7 @@ use stratavore_model::command::{
     AdoptRunner, ConfirmReboot, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation,
 };
 use stratavore_model::{
-    Command, CoveredEpoch, Epoch, Exit, HostId, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerState,
-    query,
+    Command, Epoch, Exit, FencedRun, HostId, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerState, query,
 };
 
 use super::super::lab::{HOLD_EXPIRED_MS, Lab};
@@ -187,9 +186,11 @@ pub(super) fn confirmed(lab: &mut Lab, host: HostId) -> usize {
         // On a cloned host, this includes runners that `apply` refuses to declare dead. A leader may propose them before it
         // knows of the clone.
         let mut waiting = query::runners_of_earlier_boots(&lab.state, host);
-        waiting.retain(|line| lab.state.runner(line.runner).unwrap().marks.boot.unwrap().host_epoch == old);
+        waiting.retain(|line| {
+            lab.state.runner(line.runner).unwrap().run_details.boot.unwrap().host_epoch == old
+        });
         let runners =
-            waiting.iter().map(|line| CoveredEpoch { runner: line.runner, epoch: line.epoch }).collect();
+            waiting.iter().map(|line| FencedRun { runner: line.runner, epoch: line.epoch }).collect();
         let confirm = ConfirmReboot { host, host_epoch: old, waited_ms: HOLD_EXPIRED_MS, runners };
         match lab.apply_as_system(Command::ConfirmReboot(confirm)).unwrap() {
             Reply::Fenced { covered, .. } => settled += covered.len(),

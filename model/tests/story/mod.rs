@@ -16,9 +16,9 @@ mod spending;
 mod time;
 
 use stratavore_model::command::{
-    AdoptRunner, CreateProject, CutKeys, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory,
-    EventRetention, Finalize, Joiner, LabelHost, NodeNote, NoteHistory, NoteNode, RaiseIncarnation,
-    RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeToken, SetNodeAddress,
+    AdoptRunner, CreateProject, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory, EventRetention,
+    Finalize, Joiner, LabelHost, NodeNote, RaiseIncarnation, RecordExportProgress, RecordNodeEvent,
+    RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeKeys, RevokeToken, SetNodeAddress,
     StopWaitingForHost, Trim,
 };
 use stratavore_model::{
@@ -123,8 +123,8 @@ fn history(lab: &mut Lab) {
     let held = vec![Held { key: String::from("runner.a"), first: upto }];
     for relay in [None, Some(RelayCursor { upto, held })] {
         // The limit on the history's backlog is so small that launches are refused.
-        let note = NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1000, relay };
-        lab.apply_as_system(Command::NoteHistory(note)).unwrap();
+        let note = RecordExportProgress { upto: EventId::default(), at: lab.now, bytes_max: 1000, relay };
+        lab.apply_as_system(Command::RecordExportProgress(note)).unwrap();
     }
     let launch = Command::Launch(lab.launch_command("audit", 1));
     lab.apply_as_admin(launch).unwrap_err();
@@ -156,7 +156,7 @@ fn audit(lab: &mut Lab) {
 fn notes(lab: &mut Lab) {
     for kind in [NodeNote::Quarantined, NodeNote::Rebuilt, NodeNote::ClockOff] {
         let text = String::from("why");
-        lab.as_node(Command::NoteNode(NoteNode { node: NodeId(1), kind, text })).unwrap();
+        lab.as_node(Command::RecordNodeEvent(RecordNodeEvent { node: NodeId(1), kind, text })).unwrap();
     }
 }
 
@@ -175,7 +175,7 @@ fn restore(lab: &mut Lab) {
     lab.apply_as_system(Command::RedeemToken(redeem)).unwrap();
     lab.apply_as_admin(Command::RemoveNode(RemoveNode { node: NodeId(1) })).unwrap();
     let keys = vec![(cut, Actor::Host(host)), ([62; 32], Actor::User("alice".parse().unwrap()))];
-    lab.apply_as_system(Command::CutKeys(CutKeys { keys })).unwrap();
+    lab.apply_as_system(Command::RevokeKeys(RevokeKeys { keys })).unwrap();
     let unknown = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 4, index: 9000 };
     lab.connect(h, "boot-h", 2, vec![lab.build_observation(unknown, epoch, 3, RunnerState::Running)]);

@@ -2,9 +2,9 @@
 //! command that no other part uses.
 
 use stratavore_model::command::{
-    ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, Joiner, LabelHost, NodeNote,
-    NoteForgotten, NoteHistory, NoteNode, RaiseIncarnation, RedeemToken, RegisterKey, RemoveHost, RemoveNode,
-    ReserveNode, RevokeToken, SetNodeAddress, StopWaitingForHost, Trim,
+    ChangeCa, DeclareHostDead, DropHistory, EventRetention, Finalize, Joiner, LabelHost, NodeNote,
+    RaiseIncarnation, RecordExportProgress, RecordForgottenHost, RecordNodeEvent, RedeemToken, RegisterKey,
+    RemoveHost, RemoveNode, ReserveNode, RevokeKeys, RevokeToken, SetNodeAddress, StopWaitingForHost, Trim,
 };
 use stratavore_model::{
     Actor, Code, Command, Epoch, EventId, OnDisconnect, RestartPolicy, Role, RunnerState, SecretBytes, State,
@@ -63,7 +63,7 @@ fn machines(lab: &mut Lab) {
     lab.apply_as_system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms: u64::MAX }))
         .unwrap();
     let cut = vec![([78; 32], Actor::Host(host))];
-    lab.apply_as_system(Command::CutKeys(CutKeys { keys: cut })).unwrap();
+    lab.apply_as_system(Command::RevokeKeys(RevokeKeys { keys: cut })).unwrap();
 }
 
 fn members(lab: &mut Lab) {
@@ -77,13 +77,13 @@ fn members(lab: &mut Lab) {
     let (addresses, version) = (node_at("10.0.0.9:2"), String::from("0.6.1"));
     let moved = SetNodeAddress { node: first, addresses, version, max_version: 6 };
     as_first(lab, Command::SetNodeAddress(moved)).unwrap();
-    let note = NoteNode { node: first, kind: NodeNote::ClockOff, text: "by an hour".into() };
-    as_first(lab, Command::NoteNode(note)).unwrap();
+    let note = RecordNodeEvent { node: first, kind: NodeNote::ClockOff, text: "by an hour".into() };
+    as_first(lab, Command::RecordNodeEvent(note)).unwrap();
     lab.apply_as_admin(Command::Finalize(Finalize { version: 6 })).unwrap();
     lab.apply_as_admin(Command::RemoveNode(RemoveNode { node: second })).unwrap();
-    let lost_at = lab.state.cluster().unwrap().ca_lost_at;
+    let exposed_at_index = lab.state.cluster().unwrap().ca_exposed_at_index;
     let (ca_cert_der, ca_key_der) = (vec![7], SecretBytes::new(vec![8]));
-    lab.apply_as_system(Command::ChangeCa(ChangeCa { lost_at, ca_cert_der, ca_key_der })).unwrap();
+    lab.apply_as_system(Command::ChangeCa(ChangeCa { exposed_at_index, ca_cert_der, ca_key_der })).unwrap();
     lab.apply_as_admin(Command::ReserveNode(ReserveNode { spki: [63; 32] })).unwrap();
     let unused = lab.create_token(Role::User);
     lab.apply_as_admin(Command::RevokeToken(RevokeToken { id: unused })).unwrap();
@@ -100,11 +100,11 @@ fn forgotten(lab: &mut Lab) {
     .unwrap();
     let removed = lab.fresh_host_id();
     let cut = vec![([64; 32], Actor::Host(removed))];
-    lab.apply_as_system(Command::CutKeys(CutKeys { keys: cut })).unwrap();
+    lab.apply_as_system(Command::RevokeKeys(RevokeKeys { keys: cut })).unwrap();
     let node = Actor::Node(lab.state.nodes().find(|node| !node.removed).unwrap().id);
     let [again, given_up, waited_for] = [65, 66, 67].map(|key| {
         let (host, spki) = (lab.fresh_host_id(), [key; 32]);
-        lab.apply(node.clone(), None, Command::NoteForgotten(NoteForgotten { host, spki }));
+        lab.apply(node.clone(), None, Command::RecordForgottenHost(RecordForgottenHost { host, spki }));
         host
     });
     let token = lab.create_token(Role::Host);
@@ -122,8 +122,8 @@ fn forgotten(lab: &mut Lab) {
 }
 
 fn records(lab: &mut Lab) {
-    let note = NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1000, relay: None };
-    lab.apply_as_system(Command::NoteHistory(note)).unwrap();
+    let note = RecordExportProgress { upto: EventId::default(), at: lab.now, bytes_max: 1000, relay: None };
+    lab.apply_as_system(Command::RecordExportProgress(note)).unwrap();
     for end in [false, true] {
         lab.apply_as_admin(Command::DropHistory(DropHistory { end })).unwrap();
     }

@@ -2,9 +2,10 @@
 //! users and schedules.
 
 use stratavore_model::command::{
-    AdoptSession, CreateSchedule, DeleteSession, DropSessions, FireSchedule, JoinSession, Joiner,
-    MoveSession, NotePressure, NotePrograms, NoteSessions, OpenStore, Preempt, RemoveProject, RemoveSchedule,
-    RemoveUser, SessionNote, SetResourceQuotas, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
+    AdoptSession, CreateSchedule, DeleteSession, DropSessions, FireSchedule, InitStore, JoinSession, Joiner,
+    MoveSession, Preempt, RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, RemoveProject,
+    RemoveSchedule, RemoveUser, SessionNote, SetResourceQuotas, SetRoles, SetSecret, StopOverdue,
+    UpdateProject, UseTerminal,
 };
 use stratavore_model::role::UserRole;
 use stratavore_model::session::{JournalPosition, Summary};
@@ -21,7 +22,7 @@ pub(super) fn life(lab: &mut Lab) {
         let host = super::time::joined(lab, name);
         lab.as_host(
             host,
-            Command::NotePrograms(NotePrograms { host, features: vec!["program:claude".into()] }),
+            Command::RecordPrograms(RecordPrograms { host, features: vec!["program:claude".into()] }),
         )
         .unwrap();
         host
@@ -32,7 +33,7 @@ pub(super) fn life(lab: &mut Lab) {
         value: Some(SecretBytes::new(b"value".into())),
     }))
     .unwrap();
-    as_node(lab, Command::OpenStore(OpenStore {}));
+    as_node(lab, Command::InitStore(InitStore {}));
     let mut launch = lab.launch_command("talks", 1);
     launch.spec.session =
         Some(Box::new(SessionSpec { needs: "program:claude".into(), ..SessionSpec::default() }));
@@ -51,7 +52,10 @@ pub(super) fn life(lab: &mut Lab) {
     let summary = Summary { tree: "/srv".into(), turns: 1, activity: "waiting".into(), ..Summary::default() };
     lab.as_host(
         host,
-        Command::NoteSessions(NoteSessions { host, notes: vec![SessionNote { session, epoch, summary }] }),
+        Command::RecordSessionSummaries(RecordSessionSummaries {
+            host,
+            notes: vec![SessionNote { session, epoch, summary }],
+        }),
     )
     .unwrap();
     lab.apply_as_admin(Command::UseTerminal(UseTerminal { runner, how: "send".into() })).unwrap();
@@ -63,7 +67,8 @@ pub(super) fn life(lab: &mut Lab) {
     lab.apply_as_system(preempt(vec![runner]))
         .expect_err("a session in the middle of a turn cannot be preempted");
     lab.apply_as_system(preempt(Vec::new())).unwrap();
-    lab.as_host(host, Command::NotePressure(NotePressure { host, memory_pressure: true })).unwrap();
+    lab.as_host(host, Command::RecordMemoryPressure(RecordMemoryPressure { host, memory_pressure: true }))
+        .unwrap();
     lab.apply_as_admin(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
     let id = uuid::Uuid::max();
     lab.apply_as_admin(Command::AdoptSession(Box::new(AdoptSession {
@@ -71,8 +76,11 @@ pub(super) fn life(lab: &mut Lab) {
     })))
     .unwrap();
     lab.apply_as_admin(Command::DeleteSession(DeleteSession { session: id })).unwrap();
-    lab.apply_as_system(Command::DropSessions(DropSessions { deleted: vec![id], rested: vec![session] }))
-        .unwrap();
+    lab.apply_as_system(Command::DropSessions(DropSessions {
+        deleted: vec![id],
+        long_unused: vec![session],
+    }))
+    .unwrap();
 }
 
 fn projects(lab: &mut Lab) {
@@ -156,6 +164,6 @@ fn schedules(lab: &mut Lab) {
     lab.assign(runners[0], host).unwrap();
     lab.advance_clock(5);
     lab.apply_as_system(Command::StopOverdue(StopOverdue {})).unwrap();
-    assert!(lab.state.runner(runners[0]).unwrap().marks.overdue);
+    assert!(lab.state.runner(runners[0]).unwrap().run_details.overdue);
     lab.apply_as_admin(Command::RemoveSchedule(RemoveSchedule { id })).unwrap();
 }

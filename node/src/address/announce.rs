@@ -88,8 +88,8 @@ impl Announcer {
                 return Ok(());
             }
         }
-        // The local copy of the state might be stale. Compare the announcement with it only after `linearize` has brought it up
-        // to date with the leader.
+        // The local copy of the state might be stale. `linearize` waits until the copy has caught up with the leader. Only then
+        // is the announcement compared with the copy.
         loop {
             match tokio::time::timeout(LEADER_TIMEOUT, self.raft.linearize()).await {
                 Ok(Ok(_)) if is_recorded(&self.raft, &self.announcement()) => return Ok(()),
@@ -108,8 +108,8 @@ impl Announcer {
             node: self.node,
             addresses: self.addresses.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // All nodes apply log entries by the rules of one shared *cluster version*. This is the newest that this program
-            // supports.
+            // All nodes apply log entries by the rules of one shared *cluster version*. This field is the newest cluster
+            // version that this program supports.
             max_version: NEWEST_CLUSTER_VERSION,
         }
     }

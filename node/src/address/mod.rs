@@ -48,9 +48,11 @@ impl std::str::FromStr for Advertise {
     }
 }
 
-/// Chooses this node's ports. For each port, the first of these that is set wins: the configured port, `advertised_grpc_port`
-/// (for the gRPC port only), the port that `stratavored init` saved, and the default. `advertised_grpc_port` is the port given
-/// with `--advertise`.
+/// Chooses this node's ports. Each port comes from the first of these sources that has a value:
+/// 1. The configuration.
+/// 2. For the gRPC port only: `advertised_grpc_port`, the port given with `--advertise`.
+/// 3. The ports that `stratavored init` saved.
+/// 4. The defaults.
 pub(crate) fn choose_ports(
     config: &Config,
     advertised_grpc_port: Option<u16>,

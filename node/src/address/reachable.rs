@@ -55,9 +55,9 @@ pub(crate) fn check_joining_node(
     })
 }
 
-/// Warns if the name `host` resolves only to loopback, as a machine's own name does on Debian and Ubuntu (127.0.1.1). Unless
-/// `daemon.listen` is set, the node then listens only on loopback. This is not an error, because it works for a cluster on a
-/// single machine.
+/// Warns if the advertised name `host` resolves only to loopback, as a machine's own name does on Debian and Ubuntu (127.0.1.1).
+/// Unless `daemon.listen` is set, the node then listens only on loopback. This is not an error, because loopback is enough for a
+/// cluster on a single machine.
 pub(crate) fn warn_if_loopback(config: &Config, host: &str) {
     if config.daemon.listen.is_some() || is_loopback(&format!("{host}:0")) {
         return;

@@ -66,8 +66,8 @@ impl Api {
         request: VerifyAuditRequest,
     ) -> Result<ResponseStream<VerifyAuditResponse>, ApiError> {
         self.confirm_state_is_current().await?;
-        // Passing no project requires read permission for the whole cluster, because the hash chain runs through the events of
-        // all projects.
+        // The hash chain runs through the events of all projects, so the caller needs read permission for the whole cluster.
+        // `None`, in place of a project, checks for that.
         self.raft.read(|state| caller.require_permission(state, None))?;
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let verification = Verification {

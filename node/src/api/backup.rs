@@ -25,9 +25,9 @@ use crate::server::tasks::TaskKind;
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// How long it takes for the public key that `reserve_node` registers to reach all host agents (the daemons on the hosts) and be
-/// saved by them. The backup is not reported as complete until this time has passed, because all nodes could be lost right after
-/// the backup.
+/// The time that host agents (the daemons on the hosts) need to receive and save the public key that [`reserve_node`] registers.
+/// All nodes could be lost right after a backup, and could then no longer deliver that key. So a backup is reported as complete
+/// only after this time.
 const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 type StreamItem = Result<SaveSnapshotResponse, ApiError>;
@@ -57,8 +57,8 @@ impl Api {
     }
 }
 
-/// Prepares the identity of the node that a restore of this backup will create. It generates a key pair and registers the public
-/// key now, so that host agents will already trust that node (rule P18 in docs/protocol.md).
+/// Restoring this backup will create a new node. This function prepares that node's identity: it generates a key pair and
+/// registers the public key now, so that host agents will already trust the new node (rule P18 in docs/protocol.md).
 ///
 /// Returns `None` if the cluster has not enabled this feature yet, because its upgrade from an older release is not finalized
 /// (rule P22). A backup without such a key can still be restored, but an operator must then configure each host for the new node

@@ -126,7 +126,7 @@ impl Api {
     ) -> Result<v1::GetBillResponse, ApiError> {
         self.prepare_read(None).await?;
         let bill_input = self.raft.read(|state| {
-            bill::copy_input(state, &request, |project| caller.is_allowed_in_project_named(state, project))
+            bill::copy_charges(state, &request, |project| caller.is_allowed_in_project_named(state, project))
         });
         Ok(bill::summarize(bill_input, &request)?)
     }
@@ -223,7 +223,8 @@ fn parse_scope_chain(state: &State, text: &str) -> Result<Vec<String>, Rejected>
                 spending::session_scopes(session.project.as_str(), person, session.id);
             // A `file:` scope holds the budget that is defined in the project's settings file. The inherited scopes are the
             // `session:` scopes of the sessions that started this session, directly or indirectly.
-            let file = session.spec.has_file_budget().then(|| quota::file_scope(session.project.as_str()));
+            let file =
+                session.spec.has_file_budget().then(|| quota::project_file_scope(session.project.as_str()));
             Ok([session_scope, project, person, global]
                 .into_iter()
                 .chain(file)

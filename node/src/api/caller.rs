@@ -2,7 +2,7 @@
 //! permission is therefore part of the function's signature, and the check cannot be forgotten.
 //!
 //! A user has permissions through *roles*. In ascending order they are viewer, developer, operator and admin, and each is given
-//! either in one project or in the whole cluster. A *runner* is a command that the cluster runs, and a *session* is a
+//! either in one project or in the whole cluster. A *runner* is a program that the cluster runs, and a *session* is a
 //! conversation with a coding agent such as Claude Code.
 
 use std::marker::PhantomData;
@@ -113,7 +113,8 @@ impl<P> Authorized<P> {
         &self.actor
     }
 
-    /// Returns the hash of the caller's credential, which is a certificate's public key, an API token or a browser's cookie.
+    /// Returns the hash of the caller's credential. The credential is a certificate's public key, an API token or a browser's
+    /// cookie.
     pub(crate) const fn credential_hash(&self) -> SpkiHash {
         self.spki
     }
@@ -156,7 +157,7 @@ impl<P: RequiredPermission> Authorized<P> {
         self.require_permission(state, Some(&runner.project)).map(|()| runner)
     }
 
-    /// Hides sensitive fields of each runner in whose project the caller is only a viewer:
+    /// Hides a runner's sensitive fields if the caller is only a viewer in the runner's project. The fields are:
     /// - `activity_detail`, which says what the coding agent is waiting for;
     /// - `env`, the environment variables;
     /// - `message`, the first message to the coding agent;
@@ -191,9 +192,11 @@ impl Api {
         })
     }
 
-    /// Returns the project whose event history to search, given the `project` in the request. An empty name means all projects. A
-    /// search covers either one project or all of them, so a caller who is not allowed to read all projects must name one. If
-    /// such a caller has a role in exactly one project, that project is the default.
+    /// Returns the name of the project whose event history to search. In both `project` and the result, an empty name means all
+    /// projects.
+    ///
+    /// A search covers either one project or all of them. So a caller who is not allowed to read all projects must name one,
+    /// unless the caller has a role in exactly one project. That project is then the default.
     pub(super) fn project_to_search(
         &self,
         caller: &Authorized<Read>,

@@ -19,9 +19,9 @@ pub const RECHECK_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of attempts after the first. Another attempt is made whenever entries in flight have undone the reset.
 pub const EXTRA_ATTEMPTS_MAX: u8 = 5;
 
-/// Derives a request id that contains no timestamp. The cluster refuses a UUID v7 whose timestamp is too far behind the cluster's
-/// time (rule P25). While the cluster's time is ahead, even a new UUID v7 can look that old. The result is the same for the same
-/// request and attempt.
+/// Derives an id without a timestamp. The same request and attempt always give the same id. A normal request id is a UUID v7, which
+/// the cluster refuses if its timestamp is too far behind the cluster's time (rule P25). While the cluster's time is ahead, even a
+/// new UUID v7 can look that old.
 fn id_without_timestamp(request_id: Uuid, attempt: u8) -> Uuid {
     let mut bytes = request_id.into_bytes();
     bytes[15] ^= attempt;

@@ -1,7 +1,7 @@
 //! `ClusterService`: the cluster's status, backups, membership, leadership, version and clock. The status is available even
 //! without a quorum, and is then marked as stale.
 //!
-//! A runner is a command that the cluster runs on a host. A host's lease is the time for which the host counts as present after
+//! A runner is a program that the cluster runs on a host. A host's lease is the time for which the host counts as present after
 //! it was last heard from. A node is quarantined if its replicated state differs from the majority's.
 //!
 //! An `Authorized<P>` argument proves that the caller has the permission `P`. `propose_and_respond` proposes a command to Raft,
@@ -87,7 +87,7 @@ impl Api {
         let since_quorum = self.raft.last_quorum_confirmation().map(|at| at.elapsed());
         let mut response = self.raft.read(|state| GetStatusResponse {
             // Without a quorum no lease is renewed, and some runners stop themselves when their host has been out of contact for
-            // too long. This is the shortest time until that can happen.
+            // too long. `self_stop_ms` is the shortest time until the first runner can stop itself.
             self_stop_ms: if has_quorum { None } else { ms_until_self_stop(state, since_quorum) },
             ..self.cluster_status(state, &local, &survey)
         });
@@ -121,12 +121,11 @@ impl Api {
                 return None;
             }
             let to_proto = |record| self.node_status(record, &local, &Survey::default());
-            // The id can also be one that was only reserved, for a node that is to be restored from a backup. It has no node
-            // record.
+            // A backup reserves a node id for the future node that will restore the backup. Such an id can be removed too, but
+            // it has no node record.
             let reserved = || v1::Node { id: node.0, ..Default::default() };
-            // `ca_lost_at` is not 0 if a removed node might know the private key of the certificate authority (CA). The cluster
-            // then changes to a new CA.
-            let changes_ca = state.cluster().is_some_and(|cluster| cluster.ca_lost_at != 0);
+            // If a removed node might know the private key of the certificate authority (CA), the cluster changes to a new CA.
+            let changes_ca = state.cluster().is_some_and(|cluster| cluster.ca_exposed_at_index != 0);
             Some(RemoveNodeResponse {
                 node: Some(state.node(node).map_or_else(reserved, to_proto)),
                 changes_ca,
@@ -357,8 +356,9 @@ fn node_alarms(node: &v1::Node) -> Vec<String> {
     alarms
 }
 
-/// Returns an alarm while a restored or recovered cluster waits for hosts to report their runners. Until they have, the cluster
-/// assigns no host to runners from before the recovery, because those might still be running on one of these hosts (rule P30).
+/// Returns an alarm while a restored or recovered cluster waits for hosts to report their runners. A runner from before the
+/// recovery might still be running on a host that has not reported yet. So the cluster assigns no host to such a runner until
+/// all the reports have arrived (rule P30).
 fn recovery_alarm(state: &State) -> Option<String> {
     let hosts = stratavore_scheduler::describe_awaited_hosts(state)?;
     Some(format!(

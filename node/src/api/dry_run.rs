@@ -18,11 +18,12 @@ const LAUNCHES_MAX: usize = 1000;
 /// The most runners in one request, so that the response stays below the size limit of a gRPC message.
 const RUNNERS_MAX: u64 = 10_000;
 
-/// Allows one preview at a time, since each holds a copy of the state.
+/// Allows one *preview* (dry run) at a time, since each holds a copy of the state in memory.
 static PREVIEW_PERMITS: Semaphore = Semaphore::const_new(1);
 
 impl Api {
-    /// Previews `launches` in order. `creates` holds requests to create projects, which are simulated first.
+    /// Previews `launches` in order. `creates` holds requests to create projects. Those requests are simulated before the
+    /// launches.
     pub(crate) async fn preview_launch(
         &self,
         caller: Authorized<Operate>,
@@ -83,7 +84,8 @@ fn simulate(
                 let explanation = explain::build_response(runner, state, now);
                 (previewed_runner.summary, previewed_runner.advice) =
                     (explanation.summary, explanation.advice);
-                // An explanation also lists each host and whether the runner fits there. Only the first such list is sent.
+                // An explanation also lists each host and whether the runner fits there. The response has only one such list,
+                // from the first explanation that has any hosts.
                 if response.hosts.is_empty() {
                     response.hosts = explanation.hosts;
                 }

@@ -30,7 +30,7 @@ pub(crate) enum ApiError {
     /// A backup could not be written.
     #[error("{0}")]
     Backup(String),
-    /// An export asked for the cluster's state at a certain Raft index, but this node's state is at a different index.
+    /// `stratavore cluster export` asked for the state at a certain Raft index, but this node's state is at a different index.
     #[error("{0}")]
     ExportIndexMismatch(String),
     /// The caller is authenticated but is not allowed to make this call.
@@ -90,7 +90,7 @@ pub(crate) struct Refusal {
     pub(crate) next: String,
     /// The request field that is wrong; empty if there is none.
     pub(crate) field: String,
-    /// The cluster's time, if the request was refused because the caller's clock differs from it.
+    /// The cluster's current time. It is set only if the request was refused because the caller's clock differs from the cluster's.
     pub(crate) cluster_time: Option<Millis>,
 }
 
@@ -287,13 +287,13 @@ const fn kind_of(reason: Reason) -> Kind {
         Reason::QuotaReached
         | Reason::BudgetExhausted
         | Reason::NoCapacity
-        | Reason::NoHost
+        | Reason::NoSuitableHost
         | Reason::HistoryBacklog
         | Reason::TooMany => Kind::ResourceExhausted,
         Reason::TokenExpired
         | Reason::TokenUsed
         | Reason::TokenRevoked
-        | Reason::TokenForeign
+        | Reason::TokenOfOtherCluster
         | Reason::TokenRole
         | Reason::IdentityRemoved
         | Reason::NotAllowed => Kind::PermissionDenied,
@@ -313,7 +313,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::RequestIdExpired
         | Reason::LeaseUnbounded
         | Reason::NotCoverable
-        | Reason::CoveredAlive
+        | Reason::FencedRunnerAlive
         | Reason::HostReachable
         | Reason::LastNode
         | Reason::LastAdmin

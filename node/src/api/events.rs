@@ -54,7 +54,7 @@ pub(super) fn check_types(patterns: &[String], can_match: fn(&String) -> bool) -
     }
     let Some(unknown) = patterns.iter().find(|pattern| !can_match(pattern)) else { return Ok(()) };
     // A family is the part of a type before the dot, such as `runner`. If the bad pattern begins with a family, list all types of
-    // that family. Abbreviate each other family, as in `host.*`.
+    // that family. Abbreviate the remaining families, as in `host.*`.
     let suggestion = |kind: &EventKind| match kind.as_str().split_once('.') {
         Some((family, _)) if !unknown.starts_with(family) => format!("{family}.*"),
         _ => kind.to_string(),

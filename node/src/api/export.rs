@@ -18,7 +18,8 @@ use crate::server::tasks::TaskKind;
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The fields that hold the CA's private key, the hashes of access tokens, and the environment variables of commands. The first
-/// two are omitted, and of `env` only the variable names are exported. The export lists these fields under `left_out`.
+/// two fields are omitted. `env` is exported with the variables' names but not their values. The export lists all three fields
+/// under `left_out`.
 const LEFT_OUT_FIELDS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
 /// Further secret fields, whose values are replaced with the text "left out". They are not added to the `left_out` list, so that
@@ -48,8 +49,8 @@ impl Api {
         &self,
         requested_index: u64,
     ) -> Result<ResponseStream<ExportStateResponse>, ApiError> {
-        // `linearize` confirms with the leader that this node is up to date. An index that is already applied does not need that,
-        // because the state at a given index is the same on all nodes.
+        // `linearize` confirms with the leader that this node is up to date. It is skipped if this node has already applied the
+        // requested index, because the state at a given index is the same on all nodes.
         if requested_index == 0 || requested_index > *self.raft.subscribe_to_applied_index().borrow() {
             self.raft.linearize().await?;
         }
@@ -257,7 +258,7 @@ mod tests {
                 ca_key_der: SecretBytes::new(vec![42; 4]),
                 until: Millis(1),
             }],
-            ca_lost_at: 0,
+            ca_exposed_at_index: 0,
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,

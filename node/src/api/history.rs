@@ -2,7 +2,7 @@
 //! leader exports events. The *projector* copies events into Postgres, and that copy is the *projection*. The *relay* publishes
 //! events to RabbitMQ. Events that have not been exported yet are the *backlog*.
 //!
-//! A *runner* is one command that the cluster runs on a host. `confirm_state_is_current` waits for a quorum to confirm that this
+//! A *runner* is one program that the cluster runs on a host. `confirm_state_is_current` waits for a quorum to confirm that this
 //! node's state is current. In a health report or an error, the field `next` tells the user what to do next.
 
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Api {
         caller: Authorized<Read>,
         mut request: ListHistoryRequest,
     ) -> Result<ListHistoryResponse, ApiError> {
-        // An empty name means all projects. A caller who has a role in only one project gets that project instead.
+        // An empty name means all projects. If the caller may read only one project, it means that project.
         request.project = self.project_to_search(&caller, request.project)?;
         let EventPage { found, next, previous, note } =
             Box::pin(self.search_history(build_query(request)?)).await?;
@@ -125,8 +125,8 @@ impl Api {
         Ok(ReplayHistoryResponse { sent, next })
     }
 
-    /// Requests that the tables in Postgres be filled again from the replicated state. With `take_over`, this cluster claims
-    /// the database even if it belongs to another copy of the cluster, such as one restored from the same backup.
+    /// Requests that the tables in Postgres be filled again from the replicated state. The database might belong to another copy
+    /// of the cluster, such as one restored from the same backup. With `take_over`, this cluster claims the database anyway.
     pub(crate) async fn rebuild_history(
         &self,
         caller: Authorized<Administer>,
@@ -140,8 +140,8 @@ impl Api {
         Ok(RebuildHistoryResponse {})
     }
 
-    /// Discards the oldest part of the backlog. If neither Postgres nor RabbitMQ is configured any more, it ends the export of
-    /// events instead.
+    /// Discards the oldest part of the backlog. If neither Postgres nor RabbitMQ is configured any more, it discards nothing and
+    /// turns the export of events off.
     pub(crate) async fn drop_history(
         &self,
         caller: Authorized<Administer>,
@@ -246,8 +246,8 @@ impl Api {
         }
     }
 
-    /// Checks RabbitMQ. Messages that reached no queue are not a fault, but are mentioned, since they explain why a consumer
-    /// receives nothing.
+    /// Checks RabbitMQ. The check does not fail because of messages that RabbitMQ could route to no queue. The report still
+    /// mentions them, since they explain why a consumer receives nothing.
     async fn check_messaging(&self) -> ComponentHealth {
         let progress = self.history.export_status.progress();
         let blocker = progress.relay_problem.clone().or_else(|| progress.full_queue_error());
@@ -280,7 +280,7 @@ impl Api {
         .ok()?
     }
 
-    /// Checks whether the cluster has a quorum, by confirming a read.
+    /// Checks whether the cluster has a quorum, by asking the cluster to confirm that this node's state is current.
     async fn check_api(&self) -> ComponentHealth {
         let began = std::time::Instant::now();
         let finding = match self.confirm_state_is_current().await {

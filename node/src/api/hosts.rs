@@ -33,7 +33,8 @@ impl Api {
         // A lease is `Unbounded`, and never expires, if the host is the only one in the cluster (rule P13 in docs/protocol.md).
         let can_expire = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
         // `silent_for` is the time since the host last renewed its lease, which only the leader knows. `host_epoch` identifies
-        // the host's current period in the cluster; that period ends when the host is declared dead.
+        // the host's current period in the cluster by the Raft log position at which it began. The period ends when the host is
+        // declared dead.
         let local_lease_ms_left = record
             .host_epoch
             .and_then(|epoch| self.renewals.silence_duration(record.id, epoch))
@@ -70,7 +71,7 @@ impl Api {
         // the leader how much of each lease is left.
         let (read_info, leader_report) = tokio::join!(self.prepare_read(request.read), self.survey_leader());
         let read_info = read_info?;
-        // `shared` says how much is in use of each resource that belongs to the whole cluster rather than to one host.
+        // A *shared* resource belongs to the whole cluster, not to one host. `shared` has the total and the used amount of each.
         let (hosts, shared) = self.raft.read(|state| {
             let is_included =
                 |record: &&HostRecord| request.include_removed || record.state != HostState::Removed;
@@ -162,7 +163,7 @@ impl Api {
         self.propose_and_respond(&caller, &request_id, Ok(command::remove_host(request)), respond).await
     }
 
-    /// Cordons a host, and moves those of its runners that can be moved to other hosts.
+    /// Cordons a host, and moves its movable runners to other hosts.
     pub(crate) async fn drain_host(
         &self,
         caller: Authorized<Maintain>,
@@ -184,7 +185,7 @@ impl Api {
             self.host_from_reply(state, reply).map(|host| DeclareHostDeadResponse { host: Some(host) })
         };
         // `seen` is the Raft log position at which the operator last read the state. The command fails if runners were placed on
-        // the host after that position. The position has the type `Epoch`, but is not the host's `host_epoch`.
+        // the host after that position.
         let seen = seen.map(id::epoch_from_proto);
         let command = Command::DeclareHostDead(DeclareHostDead { host, seen });
         self.propose_and_respond(&caller, &request_id, Ok(command), respond).await

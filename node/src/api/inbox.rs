@@ -1,9 +1,10 @@
-//! `InboxService`: the questions that coding-agent sessions ask people, such as for permission to run a command, and the policies
-//! that answer them automatically. A question reveals part of a session's conversation. Users with only the viewer role are not
-//! allowed to read conversations, so every call here requires the `Operate` permission, which that role lacks.
+//! `InboxService`: the questions that coding-agent sessions ask people, and the policies that answer questions automatically. For
+//! example, a session can ask for permission to run a command. A question reveals part of a session's conversation. Users with
+//! only the viewer role are not allowed to read conversations, so every call here requires the `Operate` permission, which that
+//! role lacks.
 //!
-//! A question is *pending* until it is *closed*. A pending question has the state `open` until it is answered, and then `sent`
-//! until the coding agent confirms the answer.
+//! A question is `open` until it is answered, and then `sent` until the coding agent confirms the answer. In these two states it
+//! is *pending*. A question that is no longer pending is *closed*.
 //!
 //! `propose_and_respond` proposes a command to Raft, waits until it is applied, and builds the response with the given closure.
 
@@ -211,8 +212,9 @@ impl Api {
         [("text", &text), ("choice", &choice), ("through", &through)]
             .into_iter()
             .try_for_each(|(field, text)| check_length(field, text))?;
-        // `question` is a question's id or a prefix of it. A full id that this node knows is unambiguous even if the node's state
-        // is outdated. In all other cases, wait until the state is up to date.
+        // `question` is a question's id or a prefix of it. An outdated state might lack the question, or lack a second question
+        // with the same prefix. So wait until the state is up to date, unless `question` is a full id that this node already
+        // knows.
         if self.raft.read(|state| state.question(&question).is_none()) {
             self.prepare_read(None).await?;
         }

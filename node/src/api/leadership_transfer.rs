@@ -1,5 +1,5 @@
-//! Transfers Raft leadership and prepares the removal of a node, at an administrator's request. Any node accepts such a request,
-//! and forwards a transfer to the leader.
+//! Transfers Raft leadership and prepares the removal of a node, at an administrator's request. Any node accepts such a request.
+//! Only the leader can transfer leadership, so other nodes forward that part to it.
 
 use stratavore_model::{Code, NodeId, Rejected};
 use stratavore_raft::ReadError;
@@ -42,8 +42,8 @@ impl Api {
         Ok(leader.0)
     }
 
-    /// Checks that an odd number of voters remains without `node`, unless `allow_even` is set. If `node` is the leader, transfers
-    /// leadership first, so that its removal causes no election.
+    /// Checks that removing `node` leaves an odd number of voters; `allow_even` skips this check. If `node` is the leader, also
+    /// transfers leadership to another voter, so that the removal causes no election.
     ///
     /// # Errors
     /// Fails if there is no quorum, an even number of voters would remain, or the transfer fails.
@@ -74,8 +74,9 @@ fn check_voter(voters: &[NodeId], node: NodeId) -> Result<(), Rejected> {
         .with_field("node"))
 }
 
-/// Refuses a removal that would leave an even number of voters. If there is a learner (a member without a vote), it is promoted
-/// in place of the removed voter, and the number stays the same (rule P21 in docs/protocol.md).
+/// Refuses a removal that would leave an even number of voters (rule P21 in docs/protocol.md). Four voters, for example, tolerate
+/// no more failures than three. The removal is allowed if there is a learner (a member without a vote), because the cluster then
+/// promotes the learner in place of the removed voter.
 fn check_odd_voters_remain(
     voters: &[NodeId],
     members: &[NodeId],

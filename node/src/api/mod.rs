@@ -2,7 +2,7 @@
 //! request, proposes a command to Raft or reads the replicated state, and builds the response. The transports (`grpc` and `web`)
 //! authenticate the caller and carry the messages.
 //!
-//! A *runner* is a command that the cluster runs on a host, and a *launch* is a request to start runners. A *session* is a
+//! A *runner* is a program that the cluster runs on a host, and a *launch* is a request to start runners. A *session* is a
 //! conversation with a coding agent, such as Claude Code, together with its files.
 //!
 //! A node is *quarantined* when its state differs from that of the majority of nodes. It then refuses calls until it has copied
@@ -154,8 +154,8 @@ impl Api {
         let request_id = Some(id::parse_request_id(request_id)?);
         let entry =
             Entry { actor: caller.actor().clone(), request_id, at: id::now(), term: None, command: command? };
-        // `since` returns the lowest cluster version that allows the command. `check_finalized` explains cluster versions.
-        if entry.command.since() >= VERSION_6 {
+        // For cluster versions, see the doc comment of `check_finalized`.
+        if entry.command.min_cluster_version() >= VERSION_6 {
             self.check_finalized("this request").await?;
         }
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
@@ -173,9 +173,9 @@ impl Api {
     }
 
     /// Refuses a feature that needs cluster version 6, unless the cluster has that version. The *cluster version* determines
-    /// which features are enabled. An operator raises it, or *finalizes* the upgrade, after updating every node. Until then some
-    /// nodes might run an older release, which cannot read the new commands and would ignore new fields of existing commands
-    /// (rule P22). `feature` names the feature in the error.
+    /// which features are enabled. An operator raises it after updating every node, which is called *finalizing* the upgrade.
+    /// Until then some nodes might run an older release, which cannot read the new commands and would ignore new fields of
+    /// existing commands (rule P22). `feature` names the feature in the error.
     ///
     /// # Errors
     /// Returns `not_finalized` until the upgrade is finalized.
@@ -198,7 +198,7 @@ impl Api {
     /// an election. Returns the position of the local state in the Raft log, and whether that state might be stale.
     ///
     /// # Errors
-    /// Fails if no quorum confirms that the local state is current within [`READ_WAIT_LIMIT`].
+    /// Fails if no quorum confirms within [`READ_WAIT_LIMIT`] that the local state is current.
     async fn prepare_read(&self, options: Option<v1::ReadOptions>) -> Result<v1::ReadInfo, ApiError> {
         self.check_not_quarantined()?;
         if options.is_some_and(|options| options.stale) {
@@ -249,9 +249,12 @@ impl Api {
     /// Returns the position of the local state in the Raft log, marked as stale because no quorum has confirmed it. The position
     /// consists of the applied index and the *incarnation*, a number that each restore or forced recovery of the cluster raises.
     ///
-    /// A client can send this position back in a later request, to say on which state an operator based a decision. The command
-    /// `stratavore hosts declare-dead` does so. The position must therefore never look newer than that state. Reading the
-    /// incarnation before the index ensures this even if a recovery happens between the two reads.
+    /// A client can send this position back to say which state an operator saw. For example, `stratavore hosts declare-dead` does
+    /// so, and is refused if a runner was placed on the host after that position. If the position were newer than the state that
+    /// the operator saw, that check could miss a runner.
+    ///
+    /// Positions are compared by incarnation first, so the incarnation is read before the index. If a recovery happens between the
+    /// two reads, the position has the old incarnation and is at worst too old, which is safe.
     fn stale_read_info(&self) -> v1::ReadInfo {
         let incarnation = self.raft.read(State::incarnation);
         v1::ReadInfo {

@@ -60,7 +60,7 @@ impl Api {
             destination: row.destination.shown.clone(),
             events: preferences.events.clone(),
             projects: preferences.projects.iter().map(ToString::to_string).collect(),
-            // Whether the channel also gets notifications about commands that other people have started.
+            // Whether the channel also reports on other people's runners (commands that the cluster runs).
             everybody: preferences.everybody,
             // How much the text of a message is allowed to reveal.
             text: preferences.text.as_str().into(),
@@ -98,9 +98,10 @@ impl Api {
         // `notes` are hints for the user about settings that were limited or will have no effect.
         let Settings { name, destination, preferences, notes } =
             Settings::from_request(&request, self.notifier.web_url.is_some())?;
-        // An API token or a device (an admitted browser) must not add a channel. The channel's buttons answer questions as its
-        // owner, so a thief could keep answering even after the stolen credential was revoked. `state.key` returns the record
-        // of the caller's credential, in which `bearer` is set for a token or a device.
+        // A channel's buttons answer questions in the name of the channel's owner. Someone who has stolen an API token or the
+        // credential of a device (an admitted browser) could add a channel, and keep answering even after the credential was
+        // revoked. So a token or a device must not add a channel. `state.key` returns the record of the caller's credential. Its
+        // field `bearer` is set for a token or a device.
         if self
             .raft
             .read(|state| state.key(&caller.credential_hash()).is_some_and(|key| key.bearer.is_some()))

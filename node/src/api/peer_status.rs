@@ -1,10 +1,10 @@
 //! Collects the status of the other nodes for `stratavore status`. The nodes are asked concurrently and with a short time limit.
-//! A node that does not reply in time is shown as unreachable, with the data that the replicated state has about it.
+//! A node that does not reply in time is shown as unreachable, and its details come from the replicated state.
 //!
-//! This file also estimates when *runners*, the commands that the cluster runs on its hosts, will be stopped during an outage. A
+//! This file also estimates when *runners*, the programs that the cluster runs on its hosts, will be stopped during an outage. A
 //! host regularly renews its *lease* with the Raft leader, to show that it is alive. A runner that was launched with
-//! `--on-disconnect stop` is allowed to run only for a limited time, its *hold*, after the last renewal. Then its host stops it
-//! without being told to; this is called a *self-stop*.
+//! `--on-disconnect stop` is allowed to run only for a limited time, its *hold*, after the last renewal. When the hold runs out,
+//! the host stops the runner without an order from the cluster. This is called a *self-stop*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -133,12 +133,13 @@ pub(super) fn node_to_proto(
 /// Returns a lower bound for the time until the first self-stop, assuming that no more leases are renewed. `since_quorum` is the
 /// time since this node last knew that the leader had a quorum.
 ///
-/// Returns `None` if `since_quorum` is `None`, or if no runner would be stopped. For example, no runner is stopped in a cluster
-/// with a single host. No other host could take over the runners, so that host's lease never expires (rule P13).
+/// Returns `None` if `since_quorum` is `None`, or if no runner would be stopped. For example, the host of a single-host cluster
+/// never stops its runners. Its lease does not expire, because there is no other host that could take over the runners (rule P13).
 pub(super) fn ms_until_self_stop(state: &State, since_quorum: Option<Duration>) -> Option<i64> {
     let with_expiring_lease = state.hosts().filter(|host| host.lease.bound == LeaseBound::Bounded);
     let runners = with_expiring_lease.flat_map(|host| state.runners_on(host.id));
-    // The effective policy and hold can differ from those given at launch. For example, planned maintenance extends the hold.
+    // A runner's effective `--on-disconnect` policy and hold can differ from those given at launch. For example, planned
+    // maintenance extends the hold.
     let stopped_on_disconnect = runners.filter(|runner| {
         !runner.state.is_ended() && query::effective_policy(state, runner) == OnDisconnect::Stop
     });
@@ -148,7 +149,7 @@ pub(super) fn ms_until_self_stop(state: &State, since_quorum: Option<Duration>) 
 }
 
 /// Computes how much of a hold is left. The result assumes the worst case: that the host's last successful renewal was one
-/// renewal period (`renew_ms`) before the last known quorum.
+/// renewal period (`renew_ms`) before the last time at which the leader is known to have had a quorum.
 fn hold_ms_left(hold_ms: u64, renew_ms: u64, since_quorum: Duration) -> i64 {
     let to_i64 = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let since_quorum = i64::try_from(since_quorum.as_millis()).unwrap_or(i64::MAX);

@@ -1,4 +1,4 @@
-//! The steps of a launch that concern quotas. A *launch* is a request to start *runners*, the commands that the cluster runs on
+//! The steps of a launch that concern quotas. A *launch* is a request to start *runners*, the programs that the cluster runs on
 //! its hosts. The launch's *spec* describes what to run. Before the launch, the node reads the project's file `.stratavore.yaml`,
 //! which can lower the project's quotas. After the launch, the node explains to the user how quotas affect the new runners.
 
@@ -37,8 +37,8 @@ impl Api {
             // The project might have been created through another node a moment ago, so let this node's state catch up.
             self.confirm_state_is_current().await.ok();
         }
-        // The file is also left out until the upgrade is finalized. Some nodes might still run an older release, which would drop
-        // the spec's `file` (rule P22 in docs/protocol.md).
+        // Leave the file out if the launch is not allowed, or if the upgrade is not finalized. Until it is finalized, some nodes
+        // might still run an older release, which would drop the spec's `file` (rule P22 in docs/protocol.md).
         if !self.raft.read(|state| is_launch_allowed(state) && state.is_version_at_least(VERSION_6)) {
             requested_spec.file = None;
             return Ok(Vec::new());
@@ -57,8 +57,8 @@ impl Api {
                 }
                 result => result?,
             };
-        // The project's record keeps the last known content of the file. That copy does not apply to a launch in another
-        // directory.
+        // The project's record keeps the last known content of the file. That copy applies only to a launch that runs in the
+        // project's own directory.
         let last_known = |state: &State| {
             let project = state.project(&project)?;
             project.file.clone().filter(|_| spec.workdir.is_empty() || spec.workdir == project.path)
@@ -88,8 +88,8 @@ pub(super) fn launch_notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
             let (name, amount) = (resource.name(), resource.format_amount(amount.into()));
             format!("a runner without {flag} is limited to {amount}, its share of the quota {name}")
         });
-    // If a resource quota blocks a runner, say which one. Only `admitted` runners matter here: those that are within the
-    // project's separate limit on the number of runners.
+    // If a resource quota blocks a runner, name that quota. A runner that is not `admitted` is skipped, because it waits for a
+    // different limit: the project's maximum number of runners.
     let is_waiting = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
     let first_blocked = runners().filter(is_waiting).position(|runner| runner.reason == QUOTA_REACHED);
     // To find that quota, work out what the usage would be if the blocked runner and the waiting ones before it started. Runners

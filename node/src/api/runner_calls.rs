@@ -1,11 +1,11 @@
-//! The API calls that a runner (a command that the cluster runs) is allowed to make without a person's credentials. They let a
+//! The API calls that a runner (a program that the cluster runs) is allowed to make without a person's credentials. They let a
 //! coding agent inside a runner start and direct other sessions, that is, other conversations with coding agents. The runner's
 //! host tells the node which runner is calling. The runner then acts as the person who launched it, with that person's current
 //! role, but only in the runner's own project.
 //!
 //! A chat is a session that takes lines of text instead of using a terminal. A runner is allowed to start chats, send messages to
-//! them and stop them. It must not answer a session's *questions*, such as requests for permission to use a tool. Nor can it
-//! choose a command, settings or environment variables, since those could stop the session from asking for permission.
+//! them and stop them. It must not answer a session's *questions*, such as requests for permission to use a tool. Nor may it
+//! choose a session's command, settings or environment variables, since those could stop the session from asking for permission.
 
 use stratavore_journal::names;
 use stratavore_model::command::UseTerminal;
@@ -53,7 +53,7 @@ impl RunnerCaller {
         }
     }
 
-    /// Looks a runner up by name or id, and checks that the caller has started it, directly or through other sessions.
+    /// Looks a runner up by name or id, and checks that the calling runner has started it, directly or through other sessions.
     fn find_descendant(&self, state: &State, name: &str) -> Result<RunnerRecord, Rejected> {
         let child = query::resolve_runner(state, name)?;
         self.require_own_project(child.project.as_str())?;
@@ -107,8 +107,8 @@ impl RunnerCaller {
             return Err(not_allowed_for_runner("set environment variables or a working directory"));
         }
         // The session store holds the files of sessions, in areas called scopes. `origin` names the scope from which the new
-        // session gets its first files. A runner can name only a temporary scope for uploads (a *seed*). Naming the scope of
-        // another session would fork that session.
+        // session gets its first files. A runner may name only a temporary scope for uploads. Naming the scope of another session
+        // would fork that session.
         if session_spec.origin.as_ref().is_some_and(|origin| !origin.scope.starts_with(names::UPLOAD_PREFIX))
         {
             return Err(not_allowed_for_runner("fork a session"));
@@ -129,7 +129,7 @@ impl RunnerCaller {
         })
     }
 
-    /// Returns the spec with which the session last ran, with a new first message.
+    /// Returns the spec with which the session last ran, but replaces its first message with the one in `session_spec`.
     fn spec_for_resumed_session(
         &self,
         state: &State,
@@ -152,9 +152,9 @@ impl RunnerCaller {
         Ok(spec)
     }
 
-    /// Whether the runner is allowed to make this request to the session store, which holds the files of sessions. It can read
-    /// its project's sessions. It can read and write the project's shared git data, and seeds (areas for uploading the files of a
-    /// new session).
+    /// Whether the runner is allowed to make this request to the session store, which holds the files of sessions. The runner may
+    /// read its project's sessions. It may read and write the project's shared git data. It may also read and write the areas to
+    /// which the files for new sessions are uploaded.
     fn is_store_request_allowed(&self, state: &State, request: &v1::StoreRequest) -> bool {
         let Some(key) = &request.key else { return false };
         if let Some(project) = key.scope.strip_prefix(names::PROJECT) {
@@ -168,8 +168,8 @@ impl RunnerCaller {
     }
 }
 
-/// Whether the command is the project's default command or a known coding agent without options. A `--model=` option is allowed
-/// in both cases.
+/// Whether a runner may launch this command. It may launch the project's default command, or `claude` or `codex` without options.
+/// In both cases, a `--model=` option may be added after the program's name.
 fn is_allowed_command(command: &[String], agent: &str, project: Option<&ProjectRecord>) -> bool {
     let mut words = command.to_vec();
     let is_project_command = |words: &[String]| {
@@ -320,7 +320,7 @@ impl Api {
         let child = self.raft.read(|state| caller.find_descendant(state, &request.runner))?;
         if child.spec.tty || !child.spec.session.as_ref().is_some_and(|session| session.chat) {
             return Err(not_allowed_for_runner(&format!(
-                "type into {}, which a person has given a terminal",
+                "type into {}, because a person has started it with a terminal",
                 child.name
             ))
             .into());
@@ -369,7 +369,7 @@ impl Api {
     }
 }
 
-/// Removes the fields that can be long and that the calling session does not need.
+/// Removes the fields that can be long. The calling runner does not need them.
 fn remove_long_fields(session: &mut v1::Session) {
     if let Some(spec) = &mut session.spec {
         spec.env.clear();

@@ -1,4 +1,4 @@
-//! The handlers of `RunnerService`, which launches, lists, watches, explains, stops and restarts runners. A *runner* is a command
+//! The handlers of `RunnerService`, which launches, lists, watches, explains, stops and restarts runners. A *runner* is a program
 //! that the cluster runs on a host. A runner can have a *session*: a conversation of a coding agent, such as Claude Code.
 //!
 //! The type parameter of `Authorized` names the permission that a call needs. The handlers use these methods of [`Api`]:
@@ -8,7 +8,8 @@
 //! - `confirm_state_is_current` waits in the same way, for calls that never accept a stale result.
 //! - `check_finalized` refuses a new feature until an operator has declared the cluster's upgrade complete.
 //!
-//! `Authorized::redact` clears a runner's sensitive fields, such as its environment, if the caller may only view its project.
+//! `Authorized::redact` clears a runner's sensitive fields, such as its environment, if the caller is only a viewer in the
+//! runner's project.
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::query::RunnerFilter;
@@ -63,7 +64,7 @@ fn restart_response(state: &State, reply: &Reply) -> Option<RestartRunnerRespons
 }
 
 fn adopt_response(state: &State, reply: &Reply) -> Option<AdoptRunnerResponse> {
-    // Adoption restarts nothing. It reuses this reply, which holds only the runner's id.
+    // `AdoptRunner` restarts nothing. It replies with `Reply::Restarted` only because that variant holds just a runner's id.
     let Reply::Restarted(id) = reply else { return None };
     Some(AdoptRunnerResponse { runner: runners_to_proto(state, &[*id]).pop() })
 }
@@ -98,8 +99,9 @@ impl Api {
             spec.hold_ms =
                 self.sessions.config.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms);
         }
-        // A new session can have an *origin*: stored data that it is copied from, such as another session. The caller needs
-        // permission to read that data. A request with a session id resumes that session, and its origin is ignored.
+        // A new session can be a copy of stored data, such as another session. That data is its *origin*, and the caller needs
+        // permission to read it. A request that has a session id resumes that session instead, so any origin in the request is
+        // ignored.
         let new_session = request
             .spec
             .as_ref()
@@ -130,9 +132,9 @@ impl Api {
         Box::pin(self.read_project_file(caller, request)).await
     }
 
-    /// Refuses a launch that explicitly asks for less isolation than its project requires. `Isolation::User` runs the runner as a
-    /// separate Unix user. Without this check, the state machine would silently override the caller's choice with the
-    /// project's isolation.
+    /// Refuses a launch that explicitly asks for less isolation than its project requires. Without this check, the state machine
+    /// would silently override the caller's choice with the project's isolation. `Isolation::User` means that the runner runs as
+    /// a separate Unix user.
     async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
         let requested = request.spec.as_ref().map_or(0, |spec| spec.isolation);
         let required = || {
@@ -222,8 +224,8 @@ impl Api {
         self.propose_and_respond(&caller, &request_id, Ok(command::restart(request)), restart_response).await
     }
 
-    /// Moves an orphan into a project. An *orphan* is a runner that is still running on a host, but that the cluster no longer
-    /// knows because the cluster was restored from a backup.
+    /// Moves an orphan into a project. An *orphan* is a runner that a host reported but the cluster did not know, for example
+    /// because the cluster was restored from an older backup.
     pub(crate) async fn adopt_runner(
         &self,
         caller: Authorized<Maintain>,
@@ -239,7 +241,7 @@ impl Api {
         DeclareRunnerDeadRequest { request_id, runner, seen }: DeclareRunnerDeadRequest,
     ) -> Result<DeclareRunnerDeadResponse, ApiError> {
         // `seen` is the Raft log position of the state that the operator looked at. The command fails if the runner was assigned
-        // to a host after that position. `Epoch` is the type for any log position, not only for one that starts a runner.
+        // to a host after that position.
         let seen = seen.map(id::epoch_from_proto);
         let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen });
         self.propose_and_respond(&caller, &request_id, Ok(command), declare_dead_response).await

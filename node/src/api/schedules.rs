@@ -48,8 +48,8 @@ impl Api {
                 |state: &State| Some(state.project(&launch.project.parse().ok()?)?.time_zone.clone());
             time_zone = self.raft.read(project_time_zone).unwrap_or_default();
         }
-        // Without a cron pattern, the schedule launches once, at `at_unix_ms`. A time of 0 means that none was given. If both
-        // are missing, `next_occurrence` rejects the empty pattern.
+        // Without a cron pattern, the schedule launches once, at `at_unix_ms`. The value 0 means that no time was given. If
+        // the request has neither a pattern nor a time, `next_occurrence` rejects the empty pattern.
         let first_launch_at = match (cron.as_str(), at_unix_ms) {
             ("", 1..) => Some(Millis(at_unix_ms)),
             _ => cron::next_occurrence(&cron, &time_zone, self.raft.read(|state| self.current_time(state)))?,

@@ -1,5 +1,5 @@
-//! `SecretService`: sets, removes and lists secrets. A secret belongs to a person or to a project, and the commands that the
-//! cluster runs for that owner receive it as an environment variable. The API never returns a secret's value.
+//! `SecretService`: sets, removes and lists secrets. A secret's *owner* is a person or a project. When the cluster runs a program
+//! for the owner, it passes the secret as an environment variable. The API never returns a secret's value.
 
 use stratavore_model::command::SetSecret;
 use stratavore_model::{Command, ProjectName, SecretBytes, secret};
@@ -24,8 +24,8 @@ impl Api {
             name: request.name,
             value: request.value.map(|value| SecretBytes::new(value.into_bytes())),
         });
-        // Refuse if the cluster has not been upgraded to a version that supports secrets. That is the version that also supports
-        // coding-agent sessions, so their check is reused.
+        // Refuse if the cluster version is too old for secrets. Secrets need the same version as coding-agent sessions, so the
+        // check for sessions is reused.
         let command = self.require_session_support(command);
         self.propose_and_respond(&caller, &request.request_id, command, |_, _| Some(SetSecretResponse {}))
             .await

@@ -80,7 +80,7 @@ impl Api {
             }
             let mut row = self.raft.read(|state| state.session(id).cloned());
             if row.is_none() {
-                row = self.sessions.load_found_session(id).await?;
+                row = self.sessions.rebuild_row_from_store(id).await?;
                 found_count += 1;
             }
             let is_shown = |row: &SessionRecord| {
@@ -164,13 +164,13 @@ impl Api {
         let with_prefix: Vec<_> =
             ids.iter().filter(|id| !text.is_empty() && id.to_string().starts_with(text)).collect();
         if let [only] = with_prefix[..] {
-            return self.sessions.load_found_session(*only).await;
+            return self.sessions.rebuild_row_from_store(*only).await;
         }
         let mut named = Vec::new();
         if ids.len() <= PAGE_FOUND_MAX {
             for id in ids {
                 named.extend(
-                    self.sessions.load_found_session(id).await?.filter(|row| row.name.as_str() == text),
+                    self.sessions.rebuild_row_from_store(id).await?.filter(|row| row.name.as_str() == text),
                 );
             }
         }
@@ -184,7 +184,7 @@ impl Api {
     ) -> Result<AdoptSessionResponse, ApiError> {
         let id = parse_session_id(&request.session_id)?;
         let mut session =
-            self.sessions.load_found_session(id).await?.ok_or_else(|| not_found(&request.session_id))?;
+            self.sessions.rebuild_row_from_store(id).await?.ok_or_else(|| not_found(&request.session_id))?;
         // An imported session has the placeholder `System` as its creator. The user who adopts it becomes the creator.
         if session.created_by == Actor::System {
             session.created_by = caller.actor().clone();
@@ -248,8 +248,8 @@ impl Api {
         let is_read = matches!(request.verb, Some(Verb::Read(_) | Verb::List(_)));
         self.require_scope(&caller, &key.scope, is_read).await?;
         let is_new_session = |id| self.raft.read(|state| state.session(id).is_none());
-        // A project's sessions share git packs, files that record which commits those packs hold (`HISTORY`), and people's
-        // settings for coding agents.
+        // A project's sessions share three kinds of file: git packs; history files, which record the commits in those packs; and
+        // people's settings for coding agents.
         let is_shared_file = [names::PACK, names::HISTORY, names::SETTINGS_PREFIX]
             .iter()
             .any(|kind| key.file.starts_with(kind));
@@ -268,16 +268,16 @@ impl Api {
         self.sessions.call(request).await
     }
 
-    /// Checks that the caller has permission in the project that owns this scope of the store. `is_read` is true for a read or a
-    /// listing.
+    /// Checks that the caller has the `Operate` permission in the project that owns this scope of the store. `is_read` is true
+    /// for a read or a listing.
     pub(super) async fn require_scope(
         &self,
         caller: &Authorized<Operate>,
         scope: &str,
         is_read: bool,
     ) -> Result<(), ApiError> {
-        // A seed needs no check, since its name is random and only developers of its project can see that name. A caller who has
-        // the permission in all projects (`None`) needs no check either.
+        // A seed needs no check, since its name is random and only users with the `Operate` permission in its project can see
+        // that name. A caller who has `Operate` in all projects (`None`) needs no check either.
         if scope.starts_with(names::UPLOAD_PREFIX) || self.raft.read(|state| caller.is_allowed(state, None)) {
             return Ok(());
         }
@@ -286,7 +286,7 @@ impl Api {
         if let Ok(id) = scope.parse() {
             project = self.raft.read(|state| state.session(id).map(|row| row.project.clone()));
             if project.is_none() {
-                project = self.sessions.load_found_session(id).await?.map(|row| row.project);
+                project = self.sessions.rebuild_row_from_store(id).await?.map(|row| row.project);
             }
             // A session that is being imported has no project yet.
             if project.is_none() && !is_read {

@@ -1,9 +1,9 @@
-//! Implements `TerminalService`, which gives access to the terminal and output of a *runner*, a command that the cluster runs
+//! Implements `TerminalService`, which gives access to the terminal and output of a *runner*, a program that the cluster runs
 //! on a host. A runner can be started several times; an *epoch* identifies one such start.
 //!
 //! This file also implements the `Tunnel` call for *sessions*. A session is a conversation with a coding agent, and can outlive
-//! its runner and move to another host. A tunnel runs a command, forwards a port or saves the session's files on the session's
-//! host.
+//! its runner and move to another host. A tunnel leads to the session's host, where it runs a command, forwards a port or
+//! saves the session's files.
 //!
 //! Each call finds the right host, opens a stream to it, and relays the messages unchanged. A slow client delays only its own
 //! stream.
@@ -63,7 +63,7 @@ impl Api {
         let open = read_open_message(&mut requests).await?;
         let has_session = self.raft.read(|state| has_session_or_reject_moved(state, &open))?;
         let target = self.find_target(&caller, &open.runner, open.epoch, Stage::Started).await?;
-        // A session can move to another host, so its stream should not wait for an unreachable one.
+        // A session can move to another host, so its stream should not wait for a host that is unreachable.
         let ends_when_unreachable = has_session;
         let audit = TerminalAudit::new(self, caller.actor(), target.runner.parse().ok());
         // Only one attached client controls the keyboard. With `steal`, this client takes control from another.
@@ -193,7 +193,7 @@ impl Api {
         self.send_input_as(caller, request, "send").await
     }
 
-    /// Sends input to a runner. `audit_action` is the name under which the audit log records this.
+    /// Sends input to a runner. The audit log records the call under the name `audit_action`.
     pub(super) async fn send_input_as(
         &self,
         caller: Authorized<Operate>,
@@ -231,8 +231,8 @@ impl Api {
 
 /// Returns whether the runner that `open` names belongs to a session.
 ///
-/// Fails if `open` asks for a session's earlier start on a host that is now down. Such a client should attach to the session on
-/// its new host instead of waiting for the old output.
+/// Fails if `open` asks for an earlier start of a session's runner, and the host of that start is now down. The client should
+/// then attach to the session on its new host instead of waiting for the old output.
 fn has_session_or_reject_moved(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
     let runner =
         query::resolve_runner(state, &open.runner).ok().filter(|runner| runner.spec.session.is_some());
@@ -342,8 +342,7 @@ impl Api {
 
     /// Spawns `relay_task`, and lets it run while `connection` is the host's current connection. If the host reconnects, the
     /// client gets an error and can open the stream again. With `ends_when_unreachable`, the client also gets that error as soon
-    /// as the cluster considers the host unreachable. Streams to sessions set this flag, since a session can move to another
-    /// host.
+    /// as the cluster considers the host unreachable.
     fn spawn_relay<T: Send + 'static>(
         &self,
         host: HostId,
@@ -396,19 +395,19 @@ impl Api {
 /// caller must wait for that start to reach the stage `required`.
 fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, required: Stage) -> Result<Readiness, ApiError> {
     let id = record.id.to_string();
-    // `epoch` might name a start that has ended. `earlier` lists such starts, and `retry.last` is the most recent of them.
+    // `epoch` might name a start that has ended. The record keeps such starts in two fields, `earlier` and `retry.last`.
     let last_start = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
     if let Some(start) = record.earlier.iter().chain(last_start).find(|start| Some(start.epoch) == epoch) {
         return Ok(Readiness::Ready { runner: id, epoch: start.epoch, host: start.host });
     }
-    // Wait until the host has confirmed the start. Otherwise the stream could reach the host before the start request does.
-    // Do not wait if `reason` already explains a delay, or if the runner is `lost` (its host no longer reports it).
+    // The stream could reach the host before the order to start the runner does, so wait until the host has confirmed the start.
+    // Do not wait if `record.reason` says why the start is delayed, or if the runner is `lost` (nobody knows whether it runs).
     let is_start_unconfirmed =
         record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
     if is_start_unconfirmed && (epoch.is_none() || epoch == record.epoch) {
         return Ok(Readiness::NotYet);
     }
-    // `epoch` names the current start, or an old one that the record no longer lists. Both are looked for on the current host.
+    // If `epoch` names the current start, or an old one that the record no longer lists, ask the runner's current host.
     if let (Some(epoch), Some(host)) = (epoch, record.host)
         && record.epoch.is_some_and(|current| current >= epoch)
     {
@@ -432,8 +431,8 @@ fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, required: Stage) -> 
     }
 }
 
-/// Decides whether to wait for a runner that has no host yet. If the record gives a reason, such as a full quota, the wait could
-/// take hours, so the caller gets an error. Otherwise the runner was just launched, and will get a host in a moment.
+/// Decides whether to wait for a runner that has no host yet. If the record says why the runner is queued (a full quota, say),
+/// the wait could take hours, so the caller gets an error. Otherwise the runner was just launched, and will soon get a host.
 fn check_pending(record: &RunnerRecord) -> Result<Readiness, ApiError> {
     if record.reason.is_empty() {
         Ok(Readiness::NotYet)
@@ -452,7 +451,7 @@ fn never_started_error(record: &RunnerRecord) -> Rejected {
     Rejected::new(Code::RunnerEnded, message, format!("start it with `stratavore restart {}`", record.id))
 }
 
-/// Converts a host's reply with `extract`, which returns `None` for an unexpected kind of reply. That case is an error.
+/// Converts a host's reply with `extract`. Fails if `extract` returns `None`, which means an unexpected kind of reply.
 fn extract_reply<T>(
     reply: Result<host_stream_reply::Reply, RelayError>,
     extract: impl FnOnce(host_stream_reply::Reply) -> Option<T>,
@@ -484,7 +483,7 @@ impl From<RelayError> for ApiError {
             // The driver is the client that controls the keyboard.
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
-            // The node that the host is connected to checks the user again, and refuses one who has been removed.
+            // If the host is connected to another node, that node checks the user again, and refuses a removed user.
             "not_allowed" => (Code::NotAllowed, "log in as a user who has not been removed from the cluster"),
             "too_many" => (
                 Code::TooMany,

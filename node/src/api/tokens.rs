@@ -53,14 +53,14 @@ fn ca_is_changing(state: &State, now: Millis) -> bool {
     state.cluster().is_some_and(|cluster| {
         // `until` is the time at which a former CA was replaced.
         let changed_at = cluster.former_cas.last().map_or(Millis(0), |former| former.until);
-        // `ca_lost_at` is the log index of the latest node removal that exposed the current CA's key, or 0 if there is none.
-        let removed_node_knows_key = cluster.ca_lost_at != 0;
+        let removed_node_knows_key = cluster.ca_exposed_at_index != 0;
         removed_node_knows_key || (changed_at <= now && now.since(changed_at) < CA_PROPAGATION_MS)
     })
 }
 
-/// The error for an old client, which puts the fingerprint of the cluster's original CA into every token. After the CA has been
-/// replaced, a machine that joins with such a token would trust only the removed node, and would reveal the token's secret to it.
+/// The error for an old client. Such a client puts the fingerprint of the cluster's original CA into every token. Once that CA
+/// has been replaced, only a removed node would still present it. A joining machine would therefore trust only a removed node,
+/// and would reveal the token's secret to that node.
 fn client_too_old() -> Rejected {
     let message = "this client would put the cluster's original CA into the token, but that CA was replaced when a node \
                    was removed";
@@ -71,8 +71,8 @@ impl Api {
     /// Waits until a pending replacement of the CA is complete, so that the replacement does not invalidate the new token.
     async fn await_stable_ca(&self) {
         let deadline = Instant::now() + CA_TIMEOUT;
-        // `leader_time_or` reads the clock with which this node timestamps Raft entries when it leads. If that clock is not set
-        // up, it returns its argument, the system time.
+        // `leader_time_or` reads the clock with which this node timestamps Raft entries when it leads. The fallback, `id::now()`, is
+        // the system time. It is used if the node has not set up that clock.
         let is_changing = |state: &State| ca_is_changing(state, self.raft.leader_time_or(id::now()));
         while self.raft.read(is_changing) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -100,7 +100,7 @@ impl Api {
             && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))
         {
             // The request names no `roles`, so default to the rights of a developer. A cluster that was created before `roles`
-            // existed skips this branch. There `roles` stays unset, which gives the rights of an admin.
+            // existed skips this branch. In such a cluster `roles` stays unset, which gives the rights of an admin.
             request.roles = Some(user::roles_to_proto(&Roles::cluster_wide(UserRole::Developer)));
         }
         // `pins_answer` means that the client will put the CA's fingerprint from the response into the token. Old clients do not.

@@ -1,4 +1,4 @@
-//! The `WatchRunners` call. A *runner* is a command that the cluster runs. The call first streams the *full list* of the runners
+//! The `WatchRunners` call. A *runner* is a program that the cluster runs. The call first streams the *full list* of the runners
 //! that match a filter, and then sends a runner again whenever it changes.
 
 use std::collections::BTreeSet;
@@ -20,8 +20,8 @@ use crate::server::tasks::TaskKind;
 /// The most runners in one message of the full list.
 const PAGE_RUNNERS_MAX: usize = 500;
 
-/// The most queued batches that are merged into one message when the client is slow. A batch lists what some applied Raft entries
-/// have changed.
+/// A *batch* lists what some applied Raft entries have changed. Batches queue up when the client is slow, and up to this many
+/// queued batches are then merged into one message.
 const BATCHES_MAX: usize = 256;
 
 type StreamItem = Result<WatchRunnersResponse, ApiError>;
@@ -65,7 +65,7 @@ struct Watch {
     filter: ResolvedFilter,
     /// If set, the full list contains only runners that have not ended, or that ended after this time.
     ended_after: Option<Millis>,
-    /// The runners that were sent to the client and have not been reported as removed from the replicated state.
+    /// The runners that were sent to the client, except those that it has since been told to drop.
     known_to_client: BTreeSet<RunnerId>,
     sender: mpsc::Sender<StreamItem>,
 }
@@ -114,7 +114,7 @@ impl Watch {
     /// Sends all matching runners, in pages. Returns `None` if the client has disconnected.
     async fn send_full_list(&mut self) -> Option<()> {
         let previously_known = std::mem::take(&mut self.known_to_client);
-        let (filter, mut page_after) = (self.filter.excluding_ended_until(self.ended_after), None);
+        let (filter, mut page_after) = (self.filter.only_live_or_ended_after(self.ended_after), None);
         loop {
             let (applied_index, (runners, continue_after)) = self.raft.read_with_applied_index(|state| {
                 runner::page_to_proto(&filter, state, page_after, PAGE_RUNNERS_MAX)

@@ -1,5 +1,5 @@
 //! The `daemon` section of the configuration: the node's ports, and the intervals of its periodic exchanges with host agents. A
-//! host agent is the daemon on each host that runs commands (*runners*) for the cluster.
+//! host agent is the daemon on each host that runs programs (*runners*) for the cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,9 +36,10 @@ pub struct Daemon {
     pub heartbeat_interval_seconds: u64,
     /// How often a host agent and its node send each other their full lists of that host's runners.
     pub reconcile_interval_seconds: u64,
-    /// A rate of lease renewals. Each host shows that it is alive by periodically renewing a lease, which expires otherwise. If
-    /// the renewals of all hosts together would exceed this rate, hosts without runners renew less often. If the value is 0,
-    /// they always renew as seldom as they can without losing the lease. Only the value on the Raft leader is used.
+    /// The number of lease renewals per second that the Raft leader aims for. Each host shows that it is alive by periodically
+    /// renewing its lease. If the renewals of all hosts together would exceed this rate, *idle* hosts (those without runners)
+    /// renew less often. With 0, idle hosts renew as seldom as they can without losing their lease. Only the leader's setting is
+    /// used.
     pub idle_renewals_per_second: u32,
 }
 

@@ -25,7 +25,7 @@ pub struct Postgresql {
     pub password: Secret,
     /// Whether and how TLS is used.
     pub tls: Tls,
-    /// A file of CA certificates that are trusted in addition to the public ones, with `tls: require` or
+    /// A file of CA certificates that are trusted in addition to the public CAs. It is used only if `tls` is `require` or
     /// `verify`.
     pub ca_file: Option<String>,
 }

@@ -8,8 +8,8 @@ use crate::config::Problem;
 
 /// The event log is trimmed in whole segments of 1024 events, so a lower limit could not be met.
 const KEEP_EVENTS_MIN: u64 = 1024;
-/// A higher limit would have no effect, because the event log is also trimmed by size, to `backlog_bytes_max`, and would reach
-/// that size first.
+/// The event log is also trimmed when its size exceeds `backlog_bytes_max`. It would reach that size before it held more events
+/// than this, so a higher limit would have no effect.
 const KEEP_EVENTS_MAX: u64 = 100_000_000;
 /// A longer history belongs in Postgres.
 const KEEP_DAYS_MAX: u64 = 366;
@@ -27,12 +27,12 @@ pub struct History {
     pub keep_events: u64,
     /// The maximum number of days for which an event is kept.
     pub keep_days: u64,
-    /// An event that has been copied to Postgres stays in the event log if it is at most this many seconds older than the last
-    /// copied event. It can then be copied again if Postgres loses recent transactions in a failover (rule P27 in
-    /// docs/protocol.md).
+    /// Postgres can lose recent transactions in a failover, and the lost events must then be exported again (rule P27 in
+    /// docs/protocol.md). So the event log keeps the exported events that are at most this many seconds older than the last
+    /// exported event.
     pub recovery_window_seconds: u64,
     /// The maximum size of the events that wait for export to Postgres or, if Postgres is not configured, to RabbitMQ. At half of
-    /// this size the cluster raises an alarm, and at three quarters it refuses to start new commands on its hosts (rule P26).
+    /// this size the cluster raises an alarm, and at three quarters it refuses requests to launch programs on its hosts (rule P26).
     pub backlog_bytes_max: u64,
 }
 

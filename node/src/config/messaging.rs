@@ -36,7 +36,7 @@ pub struct Rabbitmq {
     pub ca_file: Option<String>,
     /// Whether the broker confirms each event. Without confirmations an event could be lost, so only `true` is accepted.
     pub publisher_confirms: bool,
-    /// Whether to publish heartbeats for runners, the commands that the cluster runs. Whenever a host reports its load, one
+    /// Whether to publish heartbeats for runners, the programs that the cluster runs. Whenever a host reports its load, one
     /// message with the routing key `runner.heartbeat.RUNNER` is published for each runner on that host. Unlike events,
     /// heartbeats are neither confirmed nor persistent, so they are suitable only for dashboards.
     pub heartbeats: bool,

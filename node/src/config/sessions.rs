@@ -1,6 +1,6 @@
 //! The `sessions` section of the configuration. A session is a conversation with a coding agent, together with its files. The
-//! section sets time limits for sessions, the size of the *store* in which the nodes keep session data, and the store's optional
-//! archive in object storage.
+//! nodes keep session data in the *store*. The section sets time limits for sessions, limits the store's size, and can give the
+//! store an archive in object storage.
 
 use std::time::Duration;
 

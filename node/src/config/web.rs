@@ -1,5 +1,5 @@
-//! The `web` section of a node's configuration. It can open a port, in addition to the API port, that serves the web page to
-//! browsers that have no client certificate, for example on a phone.
+//! The `web` section of a node's configuration. It can open a port in addition to the API port. The extra port serves the web
+//! page to browsers that have no client certificate, for example on a phone.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! Converts between the protobuf messages of a host agent (the daemon on each host) and the types of the replicated state.
 //!
-//! A *runner* is a command that the cluster runs on a host. An *observation* is the host agent's report of one runner's state.
+//! A *runner* is a program that the cluster runs on a host. An *observation* is the host agent's report of one runner's state.
 //! The observation's *epoch* identifies one start of the runner, and `rev` numbers the observations within that epoch.
 
 use stratavore_model::command::{HostConnect, Observation};
@@ -19,10 +19,9 @@ pub(crate) fn host_connect_from_hello(host: HostId, gateway: NodeId, hello: v1::
         facts: facts_from_proto(hello.facts.unwrap_or_default()),
         agent_version: hello.version,
         gateway,
-        // The agent numbers its connections in sequence.
+        // The connection's sequence number, which the agent assigns.
         connection: hello.connection,
-        // The agent has received every request to start a runner up to this Raft log position. The type `Epoch` is used for log
-        // positions too.
+        // The agent has received every request to start a runner up to this Raft log position.
         seen: hello.seen.map(id::epoch_from_proto),
         observations: observations_from_proto(host, hello.runners),
     }
@@ -31,13 +30,12 @@ pub(crate) fn host_connect_from_hello(host: HostId, gateway: NodeId, hello: v1::
 /// Converts what a host agent reports about its machine: its capacity and its features.
 fn facts_from_proto(message: v1::HostFacts) -> HostFacts {
     HostFacts {
-        // By default each runner uses one slot.
+        // A slot is a unit of the host's capacity. By default each runner uses one slot.
         slots: message.slots,
         cpu_milli: message.cpu_milli,
         memory_bytes: message.memory_bytes,
         features: message.features,
-        // `fence` says how the host kills all processes of a runner, for example through a cgroup.
-        fence: KillMechanism::from_text(&message.fence),
+        kill_mechanism: KillMechanism::from_text(&message.fence),
     }
 }
 
@@ -67,8 +65,7 @@ fn observation_from_proto(message: v1::Observation) -> Option<Observation> {
         exit: message.exit.map(runner::exit_from_proto),
         reason: message.reason,
         started_at: started_at.map(Millis),
-        // How the host kills this runner's processes.
-        fence: KillMechanism::from_text(&message.fence),
+        kill_mechanism: KillMechanism::from_text(&message.fence),
     })
 }
 

@@ -76,8 +76,8 @@ pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, 
     })
 }
 
-/// Parses the name for the runners of a launch. The name "all" is reserved. It is refused only if `count` is 1, because in
-/// a launch of several runners each name gets a number appended.
+/// Parses the name for the runners of a launch. No runner may be named "all". A launch of several runners appends a number
+/// to each name, so "all" is refused only if `count` is 1.
 fn parse_runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
     if name == "all" && count == 1 {
         let message = "a runner cannot have the name \"all\": `kill` takes that word to mean every runner";
@@ -128,8 +128,8 @@ pub fn remove_host(request: v1::RemoveHostRequest) -> Command {
     Command::RemoveHost(RemoveHost { host: request.host, force: request.force })
 }
 
-/// Converts a request for a join token, the secret with which a host, node or user joins the cluster. `request.role` says which
-/// of these can join, and `request.roles` are the permissions that a joining user gets.
+/// Converts a request for a join token, the secret with which a host, node or user joins the cluster. Two fields have similar
+/// names: `request.role` is the kind of joiner (host, node or user), and `request.roles` are the permissions that a user gets.
 pub fn create_token(request: v1::CreateTokenRequest) -> Result<Command, Rejected> {
     if request.roles.is_some() && request.role() != v1::Role::User {
         return Err(Rejected::bad_argument(
@@ -152,8 +152,8 @@ pub fn revoke_token(request: &v1::RevokeTokenRequest) -> Result<Command, Rejecte
     Ok(Command::RevokeToken(RevokeToken { id: id::parse("token_id", &request.token_id)? }))
 }
 
-/// Converts a request to join the cluster with a join token. The caller has computed the hash of the token's secret and the hash
-/// of the joiner's public key (`spki`).
+/// Converts a request to join the cluster with a join token. `secret_sha256` is the hash of the token's secret, and `spki` is
+/// the hash of the joiner's public key.
 pub fn redeem_token(
     request: v1::JoinRequest,
     secret_sha256: [u8; 32],

@@ -34,7 +34,7 @@ pub(crate) fn from_proto(message: v1::Constraints) -> Result<Arc<Constraints>, R
         group: Some(message.group).filter(|name| !name.is_empty()).map(Group::named),
         spread: message.spread,
         resources: message.resources,
-        // `shared` is for cluster-wide resources. They stay in `resources` until the request is validated.
+        // A request lists all its resources in `resources`. Validation later moves the cluster-wide ones to `shared`.
         shared: Amounts::new(),
         tolerations: message.tolerations,
     }))

@@ -24,7 +24,7 @@ pub(crate) fn to_proto(event: &RecordedEvent) -> v1::Event {
     }
 }
 
-/// Events store only the id of their runner (a command that the cluster runs). This looks up each runner's name in the
+/// Events store only the id of their runner (a program that the cluster runs). This looks up each runner's name in the
 /// replicated state.
 pub(crate) fn fill_in_runner_names(events: &mut [v1::Event], state: &State) {
     for event in events {

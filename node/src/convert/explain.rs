@@ -1,4 +1,4 @@
-//! Builds the response of `stratavore explain`, in which the scheduler says why a runner (a command that the cluster runs) was
+//! Builds the response of `stratavore explain`, in which the scheduler says why a runner (a program that the cluster runs) was
 //! placed on its host, or why it is still waiting to start.
 
 use stratavore_model::runner::RunnerRecord;
@@ -9,7 +9,7 @@ use stratavore_scheduler::{HostVerdict, View};
 use crate::convert::runner;
 
 /// Asks the scheduler to explain the runner `record`, and returns the explanation as an API response. `now` is the time by this
-/// node's clock. If the time in the replicated state, `state.now()`, is later, that time is used instead.
+/// node's clock. The explanation uses the later of `now` and `state.now()`, the time in the replicated state.
 pub(crate) fn build_response(record: &RunnerRecord, state: &State, now: Millis) -> v1::ExplainRunnerResponse {
     let explanation = stratavore_scheduler::explain(&View::of(state), record.id, now.max(state.now()));
     let (summary, advice, hosts, queue_position) = explanation

@@ -38,8 +38,9 @@ pub(crate) fn to_proto(
         features: record.features.clone(),
         joined_at_unix_ms: id::millis_to_proto(record.joined_at),
         agent_version: record.agent_version.clone(),
-        // Whether the host sets deadlines for killing its runners in case it cannot renew its lease: `unbounded` (no), `bounding`
-        // (it is starting to) or `bounded` (yes).
+        // With a `bounded` lease, the host has deadlines at which it kills its runners unless the lease is renewed. The host of a
+        // single-host cluster needs no deadlines, so its lease is `unbounded`. When a second host joins, the lease is `bounding`
+        // until the deadlines are in place.
         lease: record.lease.bound.as_str().to_owned(),
         // Each countable resource of the host, such as GPUs, with the amount in use.
         resources: constraints::resource_usage_to_proto(&record.resources, load.resources()),

@@ -20,7 +20,7 @@ pub(crate) fn question_to_proto(record: &QuestionRecord) -> v1::Question {
         text: asked.text,
         truncated: asked.truncated,
         choices: asked.choices,
-        // Whether free text is accepted as an answer. It is not for the kind `TERMINAL`, because such a question can be answered
+        // Whether free text is accepted as an answer. A question of the kind `TERMINAL` accepts none, because it can be answered
         // only at the session's terminal.
         takes_text: record.asked.kind != TERMINAL,
         state: record.state().into(),

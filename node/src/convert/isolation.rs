@@ -1,4 +1,4 @@
-//! Converts a runner's isolation between API messages and the model. A *runner* is a command that the cluster runs, and its
+//! Converts a runner's isolation between API messages and the model. A *runner* is a program that the cluster runs, and its
 //! *spec* is what was requested at its launch. With `Process` isolation, the runner uses the Unix account of the host agent, the
 //! daemon that starts it. With `User` isolation, it uses a Unix account that belongs to the person who launched it.
 
@@ -6,8 +6,8 @@ use stratavore_model::isolation::FORCED_ISOLATION_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};
 use stratavore_proto::v1;
 
-/// Returns the API's enum number. `Process` becomes `Unspecified`, because a client can use a spec from the API to launch another
-/// runner. An explicit `Process` would be refused if the runner's project has meanwhile begun to require `User`.
+/// Returns the API's enum number. A client can reuse a spec from the API to launch another runner. If the project has meanwhile
+/// begun to require `User`, a launch with an explicit `Process` would be refused. So `Process` is returned as `Unspecified`.
 pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     match isolation {
         Isolation::Process => v1::Isolation::Unspecified as i32,

@@ -1,7 +1,7 @@
 //! Converts projects, their quotas, and the settings in their `.stratavore.yaml` files between API messages (`v1`) and the types
 //! of the replicated state.
 //!
-//! A *runner* is a command that the cluster runs on a host. A *quota* limits how many runners run at once, or their total CPU or
+//! A *runner* is a program that the cluster runs on a host. A *quota* limits how many runners run at once, or their total CPU or
 //! memory. The API also shows a daily budget of language-model tokens as a quota.
 
 use stratavore_model::project::ProjectRecord;
@@ -20,13 +20,13 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
     // A quota's scope says where the quota is set: `project` for the project's own settings, and `file` for its
     // `.stratavore.yaml`.
     let mut all_quotas = quotas_to_proto(state, "project", Some(name), record.quotas());
-    // The first quota in the list limits the number of runners. `quotas_to_proto` has counted only runners that have a host.
-    // But a runner counts against this quota as soon as it is *admitted* (allowed to run), even while it still waits for a host.
+    // Correct `used` in the first quota, which limits the number of runners. A runner counts against this quota as soon as it is
+    // *admitted* (allowed to run), even while it still waits for a host. `quotas_to_proto` has counted only runners that have a host.
     all_quotas.iter_mut().take(1).for_each(|quota| quota.used = state.admitted_runner_count(name).into());
     all_quotas.extend(token_budget_as_quota(state, "project", &format!("project:{name}")));
     all_quotas.extend(quotas_to_proto(state, "file", Some(name), file.quotas));
     all_quotas.extend(
-        token_budget_as_quota(state, "file", &quota::file_scope(name.as_str()))
+        token_budget_as_quota(state, "file", &quota::project_file_scope(name.as_str()))
             .filter(|_| file.tokens_per_day > 0),
     );
     v1::Project {

@@ -1,20 +1,20 @@
 //! Converts runners and their specs between API messages and the model (the types of the replicated state). It also builds the
 //! request that tells a host to start a runner.
 //!
-//! - A *runner* is one command that the cluster runs. A *launch* is the request for it, and its *spec* holds the requested
+//! - A *runner* is one program that the cluster runs. A *launch* is the request for it, and its *spec* holds the requested
 //!   settings.
 //! - *Placement* assigns a runner to a host. An *epoch* identifies one start of a runner.
 //! - A runner's *disconnect policy* applies when its host loses contact with the cluster. With `keep` the runner continues. With
 //!   `stop` it is stopped after a time called its *hold*.
-//! - Users see a runner's *shown state*. That is `lost` while nobody knows whether the runner runs, and otherwise the same as its
-//!   *stored state*. The stored state of a lost runner is the last one that was known.
+//! - Users see a runner's *shown state*. It is `lost` while nobody knows whether the runner is running. Otherwise it equals
+//!   the runner's *stored state*, which is the last state that the cluster knew.
 
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::query::{ResolvedFilter, RunnerFilter};
 use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
 };
-use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, RunnerId, State, secret};
+use stratavore_model::{Actor, Epoch, PastStart, ProjectName, Rejected, RunnerId, State, secret};
 use stratavore_proto::v1;
 
 use crate::convert::{constraints, id, isolation, project, session};
@@ -51,9 +51,9 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         created_by: record.created_by.to_string(),
         rev: record.rev,
         restarts: record.restarts,
-        // `marks` holds extra facts that the cluster records about a runner. Its `share` is the CPU and memory that the runner is
+        // `run_details` holds extra facts that the cluster records about a runner. Its `share` is the CPU and memory that the runner is
         // given if a quota applies and the launch requested no amount.
-        share: Some(record.marks.share).filter(|share| *share != Default::default()).map(|share| {
+        share: Some(record.run_details.share).filter(|share| *share != Default::default()).map(|share| {
             v1::Resources {
                 cpu_milli: share.cpu_milli.into(),
                 memory_bytes: share.memory_bytes,
@@ -66,10 +66,9 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         } else {
             0
         },
-        // In these two fields, `fence` means the host's mechanism for killing all of the runner's processes, such as a cgroup. A
-        // weak mechanism can miss some.
-        fence_weak: record.fence == stratavore_model::host::KillMechanism::Weak,
-        fence: record.fence.as_str().to_owned(),
+        // The *fence*, or kill mechanism, is how the host kills all of the runner's processes. A weak one can miss some.
+        fence_weak: record.kill_mechanism == stratavore_model::host::KillMechanism::Weak,
+        fence: record.kill_mechanism.as_str().to_owned(),
         on_disconnect: on_disconnect_to_proto(shown_disconnect_policy(record)) as i32,
         hold_ms: shown_hold_ms(record, state),
         restart_attempts,
@@ -102,8 +101,8 @@ pub(crate) fn page_to_proto(
     (page.iter().map(|record| to_proto(record, state)).collect(), last)
 }
 
-/// Converts runners for a response that has no pages. To limit its size, once the specs exceed 32 MiB in total, every further
-/// spec over 1 KiB is sent without its arguments and environment.
+/// Converts runners for a response that has no pages. Such a response could grow too large. So once the specs exceed 32 MiB in
+/// total, every further spec over 1 KiB is sent without its arguments and environment.
 pub(crate) fn list_to_proto<'a>(
     records: impl IntoIterator<Item = &'a RunnerRecord>,
     state: &State,
@@ -121,7 +120,7 @@ pub(crate) fn list_to_proto<'a>(
     records.into_iter().map(convert).collect()
 }
 
-fn past_start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
+fn past_start_to_proto(start: &PastStart, state: &State) -> v1::LastStart {
     v1::LastStart {
         epoch: Some(id::epoch_to_proto(start.epoch)),
         host: state.host(start.host).map(|host| host.name.to_string()).unwrap_or_default(),
@@ -139,8 +138,8 @@ fn shown_hold_ms(record: &RunnerRecord, state: &State) -> u64 {
 /// Returns the requested disconnect policy before placement, and afterwards the policy that the runner's host can enforce (rule
 /// P11 in docs/protocol.md).
 ///
-/// There are two temporary exceptions, which users are not shown. Until the runner is known to have started, the host treats it
-/// as `stop` (rule P10). While the cluster has only one host, that host treats every runner as `keep` (rule P13).
+/// There are two temporary exceptions, which users are not shown. Until the runner is known to have started, the host applies
+/// `stop` (rule P10). While the cluster has only one host, that host applies `keep` to every runner (rule P13).
 fn shown_disconnect_policy(record: &RunnerRecord) -> OnDisconnect {
     if record.host.is_some() { record.on_disconnect } else { record.spec.on_disconnect }
 }
@@ -217,7 +216,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         priority: spec.priority,
         // Whether all runners of the launch must be placed at the same time.
         together: spec.together,
-        // A *god* launch is exempt from quotas and budgets. The field holds the reason for that, and is empty in other launches.
+        // A *god* launch is exempt from quotas and budgets. The field holds the reason for the exemption, or is empty.
         god: spec.god.clone(),
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
         token_limit: spec.token_limit,
@@ -241,9 +240,12 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
     }
 }
 
-/// Returns a runner's environment. It consists of the settings for Claude Code from the project's `.stratavore.yaml`, the
-/// person's and the project's secrets, and the variables of the launch. Later entries override earlier ones. The result contains
-/// secrets, so it must never be sent to anyone but a host.
+/// Returns a runner's environment. The result contains secrets, so it must never be sent to anyone but a host.
+///
+/// It has three parts, and later entries override earlier ones:
+/// 1. the settings for Claude Code from the project's `.stratavore.yaml`
+/// 2. the secrets of `person` and of `project`
+/// 3. the variables of the launch
 pub(crate) fn environment(
     state: &State,
     person: &Actor,
@@ -331,8 +333,8 @@ pub(super) fn unknown_choice_error(field: &str, number: i32) -> Rejected {
 
 /// Builds the request that starts a runner on a host.
 ///
-/// `host_epoch` identifies one admission of the host to the cluster. A host is admitted again after a long loss of contact, for
-/// example. It ignores a request that carries the `host_epoch` of an earlier admission (rule P10).
+/// `host_epoch` identifies one admission of the host to the cluster. A host can be admitted several times, for example after a
+/// long loss of contact. The host ignores a request that carries the `host_epoch` of an earlier admission (rule P10).
 pub(crate) fn start_request(
     record: &RunnerRecord,
     state: &State,
@@ -354,8 +356,8 @@ pub(crate) fn start_request(
         no_stdin: record.spec.no_stdin,
         person: record.created_by.to_string(),
         isolated: record.spec.isolation == stratavore_model::Isolation::User,
-        cpu_milli: record.spec.cpu_milli.max(record.marks.share.cpu_milli),
-        memory_bytes: record.spec.memory_bytes.max(record.marks.share.memory_bytes),
+        cpu_milli: record.spec.cpu_milli.max(record.run_details.share.cpu_milli),
+        memory_bytes: record.spec.memory_bytes.max(record.run_details.share.memory_bytes),
         project: record.project.to_string(),
         name: record.name.to_string(),
         host_epoch: Some(id::epoch_to_proto(host_epoch)),

@@ -1,6 +1,6 @@
 //! Converts sessions, their specs (launch settings) and their summaries between the protobuf messages of the API and the types of
-//! `stratavore_model`. A session is a conversation with a coding agent. It can outlast its runner, the process that currently
-//! runs it on a host. A *summary* is the host's latest report about a session.
+//! `stratavore_model`. A session is a conversation with a coding agent. Its *runner* is the process that currently runs it on a
+//! host. A session can outlast its runner. A *summary* is the host's latest report about a session.
 
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, SessionRecord, SessionSpec, State};
@@ -82,7 +82,8 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         agent: spec.agent.clone(),
         chat: spec.chat,
         workspace: workspace.into(),
-        // `needs` names the feature that a host must offer. It can name a particular coding agent's program.
+        // The field `needs` names the feature that the session's host must offer. If that feature is a particular coding agent's
+        // program, `program` is the program's name. Otherwise `program` is empty.
         program: spec.needs.strip_prefix(session::PROGRAM_FEATURE_PREFIX).unwrap_or_default().into(),
         // The name under which the user's personal settings for the coding agent are stored.
         home: spec.home.clone(),

@@ -74,7 +74,7 @@ pub(crate) fn build_spending_terms(state: &State, now: Millis, meter: &Meter) ->
     v1::SpendingTerms {
         // The cluster has a meter for this session.
         known: true,
-        // Rises whenever the allowances are replaced. The host quotes it when it asks for more.
+        // Rises whenever the allowances are replaced. A host's request for new allowances must name the current revision.
         revision: meter.revision,
         allowances: meter.allowances(state).into_iter().map(to_proto).collect(),
         // Why the host's last request for an allowance was refused, if it was.
@@ -99,8 +99,8 @@ pub(crate) fn report_from_proto(report: v1::UsageReport) -> UsageReport {
         // Whether the coding agent's model requests bypass the host's proxy, which means that the host cannot delay or refuse
         // them.
         unproxied: report.unproxied,
-        // The host's request for new allowances, if any. They must cover the model requests in flight (`running`) and the one
-        // that is waiting (`next`).
+        // The host's request for new allowances, if any. `running` is the cost of the model requests in flight, and `next` is the
+        // cost of the model request that is waiting. The new allowances must cover both.
         ask: report.ask.map(|ask| GrantRequest {
             revision: ask.revision,
             running: cost_from_proto(ask.running),

@@ -39,8 +39,8 @@ const fn role_to_proto(role: Role) -> v1::Role {
 /// Converts the number of a `v1::Role` to the kind of identity that a join token admits.
 ///
 /// # Errors
-/// Returns `bad_argument` if the role is missing, unknown or `Api`. Requests for API tokens are handled before this function is
-/// called, so `api` is a valid choice for the user, and the error message lists it.
+/// Returns `bad_argument` if the role is missing, unknown or `Api`. The error still offers `api` as a choice, because users can
+/// ask for an API token. Other code handles such requests, so they do not reach this function.
 pub(crate) fn role_from_proto(number: i32) -> Result<Role, Rejected> {
     match v1::Role::try_from(number) {
         Ok(v1::Role::Node) => Ok(Role::Node),

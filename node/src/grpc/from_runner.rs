@@ -1,4 +1,4 @@
-//! Handles gRPC calls from runners, the commands that the cluster runs on its hosts. A runner has no credentials for the API.
+//! Handles gRPC calls from runners, the programs that the cluster runs on its hosts. A runner has no credentials for the API.
 //! It sends its calls to the host agent (the daemon on its host), which forwards them to a node and states which runner made
 //! them. A runner can reach only the methods that [`dispatch`] lists.
 

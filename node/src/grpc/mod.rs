@@ -32,13 +32,14 @@ use crate::web::Web;
 pub(crate) const STREAMS_MAX: u32 = 256;
 /// The same limit for the join port, whose clients are not authenticated and need only one call.
 const JOIN_STREAMS_MAX: u32 = 2;
-/// The size limit for the headers of one call. Normal headers take less than 1 KiB, and the details of an error less than 12 KiB.
+/// The size limit for the headers of one call. Normal headers take less than 1 KiB. The details of an error are also sent in a
+/// header, and take less than 12 KiB.
 pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
 /// The time between HTTP/2 pings. With [`KEEPALIVE_TIMEOUT`], this detects a dead client within half a minute.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most streams that a client can have reset before the server has accepted them. Beyond that, the connection is closed. This
-/// is a defence against the "rapid reset" attack on HTTP/2.
+/// A client can reset a stream before the server has accepted it. If more than this many such streams are pending, the server
+/// closes the connection. This is a defence against the "rapid reset" attack on HTTP/2.
 pub(crate) const RESETS_PENDING_MAX: usize = 64;
 
 /// Returns a server builder with the HTTP/2 limits that all three ports share. `streams_max` limits the concurrent calls on one
@@ -54,7 +55,7 @@ fn server_builder(streams_max: u32) -> Server {
         .initial_connection_window_size(window::connection_bytes(streams_max))
 }
 
-/// Serves those connections to the API port whose client has presented a certificate. The layer [`GrpcOrRest`] passes REST requests
+/// Serves the API port for clients that have presented a certificate. The layer [`GrpcOrRest`] passes REST requests
 /// to the web server `web`. [`GuardLayer`] refuses callers that are not allowed to use the API at all.
 pub(crate) async fn serve_api(
     routes: Routes,

@@ -3,7 +3,7 @@
 //! knows whether its clock is off.
 //!
 //! A leader whose clock is off transfers leadership, and uses the median until another node takes over. The timestamps advance
-//! the *cluster's time*, which is part of the replicated state. No safety guarantee depends on them.
+//! the *cluster's time*, which is part of the replicated state. No safety guarantee depends on the timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -89,8 +89,8 @@ impl VoterClocks {
         self.voters.iter().filter_map(estimate).collect()
     }
 
-    /// The median of the voters' clocks, if at least three are known. Of two middle values it takes the lower. A timestamp that
-    /// is too early does less harm: the cluster's time never goes back, so a timestamp in the future would persist.
+    /// The median of the voters' clocks, if at least three are known. If there are two middle values, the lower one is used.
+    /// The cluster's time never goes back, so a timestamp in the future would do lasting harm, unlike one in the past.
     fn median(&self, own_wall: Millis, now: Instant) -> Option<Millis> {
         let mut times: Vec<Millis> =
             self.estimate_clocks(own_wall, now).into_iter().map(|(_, time)| time).collect();
@@ -237,8 +237,8 @@ impl ClockWatch {
         Some((voter, Millis(wall), asked_at + asked_at.elapsed() / 2))
     }
 
-    /// Logs when this node's clock is newly found to be off or right again. If the clock is off and this node leads, transfers
-    /// leadership. Returns whether the clock is off.
+    /// Returns whether this node's clock is off, and logs a message if the result differs from `was_off`. If the clock is off
+    /// and this node is the leader, also transfers leadership.
     async fn check_own_clock(&self, was_off: bool, notes: &mut NodeNotes) -> bool {
         let offset_if_off = self.clock.ahead_ms().filter(|ahead| exceeds_skew_tolerance(*ahead));
         match offset_if_off {

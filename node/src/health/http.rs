@@ -27,8 +27,8 @@ use crate::link::hub::Hub;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 
-/// With less free disk space than this, the node is not ready, because a database write might fail. The space that the node
-/// reserves for emergencies, by keeping a placeholder file, does not count as free.
+/// With less free disk space than this, the node is not ready, because a database write might fail. The node keeps a
+/// placeholder file to reserve space for emergencies. That space does not count as free.
 const DISK_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// The maximum number of open connections. Only a few scrapers and probes are expected. The limit is much higher, so that during
@@ -63,7 +63,8 @@ pub(crate) async fn serve(
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .with_state(sources);
-    // The limiter gives each unauthenticated ("pre-auth") connection a slot. When it needs room, it prefers to evict idle ones.
+    // The limiter gives each unauthenticated ("pre-auth") connection a slot. When all slots are taken, it prefers to evict
+    // an idle connection.
     let limiter = PreauthLimiter::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {

@@ -1,6 +1,6 @@
 //! Builds the node's Prometheus metrics at each scrape.
 //!
-//! A *runner* is a command that the cluster runs on a host, and it is *live* until it ends. A *session* is one conversation of a
+//! A *runner* is a program that the cluster runs on a host, and it is *live* until it ends. A *session* is one conversation of a
 //! coding agent such as Claude Code. A *host agent* is the daemon on a host.
 //!
 //! To keep the number of series bounded, no label names an individual session or runner. The one exception is
@@ -236,7 +236,7 @@ impl MetricSources {
             ),
             counter_family(
                 "stratavore_placements_total",
-                "Placements of runners on hosts that this node proposed as leader.",
+                "Runner placements that this node proposed as leader.",
                 [
                     (result_label("placed"), u64_to_f64(placement.placed)),
                     (result_label("refused"), u64_to_f64(placement.refused)),

@@ -1,5 +1,5 @@
-//! Monitors this node's health. The node reports its health as Prometheus metrics and on an HTTP port, and `notes` records it as
-//! events in the cluster's history. `clock` detects a wrong clock. `quarantine` takes the node out of service if its copy of the
+//! Monitors this node's health. `http` serves health checks and Prometheus metrics. `notes` records health incidents as events
+//! in the cluster's history. `clock` detects a wrong clock. `quarantine` takes the node out of service if the node's copy of the
 //! replicated state is wrong.
 
 pub(crate) mod clock;

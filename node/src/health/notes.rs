@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use stratavore_model::command::{NodeNote, NoteNode};
+use stratavore_model::command::{NodeNote, RecordNodeEvent};
 use stratavore_model::{Actor, Command, Entry, NodeId};
 use stratavore_raft::Handle;
 
@@ -41,8 +41,7 @@ impl NodeNotes {
     /// the next call, so it is recorded twice if the proposal was committed and only the response was lost.
     pub(crate) async fn flush(&mut self) {
         while let Some((kind, text)) = self.pending.front().cloned() {
-            // `NoteNode` is the command that records a note as an event.
-            let command = Command::NoteNode(NoteNode { node: self.node, kind, text });
+            let command = Command::RecordNodeEvent(RecordNodeEvent { node: self.node, kind, text });
             let actor = Actor::Node(self.node);
             let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
             match tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.propose(entry)).await {

@@ -37,9 +37,9 @@ pub(crate) struct Quarantine {
     reason: watch::Sender<Option<String>>,
     /// How many times this process has rebuilt its state by copying a peer's.
     rebuild_count: Arc<AtomicU64>,
-    /// The alarm text while a comparison finds a problem that a quarantine would not repair.
+    /// The text of the alarm that is raised when a comparison finds a problem that a quarantine would not repair.
     digest_alarm: watch::Sender<Option<String>>,
-    /// The alarm text once the nodes are known to run on outdated data; see [`Self::raise_old_data_alarm`].
+    /// The text of the alarm that is raised when the nodes turn out to run on outdated data; see [`Self::raise_old_data_alarm`].
     old_data_alarm: watch::Sender<Option<String>>,
 }
 
@@ -82,9 +82,9 @@ impl Quarantine {
     /// Raises an alarm because `host` has seen the Raft index `seen_index`, although the Raft log ends at `last_index`. This
     /// means that the nodes were started from older copies of their data directories.
     ///
-    /// Each start of a command on a host is identified by its Raft index (rule P2). New starts would reuse indexes that the host
-    /// has already seen, and the host would ignore those starts. Only running `stratavored recover` fixes this, so the alarm
-    /// lasts until this process ends.
+    /// Each start of a command on a host is identified by the index of the Raft entry that ordered it (rule P2). New starts would
+    /// reuse indexes that the host has already seen, and the host would ignore those starts. The only fix is to stop the node and
+    /// run `stratavored recover`, so the alarm lasts until this process ends.
     pub(crate) fn raise_old_data_alarm(
         &self,
         host: &str,
@@ -171,11 +171,11 @@ impl Comparison {
     }
 
     /// The verdict if this node's stored state is corrupt. Any peer's state is better than a corrupt one, so peers outside the
-    /// majority are sources too. If a peer's storage is corrupt as well, its copy is rejected, because the copy does not match
-    /// the digest that the peer stored with it.
+    /// majority are sources too. That is safe even if a peer's storage is corrupt as well: the copied state then does not match
+    /// the digest that the peer stored with it, and this node rejects the copy.
     fn verdict_for_damage(&self, reason: String) -> Verdict {
-        // The only voter keeps serving, with an alarm. The exception is when a non-voting peer has a different digest, and so
-        // offers another state to copy.
+        // Quarantining the only voter would stop the cluster, so that node normally keeps serving, with an alarm. It is
+        // quarantined only if a non-voting peer has a different digest, and so offers another state to copy.
         if self.is_sole_voter && self.report.differ.is_empty() {
             return Verdict::Alarm(format!("{reason}; there is no other node to copy the state from"));
         }

@@ -1,7 +1,7 @@
 //! The Prometheus metrics that cannot be read from the replicated state at scrape time, and must be recorded as things happen:
 //!
 //! - the number of events of each kind,
-//! - how long runners (the commands that the cluster runs) take to start, and
+//! - how long runners (the programs that the cluster runs) take to start, and
 //! - the round-trip times of heartbeats. A heartbeat, also called a lease renewal, is the message by which a host's agent (its
 //!   daemon) tells the leader that the host is alive.
 
@@ -19,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::health::metric_family::u64_to_f64;
 
-/// The maximum number of runners that are tracked between their placement on a host and their start. The start times of further
-/// runners are not measured.
+/// The maximum number of runners that are tracked between their placement on a host and their start. For further runners, the
+/// duration of the start is not measured.
 const STARTS_TRACKED_MAX: usize = 10_000;
 
 /// Buckets in seconds. A start takes a few milliseconds on an idle host and seconds on a host that is swapping.

@@ -1,5 +1,5 @@
-//! Publishes messages to RabbitMQ and reports what became of each. It declares a durable topic exchange,
-//! sends persistent messages with the `mandatory` flag, and uses publisher confirms.
+//! Publishes messages to RabbitMQ and reports what became of each. This module declares a durable topic exchange and sends
+//! persistent messages with the `mandatory` flag. It uses publisher confirms: the broker answers each message with a *confirm*.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -53,7 +53,7 @@ pub(crate) struct Broker {
     /// The CloudEvents `source` attribute of every message.
     source: String,
     unconfirmed: Vec<Unconfirmed>,
-    /// The ids of messages that the broker has returned as unroutable, until their confirms are processed.
+    /// The ids of messages that the broker has returned as unroutable. Each id is removed when its message's confirm is processed.
     returned: BTreeSet<String>,
     /// When the wait for the next confirm began.
     waiting_since: Instant,
@@ -133,9 +133,10 @@ impl Broker {
         (!self.is_idle() && self.waiting_since.elapsed() > CONFIRM_TIMEOUT).then(no_confirms_error)
     }
 
-    /// Queues a message. It is sent while [`Self::next_confirms`] is awaited, which also returns its outcome. Each
-    /// message gets its own future, because lapin completes a publish only after writing its bytes, and
-    /// messages should not wait for each other.
+    /// Prepares a message for sending. [`Self::next_confirms`] sends it and returns its outcome.
+    ///
+    /// lapin, the AMQP client, completes a publish only after writing the message's bytes. Each message therefore gets its own
+    /// future, so that messages do not wait for each other.
     pub(crate) fn publish(&mut self, message: Message) {
         if self.is_idle() {
             self.waiting_since = Instant::now();
@@ -168,8 +169,8 @@ impl Broker {
             ("time", &time),
         ];
         for (name, value) in attributes {
-            // Each header is sent in two spellings. The CloudEvents AMQP binding prefers the underscore,
-            // which JMS selectors need, and consumers written for Stratavore's first release read the colon.
+            // Each header is sent in two spellings. The CloudEvents specification for AMQP prefers the underscore, because the
+            // message filters of Java clients (JMS selectors) need it. Consumers written for Stratavore's first release expect the colon.
             for separator in ['_', ':'] {
                 headers.insert(
                     format!("cloudEvents{separator}{name}").into(),
@@ -233,7 +234,7 @@ impl Broker {
         Poll::Ready(Ok(settled.collect()))
     }
 
-    /// Blocks until lapin has processed all confirms of the current frame. lapin holds a lock during that,
+    /// Blocks until lapin has processed all confirms of the current frame. lapin holds a lock while it processes a frame,
     /// and polling `wait_for_confirms` once takes the same lock.
     fn finish_frame(&self) {
         drop(self.channel.wait_for_confirms().now_or_never());
@@ -273,8 +274,8 @@ impl Broker {
     }
 }
 
-/// Opens a connection and a channel, and declares the exchange. `confirms` enables publisher confirms. With TLS and the default
-/// port setting, there are two ports to try: first the standard TLS port, then the default port.
+/// Opens a connection and a channel, and declares the exchange. `confirms` enables publisher confirms. If TLS is on and the
+/// configured port is AMQP's standard port (5672), this tries AMQP's standard TLS port (5671) first, and then the configured port.
 ///
 /// # Errors
 /// See [`to_history_error`].

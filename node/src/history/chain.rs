@@ -14,8 +14,8 @@ use stratavore_model::{CHAIN_START, EventId, Link, RecordedEvent};
 pub(crate) enum Break {
     /// This event lacks its link, or has another link than the one that was expected for it.
     Altered(EventId),
-    /// The chain breaks between the events `after` and `before`. Either an event between them is missing, or `before` was
-    /// altered: a wrong link cannot tell which. `after` is `None` if no event has been verified yet.
+    /// The chain breaks after the event `after` and before the event `before`. Either an event between them is missing, or
+    /// `before` was altered. The verifier cannot tell which. `after` is `None` if no event has been verified yet.
     Between { after: Option<EventId>, before: EventId },
 }
 
@@ -83,9 +83,9 @@ impl ChainVerifier {
     /// Allows the next event to continue from one of `links`, or to begin the chain. The caller uses this before the first event
     /// of a new incarnation.
     pub(crate) fn allow_predecessors(&mut self, mut links: Vec<Link>) {
-        // Also allow the last link seen, because `links` can lack the links of the previous incarnation. The caller collects
-        // links only from the incarnations that are listed in the Postgres table `projection_cursor`. An incarnation can end
-        // before it is listed there.
+        // Also allow the last link seen, because `links` may lack it. The caller collects `links` from the events of each earlier
+        // incarnation that has a row in the Postgres table `projection_cursor`. That row tracks the export of events to Postgres,
+        // and a short-lived incarnation can end before its row is created.
         if let Predecessor::Link(last) = self.predecessor {
             links.push(last);
         }
@@ -211,7 +211,7 @@ mod tests {
             .unwrap();
     }
 
-    /// `i15` is the number of the invariant that this test checks.
+    /// Checks invariant I15 in docs/protocol.md.
     #[test]
     fn i15_altering_deleting_swapping_or_cutting_off_events_is_detected() {
         let events = sample_events();

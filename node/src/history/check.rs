@@ -84,7 +84,8 @@ impl History {
         let check = Box::pin(async {
             let mut database = Database::connect(settings).await?;
             let mut description = match schema::read_version(&mut database, settings).await? {
-                // History queries work with the schema of Stratavore's first release, and with every later one.
+                // The schema of Stratavore's first release is enough for history queries, so they work even if later migrations
+                // are pending. A lower version means that the database is not fully set up yet (0 if it is empty).
                 version @ schema::FIRST_RELEASE_VERSION.. => {
                     format!("connected, answers history queries, schema version {version}")
                 }

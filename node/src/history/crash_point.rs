@@ -36,8 +36,7 @@ mod crash {
 
     use super::CrashPoint;
 
-    /// With the value `Committed:3`, for example, the process is killed when it reaches that step for the
-    /// third time.
+    /// Names a step and a count. With `Committed:3`, the process is killed when it reaches `Committed` for the third time.
     const ENV_VAR: &str = "STRATAVORE_TEST_DIE_AT_STEP";
 
     /// The step name and the count from [`ENV_VAR`].

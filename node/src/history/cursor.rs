@@ -51,7 +51,7 @@ pub(crate) struct LogFacts {
     pub(crate) link_differs: bool,
     /// Whether this node has applied the Raft log up to the index of the cursor's event.
     pub(crate) has_applied_cursor_index: bool,
-    /// Set if an operator has discarded events that were not yet copied: the id up to which they are gone (rule P26).
+    /// An operator can discard events that have not been copied yet (rule P26). This is the last such event, if any.
     pub(crate) discarded_upto: Option<EventId>,
 }
 
@@ -94,7 +94,8 @@ pub(crate) fn check_cluster(rows: &[CursorRow], cluster: &str) -> Result<(), His
 
 /// Whether this cluster has written the row, as far as this node's event log shows.
 ///
-/// A cursor whose event was trimmed long ago cannot be checked against the log, and is assumed to be this cluster's.
+/// If the log has been trimmed past the cursor's event, the cursor's link cannot be checked. The row is then assumed to be this
+/// cluster's, provided that the incarnation matches.
 pub(crate) fn is_ours(row: &CursorRow, log: &LogFacts) -> bool {
     row.incarnation == log.incarnation
         && !log.link_differs
@@ -118,8 +119,9 @@ pub(crate) fn decide_start(rows: &[CursorRow], cluster: &str, log: &LogFacts) ->
     }
 }
 
-/// Decides whether a restored cluster is allowed to take the database over from an older incarnation. That is not allowed while
-/// the older incarnation still runs, since the restore might be only a trial.
+/// Decides whether a restored cluster is allowed to take the database over from an older incarnation. The restore might be
+/// only a trial beside the original cluster. So the older incarnation keeps the database if it still runs, or has run since the
+/// restore.
 fn decide_after_restore(row: &CursorRow, log: &LogFacts) -> StartDecision {
     let old = row.incarnation;
     // The restore happened `log.age_ms` ago, so this tests whether the row was updated after the restore.

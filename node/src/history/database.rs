@@ -260,7 +260,7 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             format!("Postgres refuses the password of user {user:?}"),
             "correct database.postgresql.password; it usually comes from STRATAVORE_DB_PASSWORD",
         ),
-        // This code also covers an unknown user, and a plaintext connection to a server that requires TLS.
+        // Authorization was refused. Possible causes include an unknown user, and a plaintext connection to a server that requires TLS.
         "28000" => (
             format!("Postgres does not let user {user:?} in: {}", error.message()),
             "set database.postgresql.tls: require if the server demands encryption; otherwise check its pg_hba.conf",

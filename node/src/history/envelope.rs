@@ -30,7 +30,7 @@ struct Body<'a> {
     time: String,
     r#type: &'static str,
     project: Option<&'a str>,
-    /// A runner is a command that the cluster runs.
+    /// A runner is a program that the cluster runs.
     runner: Option<&'a str>,
     /// Identifies one start of the runner.
     epoch: Option<String>,
@@ -78,8 +78,8 @@ pub(crate) fn cloud_events_source(cluster: ClusterId) -> String {
     format!("/stratavore/{cluster}")
 }
 
-/// The routing key: the event's type followed by its project, as in `runner.started.web`, or by its host if it has no project.
-/// An alert has its severity in place of the project.
+/// The routing key: the event's type followed by its project, as in `runner.started.web`. An event without a project uses its
+/// host's name instead, if it has one. An alert always uses its severity.
 pub(crate) fn routing_key(event: &RecordedEvent) -> String {
     let kind = event.kind.as_str();
     if event.kind == EventKind::SystemAlert {

@@ -5,7 +5,7 @@
 //!
 //! An event id has three parts: the *incarnation*, the index of the Raft entry, and the event's ordinal within that entry. The
 //! incarnation is a number that each restore raises. An event's *link* is a hash over that event and all earlier events. For each
-//! incarnation, Postgres has a *cursor*: a row that names the last event that was written there. A takeover marks the
+//! incarnation, Postgres has a *cursor*: a row that names the last event that was written to Postgres. A takeover marks the
 //! cursors of earlier incarnations as abandoned too. The *active* cursor is the newest one that is not abandoned.
 //!
 //! Both histories can use the same incarnation, for example if one backup is restored twice. Their event ids can then collide.
@@ -92,8 +92,8 @@ pub(crate) struct Fork {
     incarnation: u64,
     /// The earlier incarnations in which this cluster has events after the fork.
     incarnations_after_fork: Vec<i64>,
-    /// For each earlier incarnation that has a cursor: the incarnation, and the Raft index of this cluster's last event in it.
-    /// The rows after that index will be marked as abandoned.
+    /// One pair for each earlier incarnation that has a cursor: the incarnation, and the Raft index of this cluster's last event
+    /// in that incarnation. The rows after that index will be marked as abandoned.
     last_indexes: Vec<(u64, u64)>,
 }
 
@@ -174,7 +174,7 @@ impl Fork {
                 .execute(&mut *tx)
                 .await?;
         }
-        // Postgres also has tables that mirror the cluster's projects, quotas and runners (the commands that it runs). Mark the
+        // Postgres also has tables that mirror the cluster's projects, quotas and runners (the programs that it runs). Mark the
         // rows that were written after the fork, so that this cluster can overwrite them.
         let (incarnation, index, _) = store::id_columns(self.shared.0);
         for sql in [sql::ABANDON_PROJECTS, sql::ABANDON_QUOTAS, sql::ABANDON_RUNNERS] {

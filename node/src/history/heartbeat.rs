@@ -1,6 +1,6 @@
 //! Publishes heartbeat messages to RabbitMQ. Whenever a host sends this node a load report, one message is published for each
-//! running or paused runner (a command that the cluster runs) on that host. The messages are meant for dashboards. RabbitMQ
-//! neither confirms them nor writes them to disk, so they can be lost. They are off unless configured.
+//! running or paused runner (a program that the cluster runs) on that host. The messages are meant for dashboards. RabbitMQ
+//! neither confirms them nor writes them to disk, so they can be lost. They are published only if the setting `heartbeats` is on.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ struct Heartbeat {
     host: String,
     state: &'static str,
     time: String,
-    /// The load average over one minute. This and the following fields describe the whole host.
+    /// The host's load average over one minute. The next two fields also describe the whole host, not just the runner.
     load1: f64,
     memory_available_bytes: u64,
     disk_available_bytes: u64,

@@ -21,14 +21,15 @@ use crate::history::envelope::Envelope;
 /// The maximum number of sent but unconfirmed messages. More would not raise a broker's throughput.
 pub(crate) const IN_FLIGHT_MAX: usize = 1_000;
 
-/// With this many messages in memory, about 4 MiB, no more are read from the outbox.
+/// Reading from the outbox pauses while this many messages, about 4 MiB, are in memory.
 pub(crate) const IN_MEMORY_MAX: usize = 8_192;
 
-/// With this many keys waiting to retry, no more messages are read. Each such key keeps one message in memory, about 10 MiB in
+/// Reading from the outbox pauses while this many keys wait to retry. Each such key keeps one message in memory, about 10 MiB in
 /// all.
 pub(crate) const WAITING_MAX: usize = 20_000;
 
-/// Messages of a key that waits to retry are *skipped*: they are left in the outbox. A *refill* later reads this many at a time.
+/// The most messages in one refill. While a key waits to retry, the messages behind its head are *skipped*: they are left in the
+/// outbox. A *refill* reads them later, once the key's queue is empty.
 pub(crate) const REFILL_ROWS: usize = 256;
 
 /// The pause after a message's first refusal. It doubles with each further one.
@@ -95,9 +96,9 @@ struct KeyQueue {
     phase: Phase,
     /// Whether messages of this key were skipped. They are read from the outbox again once this queue is empty.
     has_skipped: bool,
-    /// Whether the broker has refused a message of this key, and some messages of the key have been pending ever since.
+    /// Whether the broker has refused a message of this key. The flag stays set until the key has no messages left.
     is_lagging: bool,
-    /// The last message of this key that was delivered from this queue.
+    /// The id of the last message that left this queue, delivered or parked.
     last_delivered: EventId,
 }
 
@@ -132,7 +133,7 @@ pub(crate) struct KeyQueues {
     in_flight: usize,
     /// The number of messages in memory, over all keys.
     in_memory: usize,
-    /// The keys that lagged in the cursor from which this relay started.
+    /// The keys that were listed as lagging in the [`RelayCursor`] from which this relay resumed.
     lagging_at_start: BTreeSet<String>,
     /// When the last message was parked, and how many have been parked since a broker queue became full.
     recent_parking: Option<(Duration, u64)>,
@@ -300,7 +301,8 @@ impl KeyQueues {
         Some((key, last_delivered))
     }
 
-    /// Adds the oldest undelivered messages, at most [`REFILL_ROWS`], of a key that [`Self::take_refill_key`] has returned.
+    /// Refills the queue of a key that [`Self::take_refill_key`] has returned. `rows` are the key's oldest undelivered messages,
+    /// at most [`REFILL_ROWS`] of them.
     pub(crate) fn refill(&mut self, key: &str, rows: Vec<Message>) {
         let Some(key_queue) = self.key_queues.get_mut(key) else { return };
         key_queue.has_skipped = rows.len() >= REFILL_ROWS;

@@ -1,6 +1,8 @@
-//! The Prometheus metrics of the *projector*, which copies events to Postgres, and of the *relay*, which publishes events as
-//! messages to the broker, RabbitMQ. Only the leader exports these metrics. It omits those of the projector if Postgres is not
-//! configured, and those of the relay if RabbitMQ is not. The *outbox* holds the messages that the broker has not confirmed yet.
+//! The Prometheus metrics of the projector and the relay. The *projector* copies events to Postgres. The *relay* publishes events
+//! as messages to RabbitMQ, the *broker*. The *outbox* holds the messages that the broker has not confirmed yet.
+//!
+//! Only the leader exports these metrics. The projector's metrics appear only if Postgres is configured, and the relay's only if
+//! RabbitMQ is configured.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -6,7 +6,7 @@
 //!
 //! - Each event reaches Postgres exactly once. A *cursor* row there names the last copied event, and is updated in the same
 //!   transaction that inserts the events (rule P27 in docs/protocol.md).
-//! - Each event reaches RabbitMQ at least once. It stays in an *outbox* of unsent messages until RabbitMQ confirms that it has
+//! - Each event reaches RabbitMQ at least once. The event stays in an *outbox* of unsent messages until RabbitMQ confirms that it has
 //!   received the event (rule P28).
 
 mod broker;
@@ -78,7 +78,7 @@ pub(crate) struct History {
 struct Settings {
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
-    /// The limits on the age and the number of events in the event log. With Postgres, all events of the last `recovery_ms` are
+    /// The limits on the age and the number of events in the event log. With Postgres, all events of the last `keep.recovery_ms` are
     /// kept regardless, so that they can be copied again if Postgres loses them.
     keep: KeepWindow,
     /// The limit on the total size of the events that wait for export (rule P26).
@@ -110,7 +110,7 @@ impl History {
         Ok(Self { settings: Arc::new(settings), export_status: ExportStatus::new()? })
     }
 
-    /// Whether Postgres is configured. If it is, it answers history queries; otherwise the event log does.
+    /// Whether Postgres is configured. History queries are answered from Postgres if so, and from the event log otherwise.
     pub(crate) fn has_postgres(&self) -> bool {
         self.settings.postgresql.is_configured()
     }

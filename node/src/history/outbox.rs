@@ -1,10 +1,10 @@
-//! The cluster publishes one message to RabbitMQ (the *broker*) for each of its events, under the event's id. The *outbox* holds
+//! The cluster publishes one message to RabbitMQ (the *broker*) for each event. The message has the event's id. The *outbox* holds
 //! the messages that the broker has not confirmed yet. The *relay* is the task that reads and publishes them (rule P28 in
 //! docs/protocol.md). If the cluster also exports its events to Postgres, the outbox is a table there, whose rows are written
 //! together with the events. Otherwise the outbox is the part of the cluster's event log after a *cursor*, which is stored in the
 //! replicated state.
 //!
-//! Each message has an *order key*, such as `cluster` or `runner/<id>` (a runner is a command that the cluster runs). Messages
+//! Each message has an *order key*, such as `cluster` or `runner/<id>` (a runner is a program that the cluster runs). Messages
 //! with the same key are delivered in order, so the relay has a queue for each key ([`KeyQueues`]).
 //!
 //! All messages up to the id `cursor.upto` have been delivered, with one exception: `cursor.held` lists the keys for which the
@@ -142,8 +142,9 @@ impl Outbox {
         }
     }
 
-    /// Whether the table has an undelivered row that the relay has read past and no longer has queued. This happens if an
-    /// operator resets a row to undelivered. `read_upto` is the id of the last row that the relay has read.
+    /// An operator can reset a row of the outbox table to undelivered after the relay has read it. Returns whether the oldest
+    /// undelivered row is such a row: its id is at most `read_upto`, but its key has no queue. `read_upto` is the id of the last row
+    /// that the relay has read.
     pub(crate) async fn has_skipped_rows(
         &mut self,
         read_upto: Option<EventId>,
@@ -188,8 +189,8 @@ impl History {
         stored.unwrap_or_else(|| RelayCursor { upto: self.publishing_start(raft), held: Vec::new() })
     }
 
-    /// Returns the id of the event after which publishing starts when a broker is first configured. That is the last event from
-    /// before this node started, so that an existing cluster does not publish its whole past. A cluster that had no project when
+    /// Returns the id after which publishing starts when a broker is first configured. An existing cluster should not publish its
+    /// whole past, so the result is the id of the last event from before this node started. A cluster that had no project when
     /// this node started counts as new. For a new cluster the result is the zero id, and all events are published.
     pub(crate) fn publishing_start(&self, raft: &Handle) -> EventId {
         let node_start = self.settings.node_started_at;

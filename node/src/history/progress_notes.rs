@@ -1,17 +1,18 @@
 //! Records in the replicated state how far the cluster's events have been exported to Postgres or RabbitMQ (rules P26, P28 in
-//! docs/protocol.md). Such a record is a *note*. It is proposed as a [`NoteHistory`] command and stored as a [`ExportRecord`].
-//! Each note costs a Raft entry, so the leader notes ordinary progress only at intervals. It notes urgent changes at once.
+//! docs/protocol.md). Such a record is a *note*. It is proposed as a [`RecordExportProgress`] command and stored as an
+//! [`ExportRecord`]. Each note costs a Raft entry, so the leader notes ordinary progress only at intervals. It notes urgent
+//! changes at once.
 //!
 //! The events that are not exported yet are the *backlog*. The state machine deletes (*trims*) old events. The note tells it
 //! which events it must still keep, and how large the backlog is allowed to get.
 //!
 //! To *project* events is to copy them to Postgres. To *relay* them is to publish them to RabbitMQ, the broker. In a note,
-//! `upto` is the last exported event and `at` is that event's time. `relay` is the position at which publishing resumes. A
-//! cluster with Postgres normally keeps that position in Postgres, and `relay` is then `None`.
+//! `upto` is the last exported event and `at` is that event's time. The field `relay` is the position at which publishing resumes.
+//! A cluster with Postgres normally keeps that position in Postgres, and `relay` is then `None`.
 
 use std::time::{Duration, Instant};
 
-use stratavore_model::command::NoteHistory;
+use stratavore_model::command::RecordExportProgress;
 use stratavore_model::{Backlog, Command, EventId, ExportRecord, Millis, RelayCursor, State};
 
 use crate::history::History;
@@ -27,8 +28,8 @@ const INTERVAL_WITHOUT_POSTGRES: Duration = Duration::from_secs(10);
 /// outdated note only delays trimming.
 const INTERVAL_WITH_POSTGRES: Duration = Duration::from_secs(3600);
 
-/// The backlog is near its limit once it reaches the limit divided by this number. From then on, any progress is noted without
-/// waiting for the interval.
+/// The backlog counts as near its limit once its size reaches `bytes_max / NEAR_LIMIT_DIVISOR`. From then on, any progress is noted
+/// without waiting for the interval.
 const NEAR_LIMIT_DIVISOR: u64 = 8;
 
 /// Where events are exported to, with the progress if this leader knows it yet.
@@ -75,7 +76,7 @@ impl ProgressNotes {
                 .or(note.relay);
         }
         let has_relay_cursor = note.relay.is_some();
-        match term.propose(Command::NoteHistory(note)).await {
+        match term.propose(Command::RecordExportProgress(note)).await {
             Ok(_) => {
                 self.last_note_at = Some(Instant::now());
                 if has_relay_cursor {
@@ -95,7 +96,7 @@ fn note_if_due(
     destination: Destination,
     bytes_max: u64,
     since_last_note: Option<Duration>,
-) -> Option<NoteHistory> {
+) -> Option<RecordExportProgress> {
     let Some(record) = state.export_progress() else {
         // The first note is always due, because until there is a note, unexported events can be trimmed.
         return build_note(None, destination, bytes_max);
@@ -120,13 +121,13 @@ fn is_near_limit(backlog: Backlog) -> bool {
 
 /// The note that describes the current progress. `record` is the last note, as stored.
 ///
-/// If this leader does not know the progress yet, the new note repeats the stored progress. But if that progress was made with
-/// another destination, the new note counts no event as exported.
+/// A new leader might not know the progress yet. Its note then repeats the stored progress if the destination is unchanged, and
+/// counts no event as exported if the destination has changed.
 fn build_note(
     record: Option<&ExportRecord>,
     destination: Destination,
     bytes_max: u64,
-) -> Option<NoteHistory> {
+) -> Option<RecordExportProgress> {
     let postgres_record = record.filter(|record| record.relay.is_none());
     let broker_record = record.filter(|record| record.relay.is_some());
     let progress_of = |record: &ExportRecord| (record.upto, record.at, record.relay.clone());
@@ -135,8 +136,8 @@ fn build_note(
         // to discard the backlog.
         Destination::Nowhere => progress_of(record?),
         Destination::Postgres(Some(PostgresCursor { last_event: upto, at })) => (upto, at, None),
-        // After a switch from the broker alone to Postgres, `relay` is kept until Postgres has taken over tracking which events
-        // are published.
+        // If Postgres was added to a cluster that had only the broker, Postgres does not know yet which events were published. So
+        // `relay` stays in the note until Postgres stores the publishing position itself.
         Destination::Postgres(None) => postgres_record.map_or_else(
             || (EventId::default(), Millis(0), record.and_then(|record| record.relay.clone())),
             progress_of,
@@ -147,7 +148,7 @@ fn build_note(
     };
     // `dropped` is the last event that an operator has discarded. Discarded events are not part of the backlog.
     let upto = record.and_then(|record| record.dropped).map_or(upto, |dropped| dropped.max(upto));
-    Some(NoteHistory { upto, at, bytes_max, relay })
+    Some(RecordExportProgress { upto, at, bytes_max, relay })
 }
 
 #[cfg(test)]
@@ -178,7 +179,7 @@ mod tests {
             raised_at_index: 0,
             maintenance: None,
             former_cas: vec![],
-            ca_lost_at: 0,
+            ca_exposed_at_index: 0,
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,

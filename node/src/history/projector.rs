@@ -99,9 +99,9 @@ impl Projector {
     async fn run_attempt(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, OperationError> {
         let mut attempt = self.connect().await?;
         self.prepare_database(&mut attempt).await?;
-        // Tell the rest of the node how far the copy has come, with the time of the cursor's event. The node trims events that
-        // exceed an age limit, but only if they are older than this time. If the cursor's event is already trimmed, its time is
-        // unknown. Report time 0 in that case, so that the age limit trims nothing.
+        // Report the cursor's event and its timestamp to the rest of the node. Events are trimmed after a retention period, and
+        // the node extends that period back to this timestamp, so that events not yet copied are kept. If the cursor's event is
+        // already trimmed, its timestamp is unknown. Report 0 in that case, so that no event expires.
         let time = fork::event_at(&self.raft, attempt.cursor_event)?.map_or(Millis(0), |event| event.at);
         self.status.record_commit(attempt.cursor_event, time);
         let mut applied_index = self.raft.subscribe_to_applied_index();
@@ -199,11 +199,12 @@ impl Projector {
         Ok(())
     }
 
-    /// Implements `stratavore history rebuild`. If the cursor is this cluster's own, this asks the leader's projector to refill
-    /// the tables. Otherwise it takes over the database, which in some cases requires `--take-over` (`allows_takeover`).
+    /// Implements `stratavore history rebuild`. If this cluster wrote the cursor, the function asks the leader's projector to
+    /// refill the tables. Otherwise the function takes over the database, which in some cases requires `--take-over`
+    /// (`allows_takeover`).
     ///
-    /// Any node can call this, but it must catch up with the leader after [`Self::connect`] has read the cursors. A lagging node
-    /// would mistake its leader's cursor for that of another copy of the cluster.
+    /// Any node can call this, but a lagging node would mistake its leader's cursor for that of another copy of the cluster. So
+    /// the node must catch up with the leader between [`Self::connect`], which reads the cursors, and this call.
     pub(crate) async fn rebuild(
         &self,
         mut attempt: Attempt,
@@ -259,8 +260,9 @@ impl Projector {
         self.write_opening(attempt, CursorMove::TakeOver(fork), has_gap).await
     }
 
-    /// Creates the outbox rows for events that were copied by a leader with no broker configured (rule P28). An empty outbox
-    /// means that publishing is being switched on. In that case this returns the event after which publishing starts.
+    /// Creates the outbox rows for events that were copied to Postgres while no broker was configured (rule P28). An empty outbox
+    /// means that publishing to the broker is being switched on. Only in that case is the result `Some`: the event after which
+    /// publishing starts.
     async fn backfill_outbox(&self, attempt: &mut Attempt) -> Result<Option<EventId>, OperationError> {
         if !self.history.settings.rabbitmq.is_configured() {
             return Ok(None);
@@ -280,8 +282,8 @@ impl Projector {
         Ok(newest_message.is_none().then_some(after))
     }
 
-    /// Writes the *opening* transaction, which starts an empty database, a takeover or a rebuild. It contains the seed, the first
-    /// events and, if `has_gap` is set, a row that records that events were lost.
+    /// Writes the *opening* transaction: the first one in an empty database, in a takeover or in a rebuild. It contains the seed
+    /// and the first events. If `has_gap` is set, it also contains a row that records that events were lost.
     async fn write_opening(
         &self,
         attempt: &mut Attempt,
@@ -417,10 +419,11 @@ impl Projector {
         let applied_cursor = *self.raft.subscribe_to_applied_index().borrow() >= attempt.cursor_event.index;
         // The outer `Option` says whether the log knows the cursor's event; the inner one is that event's link.
         let link = if trimmed_upto == Some(attempt.cursor_event) {
-            // The cursor's event was the last one trimmed, so the log no longer has its link. The replicated state normally has
-            // it: for each segment (run of consecutive events) of the log, the state records the link before that segment. But
-            // a trim can remove the oldest segment's record while the log on disk still has its events. `link_before` then
-            // returns `None`. In that case, trust the link that is stored with the cursor.
+            // The cursor's event was the last one trimmed, so the log no longer has its link. The log is trimmed in whole
+            // segments (runs of consecutive events), so `oldest` begins a segment. For each segment, the replicated state keeps
+            // the link of the preceding event, which here is the cursor's event. However, a trim updates the in-memory state
+            // before it deletes the events from disk. If `oldest` is about to be deleted, `link_before` returns `None`. In that
+            // case, trust the link that is stored with the cursor.
             Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.cursor_link))
         } else {
             fork::event_at(&self.raft, attempt.cursor_event)?.map(|event| event.link)
@@ -433,7 +436,7 @@ impl Projector {
             has_cursor_event: link.is_some(),
             link_differs: link.is_some_and(|link| link != attempt.cursor_link),
             has_applied_cursor_index: applied_cursor,
-            // An operator can discard events that have not been copied yet. This is the last such event.
+            // An operator can discard events that have not been copied yet. This is the last event that was discarded.
             discarded_upto: self
                 .raft
                 .read(|state| state.export_progress().and_then(|history| history.dropped)),

@@ -5,7 +5,7 @@
 //! undone, and an event that has happened since. Their chain hashes tell them apart. An event's *chain hash* covers the event
 //! and the previous event's chain hash; `RecordedEvent` calls it `link`.
 //!
-//! Where events were lost before they reached Postgres, a *gap row* stands in for them.
+//! Where events were lost before they reached Postgres, a *gap row* stands in for them. In this file, a *row* is an event or a gap row.
 
 use stratavore_model::{EventId, EventKind, Link, RecordedEvent};
 use stratavore_proto::v1;
@@ -49,7 +49,7 @@ pub(crate) struct FoundEvent {
     /// For an audit event, the request's verb, arguments and outcome; otherwise empty strings.
     pub(crate) request: [String; 3],
     /// `None` for a gap row, and for an event that this version of the program cannot parse.
-    pub(crate) recorded_event: Option<RecordedEvent>,
+    pub(crate) log_event: Option<RecordedEvent>,
 }
 
 impl From<RecordedEvent> for FoundEvent {
@@ -63,7 +63,7 @@ impl From<RecordedEvent> for FoundEvent {
             chain_hash: event.link,
             api_event: event::to_proto(&event),
             request: request.unwrap_or_default(),
-            recorded_event: Some(event),
+            log_event: Some(event),
         }
     }
 }
@@ -72,7 +72,7 @@ impl From<RecordedEvent> for FoundEvent {
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) events: Vec<FoundEvent>,
-    /// The id at which the search stopped, or `None` if it reached the end of the range.
+    /// The id at which the search stopped; the next page starts beyond it. `None` if the search reached the end of the range.
     pub(crate) stopped_at: Option<EventId>,
 }
 

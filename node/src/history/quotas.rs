@@ -1,7 +1,8 @@
 //! Copies budgets and quotas from the cluster's replicated state to the Postgres tables `token_budgets` and `resource_quotas`.
 //! A *budget* limits the language-model tokens spent in a period. A *quota* limits the resources in use at one time.
 //!
-//! No event announces that tokens were spent, so the caller checks every few seconds whether the rows have changed.
+//! No event announces that tokens were spent, so the caller rebuilds the rows every few seconds, and writes them if they differ
+//! from the rows that it last wrote.
 //!
 //! This module does not write a project's limit on its number of *runners* (the programs that the cluster runs). That quota row
 //! is written whenever the project is written to the table `projects`.
@@ -57,7 +58,7 @@ impl QuotaRows {
             started_at_ms: to_bigint_millis(budget.window.since.0),
         });
         let projects = state.projects().map(|project| {
-            // Limits of 0 are filtered out below, so setting `runners` to 0 omits the row that is written elsewhere.
+            // A project's limit on runners is written elsewhere. Setting it to 0 omits it, because limits of 0 are filtered out below.
             let quotas = quota::Quotas { runners: 0, ..project.quotas() };
             (project.name.as_str(), quotas, format!("project:{}", project.name))
         });
@@ -68,7 +69,7 @@ impl QuotaRows {
                 .map(|resource| (resource.name(), quotas.limit_for(resource)))
                 .into_iter()
                 .filter(|(_, amount)| *amount > 0);
-            // A daily token budget also gets a quota row, because users can set it as a quota.
+            // A daily token budget also gets a quota row, because users can also set such a budget as a quota (`TOKENS_PER_DAY`).
             let daily_tokens =
                 quota::daily_token_budget(state, &scope).map(|budget| (quota::TOKENS_PER_DAY, budget.amount));
             let to_row = |(resource, amount)| QuotaRow {

@@ -2,9 +2,9 @@
 //! undelivered messages from the *outbox* and sends them. Once the broker has confirmed a message, the relay *marks* it as
 //! delivered in the outbox. A crash or a second relay can cause a message to be sent twice, but never to be lost.
 //!
-//! Each message has a *key*, such as the host or project of its event. Messages with the same key are sent in order. If the
-//! broker refuses a message, its key pauses and then retries. After repeated refusals the relay gives up on the message, which is
-//! called *parking* it.
+//! Each message has a *key*, such as the host or project of its event. Messages with the same key are sent in order. If the broker
+//! refuses a message, the relay pauses that message's key, and sends the message again after the pause. After repeated refusals the
+//! relay gives up on the message, which is called *parking* it.
 //!
 //! With Postgres, the outbox is a table, which is filled by another task, the *projector*. Without Postgres, the outbox is the
 //! part of the cluster's event log after the *cursor*, a delivery position that is kept in the replicated state.
@@ -56,7 +56,8 @@ pub(crate) struct Relay {
     status: ExportStatus,
 }
 
-/// The relay's state from when it connects to the outbox and the broker until an error occurs. It then starts a new attempt.
+/// The relay's state from when it connects to the outbox and the broker until an error occurs. After an error, the relay starts a
+/// new attempt.
 struct Attempt {
     outbox: Outbox,
     broker: Broker,
@@ -68,8 +69,8 @@ struct Attempt {
     might_have_more: bool,
     /// Whether an operator has reset rows to undelivered. Reading then starts over once the queues are empty.
     must_rewind: bool,
-    /// Whether this attempt has marked a message as finished, or has found that no message was waiting. The back-off between
-    /// attempts is reset only if this is true; a successful connection is not enough.
+    /// Whether this attempt has marked a confirmed or parked message, or has found that no message was waiting. The back-off
+    /// between attempts is reset only if this is true; a successful connection is not enough.
     is_working: bool,
     /// The confirmed and parked messages that still have to be marked. They will not be sent again. Each entry is the message's
     /// id and, if the message did not reach its RabbitMQ queues, the reason.
@@ -162,8 +163,8 @@ impl Relay {
     ) -> Result<std::convert::Infallible, HistoryError> {
         loop {
             // Stop if another copy of the cluster, such as a restored backup, has taken over the database. The outbox then
-            // belongs to that copy, which might use a different broker. The projector reports a takeover as an error, which is
-            // recognized here by its advice to the operator (the field `next`).
+            // belongs to that copy, which might use a different broker. The projector reports a takeover as an error. An error's
+            // field `next` holds advice for the operator, and a takeover is recognized here by that advice.
             if let Some(taken_over) = self
                 .status
                 .progress()
@@ -294,8 +295,8 @@ impl Relay {
     /// Without Postgres, stores the delivery progress in `status`. Another task later commits it as the new cursor.
     ///
     /// A cursor says that all events up to `upto` are delivered, except for a list of keys that still have undelivered messages.
-    /// Reading starts at the oldest of those messages. Nothing is stored until reading has reached the old cursor's `upto`,
-    /// because until then the progress could omit one of those keys.
+    /// The relay starts reading at the oldest of those messages. Until it has read as far as the old cursor's `upto`, it might not
+    /// have seen every listed key, and a new cursor could omit one. So nothing is stored before then.
     fn report_progress(&self, attempt: &Attempt) {
         if let (Outbox::Log { cursor, .. }, Some(upto)) = (&attempt.outbox, attempt.read_upto)
             && upto >= cursor.upto

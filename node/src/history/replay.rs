@@ -16,8 +16,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl History {
     /// Publishes `events` to `queue`, and returns how many were published. Events that were undone by restoring the cluster from
-    /// a backup are skipped. Each message must be confirmed before the next is sent, so that if the queue fills up, it holds the
-    /// first events without gaps.
+    /// a backup are skipped. The broker must confirm each message before the next is sent. So if the queue fills up, the replay
+    /// stops at the first refused event and leaves no gap.
     ///
     /// # Errors
     /// Fails if RabbitMQ is not configured or does not respond, or if the queue does not exist or refuses a message.
@@ -41,7 +41,7 @@ impl History {
         let mut published_count = 0;
         for found in events {
             // Skip an event that could not be decoded (`None`), or that a restore has undone (`abandoned`).
-            let (Some(event), false) = (&found.recorded_event, found.api_event.abandoned) else { continue };
+            let (Some(event), false) = (&found.log_event, found.api_event.abandoned) else { continue };
             broker.publish(Message::from_event(event));
             let confirms = tokio::time::timeout(CONFIRM_TIMEOUT, broker.next_confirms()).await;
             let confirms =

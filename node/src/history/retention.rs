@@ -1,6 +1,6 @@
 //! Computes how many old events can be trimmed (deleted) from the cluster's event log while the events are being copied to
 //! Postgres (rule P27 in docs/protocol.md). The *cursor* is the last event that Postgres has. Events after the cursor must not
-//! be trimmed. Some events before the cursor, the *keep window*, stay too, in case Postgres loses recent transactions.
+//! be trimmed. Some events before the cursor stay too, in case Postgres loses recent transactions. They form the *keep window*.
 
 use stratavore_model::command::EventRetention;
 use stratavore_model::{EventId, Millis, SegmentRecord, State};
@@ -79,7 +79,7 @@ mod tests {
             })
         });
         let now = Millis((segments + 1) * 3_600_000 + 1);
-        let clock = Row::Clock(ClockRecord { now, age: now, ..ClockRecord::default() });
+        let clock = Row::Clock(ClockRecord { now, retention_now: now, ..ClockRecord::default() });
         State::from_rows(rows.chain([clock]))
     }
 
@@ -87,7 +87,7 @@ mod tests {
     fn first_kept(state: &State, retention: EventRetention) -> EventId {
         let mut remaining_events = state.event_totals().count;
         // The state has a separate clock for deciding which data is old enough to delete. In these tests it equals `now`.
-        let age_clock = state.clock().age;
+        let age_clock = state.clock().retention_now;
         let mut segments = state.segments();
         loop {
             let segment = segments.next().unwrap();

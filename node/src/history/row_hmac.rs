@@ -1,8 +1,8 @@
 //! Computes and verifies the HMACs of event rows in Postgres. The HMAC key never leaves the cluster's nodes, so someone with
 //! access to the database cannot forge a row.
 //!
-//! Each HMAC also covers the event's *link*: a hash over the event and the previous event's link. Events that an older release of
-//! Stratavore recorded have no link, and therefore no HMAC.
+//! Each HMAC covers an event and its *link*. The link chains the events together: it is a hash of two things, the event and the
+//! previous event's link. Events that an older release of Stratavore recorded have no link, and therefore no HMAC.
 
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
@@ -34,8 +34,9 @@ pub(crate) struct RowHmac(Hmac<Sha256>);
 impl RowHmac {
     /// Derives the HMAC key from the private key of the cluster's first certificate authority (CA).
     ///
-    /// The HMAC key is therefore the same on every node and after every restore from a backup, and no export of the cluster's
-    /// state reveals it. The first CA is used even after it has been replaced, because existing rows must still verify.
+    /// The HMAC key is therefore the same on every node and after every restore from a backup, and `stratavore cluster export`,
+    /// which omits secrets, does not reveal it. The first CA is used even after it has been replaced, because existing rows must
+    /// still verify.
     pub(crate) fn from_state(state: &State) -> Self {
         let ca_private_key = state.cluster().map_or(&[][..], |cluster| cluster.first_ca().1.reveal());
         let mut key = [0; BLOCK_BYTES];

@@ -1,6 +1,6 @@
 //! Computes the rows that a batch of events changes in the cluster's history database, Postgres. This module does no I/O.
 //!
-//! The events are used mainly to find out which projects, runners and sessions changed. (A *runner* is a command that the cluster
+//! The events are used mainly to find out which projects, runners and sessions changed. (A *runner* is a program that the cluster
 //! runs, and a *session* is a coding agent's conversation.) The rows' values are copied from the replicated state, so that the
 //! state machine's rules are not implemented a second time.
 
@@ -29,7 +29,7 @@ pub(crate) struct Batch {
     /// The incarnation of the replicated state from which the rows were copied. The incarnation is a counter that increases each
     /// time the cluster is restored from a backup.
     pub(crate) seen_incarnation: u64,
-    /// The Raft index of that state.
+    /// The index of the last Raft log entry that was applied to the state from which the rows were copied.
     pub(crate) seen_index: u64,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct RunnerRow {
     pub(crate) project: String,
     pub(crate) name: Option<String>,
     pub(crate) state: String,
-    /// Identifies the runner's latest run. Each restart begins a new epoch.
+    /// Identifies the runner's latest start. Each restart gets a new epoch.
     pub(crate) epoch: Option<String>,
     pub(crate) host_id: Option<String>,
     /// The host's name.

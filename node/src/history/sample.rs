@@ -2,7 +2,7 @@
 
 use stratavore_model::{Actor, EventId, EventKind, Millis, RecordedEvent};
 
-/// Builds an event as if it were the first one that the Raft log entry at `index` had produced.
+/// Builds an event whose id makes it the first event of the Raft log entry at `index`.
 pub(crate) fn event(index: u64, kind: EventKind) -> RecordedEvent {
     RecordedEvent {
         // `incarnation` is a number that each recovery of the cluster raises. `ordinal` numbers the events of one entry.

@@ -24,9 +24,9 @@ const MIGRATIONS: [(i64, &str, &str); 4] = [
 /// The newest schema version that this program knows.
 pub(crate) const NEWEST_VERSION: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
 
-/// The schema version of Stratavore's first release. That release refuses any newer schema. During an upgrade, a node that still
-/// runs it might become the leader, and the leader writes the history. The schema therefore stays at this version until an
-/// operator completes the upgrade by running `stratavore cluster finalize`.
+/// The schema version of Stratavore's first release, which refuses any newer schema. During an upgrade, a node that still runs
+/// the first release might become the leader, and the leader writes the history. The schema therefore stays at this version until
+/// an operator completes the upgrade by running `stratavore cluster finalize`.
 pub(crate) const FIRST_RELEASE_VERSION: i64 = 3;
 
 /// Creates the table in which sqlx's migrator records migrations. The first release used that migrator. This module maintains the
@@ -173,8 +173,8 @@ async fn apply_migrations(tx: &mut PgConnection, wanted: i64) -> Result<(), Oper
     Ok(())
 }
 
-/// Returns when the Postgres server process `backend_pid` no longer holds the migration lock or cannot be reached. The probes use
-/// a second connection, because a timeout on the first could not tell a long migration from a dead server.
+/// Returns when the Postgres server process `backend_pid` no longer holds the migration lock or cannot be reached. A timeout on
+/// the migration's own connection could not tell a long migration from a dead server, so each probe opens a separate connection.
 async fn wait_until_backend_is_gone(settings: &Postgresql, backend_pid: i32) {
     let mut failed_probes = 0;
     while failed_probes < FAILED_PROBES_MAX {

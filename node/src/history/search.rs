@@ -8,8 +8,8 @@
 //! *displaced*: moved to the table `displaced_events`. A *gap* row stands for events that were lost before they
 //! reached Postgres.
 //!
-//! The original cluster and a restored copy can have written to the same database. Below, *another copy* is
-//! whichever of them this node does not belong to.
+//! The original cluster and a cluster restored from its backup might both have written to the same database.
+//! This node belongs to one of the two. The comments below call the other one *another copy* of the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl History {
         Ok(query.merge(sources))
     }
 
-    /// Looks up a runner (a command that the cluster runs) in Postgres by its name or by a prefix of its id.
+    /// Looks up a runner (a program that the cluster runs) in Postgres by its name or by a prefix of its id.
     /// Returns no id if nothing matches, one id for a clear match, and two ids if `text` is ambiguous.
     pub(crate) async fn find_runner(&self, text: &str) -> Result<Vec<String>, HistoryError> {
         if !self.has_postgres() {
@@ -98,7 +98,8 @@ async fn search_postgres(
     query: &Query,
     is_current: bool,
 ) -> Result<(Vec<Page>, Option<EventId>), OperationError> {
-    // This table records how far events have been exported, and by which cluster. Without it, none were exported.
+    // `projection_cursor` records how far events have been exported, and by which cluster. If that table is
+    // missing, no event has been exported.
     if !schema::has_table(database, "projection_cursor").await? {
         return Ok((Vec::new(), None));
     }
@@ -113,17 +114,17 @@ async fn search_postgres(
         // A row ahead of this node's event log was either written after the query arrived, or comes from
         // another copy of the cluster. Leave it out.
         page.events.retain(|event| !is_ahead(event));
-        // `stopped_at` is the id from which the next page continues. A forward search must not continue from
-        // a row that was left out, because it would skip the events that this node has yet to record. So
-        // `stopped_at` is cleared in that case.
+        // `stopped_at` is the id after which the next page continues. In a forward search, clear it if it is
+        // the id of a row that was just left out. Otherwise the next page would skip the events that this node
+        // has yet to record.
         page.stopped_at = page
             .stopped_at
             .filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
     }
     // Another copy of the cluster might have set the `abandoned` flags in Postgres, so correct them from this
     // node's event log, as far as that log reaches back. `chain_hash`, a hash over an event and its predecessors,
-    // distinguishes events with the same id. `recorded_event` is `None` for gap rows and unparsable rows.
-    for event in page.events.iter_mut().filter(|event| event.recorded_event.is_some() && !is_ahead(event)) {
+    // distinguishes events with the same id. `log_event` is `None` for gap rows and unparsable rows.
+    for event in page.events.iter_mut().filter(|event| event.log_event.is_some() && !is_ahead(event)) {
         if let Some(is_in_log) = fork::is_in_own_log(raft, event.id, event.chain_hash)? {
             event.api_event.abandoned = !is_in_log;
         }
@@ -148,8 +149,8 @@ async fn search_table(database: &mut Database, table: &str, query: &Query) -> Re
         .bind(after.2)
         .bind(before.0)
         .bind(before.1)
-        // A gap row is stored with ordinal -1, just before the event with ordinal 0. If that event is the
-        // excluded upper bound, exclude its gap row too.
+        // A gap row is read with ordinal 0, but stored with -1 so that it sorts just before the event with the
+        // same id. If that event is the excluded upper bound, exclude its gap row too.
         .bind(if before.2 == 0 { -1 } else { before.2 })
         .bind(store::replace_nul(&query.project))
         .bind(&query.runner)
@@ -186,15 +187,14 @@ fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
         abandoned: row.try_get(17)?,
         runner_name: text(18)?,
     };
-    // If the event records a user's request: the request's name, arguments and outcome.
+    // The verb, arguments and outcome of a user's request. They are empty unless this is an audit event.
     let request = [text(12)?, text(13)?, text(14)?];
     Ok(FoundEvent {
         id,
-        // A `Link` is one hash in the hash chain of events.
         chain_hash: store::read_chain_hash(row, 15)?,
         api_event,
         request,
-        recorded_event: verify::parse_event(row, id)?,
+        log_event: verify::parse_event(row, id)?,
     })
 }
 

@@ -1,6 +1,7 @@
-//! Writes the Postgres table `sessions`. A *session* is one conversation of a coding agent. While it is active, the coding agent
-//! runs as a *runner*, a command that the cluster runs. The table does not hold the text of the conversations: its column
-//! `transcript` only says where the cluster stores that text. The SQL statement derives that column from the session's id.
+//! Writes the Postgres table `sessions`. A *session* is one conversation of a coding agent. While the session is active, the
+//! coding agent runs as a *runner*, a program that the cluster runs. The table does not hold the text of the conversations: its
+//! column `transcript` only says where the cluster stores the text. `sql::UPSERT_SESSIONS` derives that column from the session's
+//! id.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +44,8 @@ impl SessionRows {
 
     pub(crate) async fn write(&self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
         let to_bigint = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-        // Postgres refuses a time that is too far in the future, so limit times to 2^47 ms, which is in the 65th century. Such a
-        // time can occur in a record that the cluster has rebuilt from a session's stored files, whose times it does not check.
+        // Postgres refuses a time that is too far in the future, so limit times to 2^47 ms (in the 65th century). A later
+        // time is possible, because the cluster does not check times when it rebuilds a record from a session's stored files.
         let clamp_time = |at: Millis| to_bigint(at.0.min(1 << 47));
         let rows = || self.upserts.iter();
         if !self.upserts.is_empty() {

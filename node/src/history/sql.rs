@@ -9,7 +9,7 @@
 //!
 //! The *projector* is the task that writes the events to Postgres. It keeps its position in a *cursor*, a row of
 //! `projection_cursor`. Each incarnation has its own cursor, and only the one in use is *active*. The projector also writes
-//! tables that mirror the cluster's state, such as `projects` and `runners` (a runner is one command that the cluster runs). To
+//! tables that mirror the cluster's state, such as `projects` and `runners` (a runner is one program that the cluster runs). To
 //! *seed* these tables is to refill them from the current state. The columns `seen_incarnation` and `seen_index` are a row's
 //! *version*: the position in the Raft log at which the row was written.
 //!
@@ -19,8 +19,8 @@
 //! The *relay* is the task that publishes the messages in the `outbox` table to RabbitMQ. Messages with the same `order_key` are
 //! delivered in order.
 
-/// Returns whether the server accepts writes, and the name of the schema that holds the history tables. The query looks in every
-/// schema of the search path and at this user's own tables, in case the search path has changed since the tables were created.
+/// Returns whether the server accepts writes, and the name of the schema that holds the history tables. The search path might
+/// have changed since the tables were created. So the query looks in every schema of the path, and at all tables that this user owns.
 pub(crate) const WRITABLE_AND_SCHEMA: &str = "\
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
        quote_ident(coalesce((
@@ -75,8 +75,10 @@ SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = reb
 WHERE cluster = $1 AND incarnation = $2 AND state = 'active'
   AND at_incarnation = $6 AND at_index = $7 AND at_ordinal = $8 AND link IS NOT DISTINCT FROM $11";
 
-/// Updates the cursor's timestamp. If someone restores a second cluster from a backup, the timestamp shows that the original
-/// cluster is still running. Returns no row if another writer has changed the cursor.
+/// Updates the cursor's timestamp. Returns no row if another writer has changed the cursor.
+///
+/// Someone might restore a second cluster from a backup while the original cluster is still running. The second cluster detects
+/// this by finding a timestamp that is later than the restore.
 pub(crate) const TOUCH_CURSOR: &str = "\
 UPDATE projection_cursor SET updated_at = now()
 WHERE incarnation = $1 AND state = 'active' AND NOT rebuild_requested
@@ -99,12 +101,11 @@ UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $2, updated_
 /// Allows this transaction to run [`DISPLACE_EVENTS`], which the trigger that keeps `events` append-only would otherwise refuse.
 pub(crate) const ALLOW_DISPLACING: &str = "SELECT set_config('stratavore.displacing', 'on', true)";
 
-/// Moves abandoned events whose ids this cluster might need to the table `displaced_events`. Ids can collide because the cluster
-/// that wrote those events might have used the same incarnation as this one, for example if one backup was restored twice.
+/// Moves abandoned events to the table `displaced_events` if this cluster might need their ids. The cluster that wrote those
+/// events might have used the same incarnation as this cluster, for example if one backup was restored twice.
 ///
 /// An event is moved if it comes after the fork ($1, $2, $3), and its incarnation is at least $4 or is listed in $5. $4 is this
-/// cluster's current incarnation. This cluster might have gone through earlier incarnations since the fork; $5 lists those in
-/// which it has events after the fork.
+/// cluster's current incarnation. $5 lists the earlier incarnations in which this cluster has events after the fork.
 pub(crate) const DISPLACE_EVENTS: &str = "\
 WITH moved AS (
     DELETE FROM events

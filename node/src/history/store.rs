@@ -311,7 +311,7 @@ pub(crate) async fn read_cursors(database: &mut Database) -> Result<Vec<CursorRo
                     index: read_unsigned(row, 3)?,
                     ordinal: u32::try_from(read_unsigned(row, 4)?).unwrap_or(u32::MAX),
                 },
-                // If a restore has undone the later events of this incarnation, the last Raft index that is still valid.
+                // Set if a restore has undone this incarnation's later events. It is the last Raft index that is still valid.
                 abandoned_after: row
                     .try_get::<Option<i64>, _>(5)?
                     .map(|index| u64::try_from(index).unwrap_or(0)),
@@ -360,7 +360,8 @@ pub(crate) fn id_columns(id: EventId) -> (i64, i64, i64) {
     (to_bigint(id.incarnation), to_bigint(id.index), i64::from(id.ordinal))
 }
 
-/// Reads an event id from the first three columns. A gap row has the id of the first event after the gap.
+/// Reads an event id from the first three columns. The `events` table also holds gap rows, which record lost events. For such a
+/// row, this returns the incarnation and Raft index of the first event after the gap, and the ordinal 0.
 ///
 /// # Errors
 /// The columns have a different type.

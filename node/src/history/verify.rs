@@ -1,12 +1,12 @@
 //! Implements `stratavore audit verify`, which checks that no event (a record of a change in the cluster) was altered or removed.
 //! Each event has a *link*: a hash of the event and of the previous event's link. The links form the *audit chain*. This module
-//! verifies the chain in two *sources*: first this node's event log, and then the copy in Postgres. There, each row also has an
-//! HMAC, which shows that this cluster wrote the row.
+//! verifies the chain in two *sources*: first this node's event log, and then the copy in Postgres. Each row in Postgres also has
+//! an HMAC, which shows that this cluster wrote the row.
 //!
 //! Each restore of the cluster from a backup starts a new *incarnation*. In Postgres, each incarnation has a *cursor* row that
-//! names its last copied event, and a *gap* row records that events were lost. The *position* of a row is the triple
-//! (incarnation, Raft log index, ordinal), where the ordinal numbers the events of one log entry. `(-1, -1, -1)` is before every
-//! row.
+//! names its last copied event. Where events were lost, the table `events` has a *gap* row in their place. The *position* of an
+//! event row or gap row is the triple (incarnation, Raft log index, ordinal), where the ordinal numbers the events of one log
+//! entry. `(-1, -1, -1)` is before every row.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -167,7 +167,7 @@ impl Verification {
     async fn verify_postgres(&self) -> Result<SourceProgress, Aborted> {
         let mut connection = Database::connect(&self.history.settings.postgresql).await?;
         let cursors = store::read_cursors(&mut connection).await?;
-        // The active cursor is that of the newest incarnation whose events no restore has undone.
+        // The active cursor belongs to the newest incarnation that has not been replaced by a restore.
         let (Some(active_cursor), Some(mut after)) =
             (cursor::active_row(&cursors), self.start_position(&mut connection).await?)
         else {
@@ -264,8 +264,7 @@ impl Verification {
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
-    /// Describes a break for the caller. If an event is missing in Postgres, the event log can often still
-    /// supply its id.
+    /// Describes a break for the caller. If an event is missing in Postgres, the event log can often still supply that event's id.
     fn describe_break(&self, chain_break: &Break) -> v1::AuditBreak {
         let (at, what) = match *chain_break {
             Break::Altered(at) => (at, "the event was altered".to_owned()),
@@ -314,8 +313,8 @@ impl SourceProgress {
     }
 
     fn check_row(&mut self, row: &StoredRow, row_hmac: &RowHmac) -> Result<(), Break> {
-        // The HMAC is not checked for a row without a link, which is older than the audit chain. `self.chain` refuses such a row
-        // if an earlier row had a link.
+        // A row without a link is older than the audit chain, and its HMAC is not checked. `self.chain` refuses such a row if an
+        // earlier row had a link.
         let hmac = row.hmac.as_deref().unwrap_or_default();
         match &row.content {
             Content::Gap(gap) => {
@@ -433,13 +432,14 @@ fn page_query(sql: String, after: (i64, i64, i64), upto: EventId) -> database::S
 }
 
 /// Returns the links that can precede `id`, the first event of an incarnation. That event follows the last event of the restored
-/// backup, but it is not known exactly which row that is. Every older incarnation is therefore searched at two log indexes. The
-/// links of the last few events at or before each index are candidates. The indexes are:
+/// backup, but it is not known exactly where the backup ended. So for every older incarnation, this function returns the links of
+/// the last few events at or before each of two log indexes:
 ///
-/// - The index just before that of `id`.
-/// - The `abandoned_after` of the older incarnation's cursor. A restore has undone that incarnation's events after this index.
+/// - The `abandoned_after` of the older incarnation's cursor: the index of its last event that the most recent restore kept.
+/// - The index just before that of `id`, because a restored cluster continues the backup's Raft log.
 ///
-/// The two indexes differ if another backup was restored later, because each restore sets `abandoned_after` anew.
+/// Normally both lead to the same event. But every restore overwrites `abandoned_after`. If the cluster was restored again after
+/// `id` was written, `abandoned_after` describes that restore, and not the one that started `id`'s incarnation.
 async fn possible_predecessor_links(
     connection: &mut Database,
     cursors: &[CursorRow],

@@ -1,6 +1,6 @@
-//! The *dispatcher* tells each host agent that is connected to this node which runners its host should run,
-//! based on this node's applied Raft state (rule P16 in docs/protocol.md). A *host agent* is the daemon on a
-//! host, and a *runner* is a command that the cluster runs.
+//! The *dispatcher* tells host agents which runners to run. It serves the agents that are connected to this
+//! node, and reads this node's applied Raft state (rule P16 in docs/protocol.md). A *host agent* is the daemon
+//! on a host, and a *runner* is a program that the cluster runs.
 //!
 //! A new connection, or *link*, first gets the host's *full set* of runners. After that it gets only changes,
 //! and the full set again periodically. Both are sent as one or more messages called *frames*.
@@ -29,8 +29,8 @@ use crate::link::hub::LinkHandle;
 const REQUEST_QUEUE_CAPACITY: usize = 256;
 
 /// The agents are split into this many groups, which get their periodic full set at different times. Sending
-/// to thousands at once, and handling their answers, would delay the starts of runners, and the lease
-/// renewals by which hosts show that they are alive.
+/// to thousands of agents at once and handling their answers would delay other work: starting runners, and
+/// answering the lease renewals by which hosts show that they are alive.
 const RESYNC_GROUPS: u32 = 32;
 
 /// How often a node that is out of contact with the leader checks whether its state is current again.
@@ -42,7 +42,7 @@ pub(crate) struct NewLink {
     /// Identifies the period for which the cluster has admitted the host.
     pub(crate) host_epoch: Epoch,
     /// The runners that the hello listed, each with its *epoch*, which identifies one start of the runner. The
-    /// agent already knows these starts, so the first full set omits the details that are needed to start them.
+    /// agent already has these runners, so the first full set omits the details that are needed to start them.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The hello also reports the state of each runner. These are the reports that are now committed, and that the
     /// dispatcher acknowledges to the agent.
@@ -208,7 +208,7 @@ impl Dispatcher {
                 if send_to_all {
                     sent_state.full_set_frames(state, index, host)
                 } else {
-                    // This is the full set too, but a host without runners is skipped most of the time.
+                    // `periodic_frames` also returns the full set, but usually returns nothing for a host without runners.
                     sent_state.periodic_frames(state, index, host)
                 }
             });

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use stratavore_model::command::NoteForgotten;
+use stratavore_model::command::RecordForgottenHost;
 use stratavore_model::{Actor, Command, Entry, FORGOTTEN_HOSTS_MAX, HostId, NodeId, Reply, SpkiHash};
 use stratavore_raft::Handle;
 use tokio::sync::Notify;
@@ -49,8 +49,8 @@ impl ForgottenHosts {
     }
 }
 
-/// Records the queued hosts in the replicated state, until `stop` is cancelled. The queue is in `registry`, which looks up the
-/// keys of peers during TLS handshakes.
+/// Records the queued hosts in the replicated state, until `stop` is cancelled. `registry` holds the queue, because the
+/// registry checks the keys of peers during TLS handshakes and so is the first to see a forgotten host.
 pub(crate) async fn run(
     registry: Arc<Registry>,
     raft: Handle,
@@ -65,8 +65,10 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits for refused hosts and records them. A failed attempt is retried here, because the host's next connection might come
-/// too late: after a restore, the leader waits only for `FORGOTTEN_HOSTS_WAIT` before it assigns runners to hosts.
+/// Waits for refused hosts and records them.
+///
+/// After a restore, the leader waits `FORGOTTEN_HOSTS_WAIT` for such records, and then starts runners on the hosts that it knows.
+/// A refused host might not connect again within that time, so this function retries a failed attempt itself.
 async fn record_refused_hosts(forgotten: &ForgottenHosts, raft: &Handle, node: NodeId) {
     forgotten.added.notified().await;
     for (host, spki) in forgotten.take_queued() {
@@ -80,7 +82,7 @@ async fn record_refused_hosts(forgotten: &ForgottenHosts, raft: &Handle, node: N
 
 /// Proposes the Raft entry that records one host. Returns false if the proposal must be retried.
 async fn record_host(raft: &Handle, node: NodeId, host: HostId, spki: SpkiHash) -> bool {
-    let command = Command::NoteForgotten(NoteForgotten { host, spki });
+    let command = Command::RecordForgottenHost(RecordForgottenHost { host, spki });
     let entry = Entry { actor: Actor::Node(node), request_id: None, at: id::now(), term: None, command };
     match raft.propose(entry).await {
         Ok(applied) => {

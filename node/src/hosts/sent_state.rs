@@ -1,13 +1,16 @@
 //! Remembers what this node has sent to each connected host agent, and computes the messages to send next (rules P14 and P16 in
-//! docs/protocol.md). The *host agent* is the daemon on a host, and a *runner* is a command that it runs for the cluster.
+//! docs/protocol.md). The *host agent* is the daemon on a host, and a *runner* is a program that it runs for the cluster.
 //!
 //! A host's *full set* lists every runner that the host should run, stop or remove, with one *line* per runner. A *delta* has
 //! only the lines that changed. Both are sent as one or more messages, called *frames*. A frame carries the Raft index up to
 //! which it is current.
 //!
-//! A runner's *epoch* is one start of that runner. A *host epoch* is a period that begins each time the cluster admits a host.
-//! Each is identified by the position of the Raft log entry at which it began. The type `Epoch` holds any log position: an index,
-//! and the *incarnation*, a number that rises whenever the cluster is restored or recovered by force.
+//! A runner's *epoch* is one run of that runner. A *host epoch* is a period in which the cluster counts a host as present. It begins
+//! when the cluster *admits* the host: at its first connection, and again after it has rebooted or been fenced (rule P3). A mere
+//! reconnect keeps the host epoch.
+//!
+//! Both kinds of epoch are identified by the position of the Raft log entry at which they began. The type [`Epoch`] holds any log
+//! position: an index and the *incarnation*, a number that rises whenever the cluster is restored or recovered by force.
 //!
 //! There is no I/O here. The caller passes in the applied Raft state, and must send the returned frames in
 //! order.
@@ -67,7 +70,8 @@ pub struct ChangedRunners {
 #[derive(Debug, Default)]
 pub struct SentState {
     hosts: BTreeMap<HostId, SentToHost>,
-    /// The host that last got a line for each runner. When the runner leaves that host, this map shows where to forget the line.
+    /// For each runner, the host to which its line was last sent. When the runner leaves that host, this map shows from which entry
+    /// of `hosts` the line must be removed.
     host_by_runner: HostByRunner,
 }
 
@@ -226,12 +230,12 @@ impl SentState {
 /// Whether the host was admitted again after the connection with `host_epoch` was made (rule P8). If so, no more frames are sent
 /// on that older connection.
 ///
-/// The later admission might be that of a clone, which has the same host id as the original machine. To the cluster this looks
-/// like a reboot, so it orders the host to remove the runners from before. Those orders must not reach the original machine,
-/// where the runners are still running.
+/// The later admission might be that of a clone, which has the same host id as the original machine. The cluster takes that for a
+/// reboot, and orders the host to remove the runners that were started before the admission. Those orders must not reach the
+/// original machine, where the runners are still running.
 fn is_superseded(state: &State, host: HostId, host_epoch: Epoch) -> bool {
-    // While the host is not admitted, its `host_epoch` is `None`, and the field `fenced` holds the host epoch that ended last.
-    state.host(host).and_then(|host| host.host_epoch.or(host.fenced)) > Some(host_epoch)
+    // While the host is not admitted, its `host_epoch` is `None`, and `ended_host_epoch` holds its last host epoch.
+    state.host(host).and_then(|host| host.host_epoch.or(host.ended_host_epoch)) > Some(host_epoch)
 }
 
 /// Removes the runners in `sent` from `host_by_runner`, except those that have since been sent to a host other than `host`.

@@ -46,8 +46,8 @@ pub(crate) fn build_line(
     let mut line = v1::DesiredRunner {
         runner: wanted.runner.to_string(),
         epoch: Some(id::epoch_to_proto(wanted.epoch)),
-        // `ran` keeps a host that has lost its record of this start from starting the runner a second time. `rev` is the sequence
-        // number of the host's latest report about this start, and is 0 until the first report.
+        // A host might have lost its record of this start. `ran` tells the host not to start the runner a second time. `rev` is
+        // the sequence number of the host's latest report about this start, and is 0 until the first report.
         ran: state.runner(wanted.runner).is_some_and(|record| record.rev > 0),
         ..Default::default()
     };
@@ -61,7 +61,7 @@ pub(crate) fn build_line(
                 .map(|record| runner::start_request(record, state, host_epoch, kill_grace_ms));
             // Each restore from a backup raises the cluster's *incarnation* number, so an epoch with a lower incarnation dates
             // from before a restore. A host never starts such a runner, but keeps it if it is already running. The start request
-            // is sent only for its settings for what to do when the host loses contact with the cluster.
+            // is still sent, because it says what to do with the runner when the host loses contact with the cluster.
             //
             // After a restore, a host could falsely claim to run any runner. The request therefore omits the command, the
             // environment and the coding-agent session, which might hold secrets.
@@ -162,8 +162,9 @@ fn rendezvous_hash(host: HostId, node: u64) -> [u8; 32] {
     Sha256::new().chain_update(host.as_str()).chain_update(node.to_be_bytes()).finalize().into()
 }
 
-/// The hashes of all public keys that are registered for nodes. This includes the key that each backup reserves for the node that
-/// will restore it. Agents trust no node with another key (rule P18 in docs/protocol.md).
+/// The hashes of all public keys that are registered for nodes. Agents trust only nodes with one of these keys (rule P18 in
+/// docs/protocol.md). The list includes one reserved key per backup. A restore from that backup gives the key to the first node
+/// of the restored cluster.
 pub(crate) fn trusted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
     let keys = state.node_keys().filter(|key| !key.removed);
     keys.filter_map(|key| match key.identity {

@@ -52,8 +52,8 @@ impl Peer {
     }
 }
 
-/// Answers the registry lookups of TLS handshakes. It is created before Raft starts, because Raft needs it to connect to other
-/// nodes.
+/// Answers the registry lookups of TLS handshakes. Raft needs such lookups when it connects to other nodes, so this object is
+/// created before Raft starts.
 pub(crate) struct Registry {
     /// `None` until Raft has started. It is cleared again at shutdown, because the handle keeps Raft's databases open and a
     /// late handshake must not hold on to them.
@@ -115,9 +115,9 @@ impl Registry {
         self.reported_keys.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
     }
 
-    /// Whether another node has told this node about the key, either when this node joined or in a later report. Such keys are
-    /// needed while this node replays the Raft log from its beginning: the applied state then contains hardly any nodes, but
-    /// the leader must still be admitted.
+    /// Whether another node has told this node that `spki` is the key of `node`, either when this node joined or in a later
+    /// report. Such keys are needed while this node replays the Raft log from its beginning: the applied state then contains
+    /// hardly any nodes, but the leader must still be admitted.
     fn is_known_from_other_nodes(&self, node: NodeId, spki: &[u8; 32]) -> bool {
         let reported_keys = self.reported_keys.lock().unwrap_or_else(PoisonError::into_inner);
         self.keys_from_join.contains(node.0, spki)
@@ -155,9 +155,9 @@ impl Registry {
         }
     }
 
-    /// Decides whether to admit the peer `node` while this node has no applied state. It admits the keys that this node
-    /// received when it joined. It also admits any node with a higher id than those nodes: such a node has joined later, so this
-    /// node cannot know its key yet.
+    /// Decides whether to admit the peer `node` while this node has no applied state. When this node joined, it received
+    /// the ids and keys of the existing nodes. A peer with one of those keys is admitted. So is any peer whose id is higher than
+    /// all those ids: such a peer has joined later, so this node cannot know its key yet.
     fn node_status_without_state(&self, node: NodeId, spki: &[u8; 32]) -> KeyStatus {
         let joined_later = node.0 > self.keys_from_join.highest_node_id();
         if joined_later || self.keys_from_join.contains(node.0, spki) {
@@ -197,7 +197,7 @@ impl Admission for Registry {
         let Some(actor) = convert::identity::to_actor(identity) else { return KeyStatus::Unknown };
         let status = self.key_status(&actor, &spki.0);
         if let (KeyStatus::Unknown, Actor::Host(host), Some(raft)) = (status, &actor, self.raft()) {
-            // The host is refused in any case. A forgotten host is queued to be recorded in the replicated state.
+            // If the host is a forgotten one, queue it to be recorded in the replicated state. It is refused either way.
             self.forgotten.queue_if_forgotten(&raft, *host, spki.0);
         }
         status

@@ -37,7 +37,7 @@ impl TrustedKeys {
         Self { keys: trusted.iter().map(to_key).collect() }
     }
 
-    /// Whether the list has the key with the hash `key_hash` for `node`.
+    /// Whether the list says that `node` has a key whose hash is `key_hash`.
     pub(crate) fn contains(&self, node: u64, key_hash: &[u8; 32]) -> bool {
         let hex = data_encoding::HEXLOWER.encode(key_hash);
         self.keys.iter().any(|key| key.node == node && key.spki_sha256 == hex)

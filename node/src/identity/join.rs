@@ -93,8 +93,8 @@ impl JoinHandler {
         }
     }
 
-    /// Checks that a joining node and the existing nodes could reach each other's addresses (rule P21). If a join is retried, the
-    /// joining node is already among the existing nodes. That does not make the check fail.
+    /// Checks that a joining node and the existing nodes could reach each other's addresses (rule P21). The check also passes for
+    /// a retried join, where the joining node is already one of the existing nodes.
     fn check_reachable(&self, command: &Command, caller_ip: Option<IpAddr>) -> Result<(), Rejected> {
         let Command::RedeemToken(redeem) = command else { return Ok(()) };
         let Joiner::Node { addresses, .. } = &redeem.joiner else { return Ok(()) };
@@ -109,18 +109,20 @@ impl JoinHandler {
             return Ok(());
         }
         Err(Rejected::new(
-            Code::TokenForeign,
+            Code::TokenOfOtherCluster,
             format!("the token belongs to another cluster; this cluster's id is {cluster_id}"),
             "join at the address that was printed with the token",
         )
         .with_field("cluster_id"))
     }
 
-    /// Refuses clients from Stratavore's first release if the cluster's original CA has been replaced.
+    /// Refuses an old client (one built from Stratavore's first release) if the cluster's original CA has been replaced.
     ///
     /// Newer clients say in each TLS handshake which CA they trust, and they set `names_ca` in the request. Old clients do not
-    /// name a CA, so nodes present certificates from the original CA to them. An old client that joined now would trust only the
-    /// new CA, and would therefore reject every node. This check runs before the token is used up.
+    /// name a CA, so a node always shows them its certificate from the original CA. The join response, however, gives the client
+    /// the current CA as the only one to trust. After joining, an old client would therefore reject every node's certificate.
+    ///
+    /// This check runs before the token is used up.
     fn check_client_version(&self, request: &JoinRequest) -> Result<(), Rejected> {
         if request.names_ca || !self.raft.read(has_changed_ca) {
             return Ok(());
@@ -140,7 +142,7 @@ impl JoinHandler {
         // This is the caller's first certificate, as opposed to a renewal.
         let issued = self.issuer.issue_first(identity, key, &self.certificate_names(identity))?;
         // The incarnation is a counter that increases whenever the cluster is restored from a backup or forcibly recovered.
-        // `node_keys` are the hashes of the nodes' public keys. A host trusts no node with another key.
+        // `node_keys` are the hashes of the nodes' public keys. A host trusts only nodes that have one of these keys.
         let (cluster_id, incarnation, nodes, node_keys) = self.raft.read(|state| {
             let cluster = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
             (cluster, state.incarnation(), welcome::node_addresses(state), welcome::trusted_node_keys(state))

@@ -1,7 +1,7 @@
 //! Renews this node's own certificates when two thirds of their lifetime have passed, or when the cluster has a new certificate
 //! authority (CA). A peer might know only a former CA, so the node has one certificate from the current CA and one from each
-//! former CA. A renewal keeps the node's key. It issues the certificates, stores them, and passes them to the listeners for new
-//! connections.
+//! former CA. A renewal keeps the node's key. The node issues the certificates itself, stores them, and passes them to its
+//! listeners, which use them for new connections.
 //!
 //! The replicated state holds the private keys of all these CAs, so a renewal needs no other node. Therefore a cluster can still
 //! start after it was down for longer than a certificate's lifetime.
@@ -148,11 +148,12 @@ impl CertificateRenewer {
 
     fn renew_if_due(&self) {
         let current = self.ports.credentials.borrow().clone();
-        // The node gives `raft` a clock at startup (`health::clock`). That clock shows the node's wall clock time, or the median
-        // of the Raft voters' clocks if the wall clock is far off. Until then, the plain wall clock (`id::now`) is used.
+        // `leader_time_or` works on every node, not only on the leader. It returns this node's wall clock time, or the median of
+        // the Raft voters' clocks if the wall clock is far off (see `health::clock`). Early in startup, it returns its argument,
+        // the plain wall clock time.
         let now_s = self.raft.leader_time_or(id::now()).0 / 1000;
-        // Also renew a certificate that is not valid yet because it was issued while the clock was ahead. Peers that still run
-        // Stratavore's first release refuse such a certificate, although later releases accept it.
+        // A certificate that was issued while the clock was ahead might not be valid yet. Renew it too, because peers that still
+        // run Stratavore's first release refuse it. Later releases accept it.
         let is_due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
         if self.raft.read(|state| has_same_cas(state, &current)) && !current.validity().is_ok_and(is_due) {
             return;

@@ -1,10 +1,10 @@
 //! Detects that this node was removed from its cluster. There are two signs of that: the node is no longer in its own copy of the
 //! Raft membership, or other nodes refuse its TLS key as revoked.
 //!
-//! Such a refusal is called a *report* here, and it can be wrong. Suppose that another node was cut off, and an operator forced
-//! it to continue alone with `stratavored recover --lost-quorum`. That node has removed all other nodes from its own copy of the
-//! replicated state, although they are still a working cluster (rule P1 in docs/protocol.md). This node therefore ignores reports
-//! for as long as it is part of a quorum.
+//! Such a refusal is called a *report* here, and it can be wrong. Suppose that node B was cut off, and an operator forced it to
+//! continue alone with `stratavored recover --lost-quorum`. B has then removed all other nodes from its own copy of the
+//! replicated state, and refuses their keys. But those nodes are still a working cluster (rule P1 in docs/protocol.md). A node
+//! therefore ignores reports for as long as it is part of a quorum.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,9 +13,10 @@ use stratavore_model::NodeId;
 use stratavore_raft::Handle;
 use tokio::sync::watch;
 
-/// After a report, a node that has no quorum waits this long for a quorum before it stops. This is longer than the other members
-/// need to restart, even if they all restart at once. A quorum must also last this long before the reports are dismissed as
-/// false.
+/// After a report, a node that has no quorum waits this long for one before it stops. The time is enough for the other members to
+/// restart, even if they all restart at once.
+///
+/// A node that has a quorum must keep it for this long before it dismisses the reports as false.
 const QUORUM_WAIT: Duration = Duration::from_secs(15);
 
 /// The interval between checks while some node reports the removal.
@@ -97,7 +98,8 @@ impl RemovalDetector {
             } else {
                 with_quorum_since = None;
                 let voters = raft.membership().voters().collect();
-                // The reporters refuse this node. If the other voters are too few for a quorum, waiting for one is pointless.
+                // The reporters will not form a quorum with this node. If too few voters remain without them, waiting is
+                // pointless.
                 if no_quorum_is_left(&voters, &reported_by) {
                     return RemovalReason::Removed(format!("{} say so", format_nodes(&reported_by)));
                 }

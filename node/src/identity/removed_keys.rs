@@ -1,7 +1,8 @@
 //! Maintains `removed-keys`, an append-only file in the data directory. The file has one line for every public key that was
-//! removed from the cluster, which means that its owner (a user, host or node) can no longer authenticate with it. A backup still
-//! contains the keys that were removed after it was taken. The operator therefore passes this file to `stratavored restore`, so
-//! that those keys stay removed (rule P30 in docs/protocol.md).
+//! removed from the cluster. The owner of a removed key (a user, host or node) can no longer authenticate with it.
+//!
+//! A key that is removed after a backup was taken is still valid in that backup. The operator therefore passes this file to
+//! `stratavored restore`, so that such keys stay removed (rule P30 in docs/protocol.md).
 //!
 //! A line holds the hash of the public key in hex, a space, and the key's former owner. The code calls the hash `spki`, after the
 //! key's encoding (SubjectPublicKeyInfo).
@@ -125,8 +126,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     Ok(keys)
 }
 
-/// Creates the file in a restored data directory with the keys that `restore` was given, so that the next
-/// restore has them too.
+/// Creates the file in a restored data directory. `keys` are the removed keys that the operator passed to `stratavored restore`.
+/// They are written here so that the next restore has them too.
 ///
 /// # Errors
 /// The file cannot be written.

@@ -1,5 +1,5 @@
-//! The leader's loop for budgets, which limit the spending on AI models per day, week or month. The loop renews each budget, that
-//! is, starts its next period, when the current period ends. It also trims the table of *charges* (the records of each day's
+//! The leader's loop for budgets, which limit the spending on AI models per day, week or month. When a budget's period ends, the
+//! loop starts the next period, which *renews* the budget. The loop also trims the table of *charges* (the records of each day's
 //! spending), so that the table stays bounded.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::leader::Term;
 use crate::spending::calendar;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Deciding whether to trim means reading the whole table, so it is done only once in this many checks.
+/// Deciding whether to trim means reading the whole table, so the loop decides only once in this many checks.
 const CHECKS_PER_TRIM: u32 = 150;
 /// The command that trims the table. It keeps the newest `charges_kept` charges, and merges the older charges into sums for each
 /// project.

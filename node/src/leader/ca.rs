@@ -11,16 +11,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// The time between checks. The CA is replaced only after two checks in a row have found that it needs replacing. The delay gives
-/// a removed node's open connections time to be closed. Over those connections, the node could fetch the replicated state, which
-/// will contain the new key.
+/// The time between checks. A removed node might still have open connections, over which it could fetch the replicated state and
+/// thus the new key. To give those connections time to close, the CA is replaced only after two checks in a row have found that
+/// it needs replacing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If the CA should be replaced now, returns the log index of the node removal that exposed the CA's key. Returns `None` if the
 /// key is not exposed, or if one of the Raft `members` is a removed or unknown node.
 fn pending_replacement(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
-    // `ca_lost_at` is the log index of that removal, or 0 if no removed node has the current key.
-    let exposed_at = state.cluster()?.ca_lost_at;
+    // 0 means that no removed node has the current key.
+    let exposed_at = state.cluster()?.ca_exposed_at_index;
     let is_known_and_not_removed = |node: NodeId| state.node(node).is_some_and(|node| !node.removed);
     (exposed_at != 0 && members.all(is_known_and_not_removed)).then_some(exposed_at)
 }
@@ -52,7 +52,10 @@ async fn replace_ca(term: &Term, exposed_at: u64) {
     };
     let (ca_cert_der, ca_key_der) =
         (ca.certificate_der().to_vec(), SecretBytes::new(ca.key_pkcs8_der().to_vec()));
-    match term.propose(Command::ChangeCa(ChangeCa { lost_at: exposed_at, ca_cert_der, ca_key_der })).await {
+    match term
+        .propose(Command::ChangeCa(ChangeCa { exposed_at_index: exposed_at, ca_cert_der, ca_key_der }))
+        .await
+    {
         Ok(applied) => match applied.reply.into_result() {
             Ok(_) => {
                 tracing::info!("the cluster's CA was replaced, because a removed node has the old CA's key")
@@ -76,7 +79,7 @@ mod tests {
 
     use super::*;
 
-    fn build_state(ca_lost_at: u64, removed: &[u64]) -> State {
+    fn build_state(ca_exposed_at_index: u64, removed: &[u64]) -> State {
         let cluster = Row::Cluster(Arc::new(ClusterRecord {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: Incarnation { n: 1, nonce: [0; 16] },
@@ -89,7 +92,7 @@ mod tests {
             raised_at_index: 0,
             maintenance: None,
             former_cas: vec![],
-            ca_lost_at,
+            ca_exposed_at_index,
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,
@@ -110,8 +113,8 @@ mod tests {
         State::from_rows(std::iter::once(cluster).chain((1..=3).map(node)))
     }
 
-    fn pending_replacement_with(ca_lost_at: u64, removed: &[u64], members: &[u64]) -> Option<u64> {
-        pending_replacement(&build_state(ca_lost_at, removed), members.iter().copied().map(NodeId))
+    fn pending_replacement_with(ca_exposed_at_index: u64, removed: &[u64], members: &[u64]) -> Option<u64> {
+        pending_replacement(&build_state(ca_exposed_at_index, removed), members.iter().copied().map(NodeId))
     }
 
     #[test]

@@ -10,13 +10,13 @@ use stratavore_model::{HostId, LeaseSettings, State};
 /// hosts were idle. A target of 0 asks for as few renewals as the length of the lease allows.
 pub(super) fn renewal_interval_ms(state: &State, host: HostId, target_per_second: u32) -> u32 {
     let Some(cluster) = state.cluster().filter(|_| state.host_load(host).runners == 0) else { return 0 };
-    u32::try_from(idle_interval_ms(&cluster.lease, state.present_host_count() as u64, target_per_second))
+    u32::try_from(idle_interval_ms(&cluster.lease, state.registered_host_count() as u64, target_per_second))
         .unwrap_or(0)
 }
 
-/// Returns the renewal interval for idle hosts, or 0 if they should use the normal interval. The interval is no longer than is
-/// needed to meet the target rate, because with a longer interval a host takes longer to notice that the Raft node it is
-/// connected to has died.
+/// Returns the renewal interval for idle hosts, or 0 if they should use the normal interval. A long interval has a cost: when a
+/// node dies, the hosts that are connected to it notice later. So the interval is lengthened only as far as the target rate
+/// requires.
 fn idle_interval_ms(lease: &LeaseSettings, host_count: u64, target_per_second: u32) -> u64 {
     // Leave enough of the lease for two unanswered renewals and for connecting to another node (rule P17).
     let margin_ms = (lease.ttl_ms / 3).max(lease.renew_ms * 5 / 2);

@@ -2,7 +2,7 @@
 //! also supplies the lease timers in `lease.rs` with the facts that they need from the replicated state. There is no I/O and no
 //! clock here, so the simulation tests run the same code.
 //!
-//! A *runner* is a command that the cluster runs on a host. A host that loses contact with the leader stops each runner at that
+//! A *runner* is a program that the cluster runs on a host. A host that loses contact with the leader stops each runner at that
 //! runner's *deadline*, so that the runner can start elsewhere. A *grant* is the answer that extends the lease and postpones the
 //! deadlines.
 //!
@@ -33,8 +33,8 @@ pub struct RenewalDecision {
     pub mark_reachable: Option<Command>,
     /// `None` while the outcome of a proposed fence is unknown, because the leader must then neither grant nor refuse (rule P7).
     pub answer: Option<RenewalReply>,
-    /// A command to propose after the answer is sent. It records that the host's runners have normal deadlines again, after a
-    /// time with longer deadlines or none.
+    /// A command to propose after the answer is sent. The leader sometimes extends or removes the runners' deadlines, for example
+    /// during a planned downtime. This command records that the host has put the normal deadlines back.
     pub follow_up: Option<Command>,
 }
 
@@ -43,7 +43,8 @@ pub struct RenewalDecision {
 /// Between receiving the renewal and reading `state`, the caller must have a majority of the nodes confirm that this node is
 /// still the leader (rule P5). `applied_index` is the Raft log index of `state`.
 ///
-/// `idle_renewals_per_second` is the total rate of renewals that the leader aims for from hosts without runners.
+/// A host without runners can be told to renew less often: about once every `host count / idle_renewals_per_second` seconds, as
+/// far as the length of the lease allows. The count includes all hosts of the cluster, with or without runners.
 pub fn decide_renewal(
     leases: &mut Leases,
     state: &State,
@@ -60,24 +61,24 @@ pub fn decide_renewal(
         };
     };
     let (terms, is_unreachable) = grant_terms_for(state, host, &renewal);
-    // A grant can give the runners longer deadlines than normal, or none (see `widen_ms` and `unbounded` below). When that is no
-    // longer needed, the leader sends *bounding* grants, which bring the deadlines back to normal. Each series of such grants has
-    // a nonzero number, the `phase`. The host agent sends it back as `bounded_phase` once all its runners have normal deadlines.
+    // A grant can extend the runners' deadlines or remove them (see `extension_ms` and `unbounded` below). To bring the deadlines
+    // back to normal, the leader later sends *bounding* grants. Each unbroken series of bounding grants has a nonzero number, the
+    // `phase`. Once all the host's runners have normal deadlines, the host agent sends that number back as `bounded_phase`.
     let bounded_phase = renewal.bounded_phase;
     let request =
         Renewal { host, host_epoch: claimed_epoch, bounded_phase, applied_index, received_at, terms };
     let (answer, follow_up) = leases.on_renewal(&request);
     match answer {
-        // `unbounded` means that the runners get no deadlines, because the cluster has no other host that could replace them.
-        // `widen_ms` is the time that is added to the lease and the deadlines during a planned downtime of the Raft nodes.
-        RenewalAnswer::Grant { unbounded, phase, widen_ms } => RenewalDecision {
+        // `unbounded` means that the runners get no deadlines, because the cluster has no other host to restart them on.
+        // `extension_ms` is added to the lease and the deadlines during a planned downtime of the Raft nodes.
+        RenewalAnswer::Grant { unbounded, phase, extension_ms } => RenewalDecision {
             mark_reachable: is_unreachable
                 .then_some(Command::HostReachable(HostReachable { host, host_epoch: claimed_epoch })),
             answer: Some(RenewalReply::Grant(v1::Grant {
                 renewal: Some(renewal),
                 unbounded,
                 bounding: phase != 0,
-                widen_ms,
+                widen_ms: extension_ms,
                 phase,
                 idle_renew_ms: idle::renewal_interval_ms(state, host, idle_renewals_per_second),
             })),
@@ -123,7 +124,7 @@ pub(crate) fn fenced_refusal(state: &State, host: HostId) -> v1::Refused {
     }
 }
 
-/// Returns what the lease timers need to know about a host, normally as a single view.
+/// Returns what the lease timers need to know about a host. Normally this is a single [`HostView`].
 ///
 /// A host that reports a new boot id has probably rebooted, but it might be a clone of a machine that is still running. The
 /// timers therefore also track each earlier boot whose runners might be alive (rule P8). An earlier boot is identified by the
@@ -134,14 +135,14 @@ fn host_views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView
         host: host.id,
         current_epoch: host.host_epoch,
         is_reachable: host.state == HostState::Ready,
-        fenced_epoch: host.fenced,
+        fenced_epoch: host.ended_host_epoch,
         // `reboot.old` is the host epoch from before the latest reboot.
         earlier_boot_epoch: earlier_boot_epochs
             .first()
             .copied()
             .or_else(|| host.rebooted.map(|reboot| reboot.old)),
         // Whether the host has yet to report its runners since the cluster was restored or recovered.
-        is_runner_list_missing: host.unlisted,
+        is_runner_list_missing: host.is_runner_list_missing,
         ttl_ms: host.lease.ttl_ms,
     };
     let extra_views = earlier_boot_epochs.into_iter().skip(1).map(move |boot_epoch| HostView {

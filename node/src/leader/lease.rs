@@ -2,34 +2,35 @@
 //! The caller passes in each event with its time, and gets back the answer for the host and the commands to propose to Raft. Rule
 //! numbers such as P7 refer to docs/protocol.md.
 //!
-//! - A *runner* is a command that the cluster runs on a host. Its *shim* is the process that supervises it.
+//! - A *runner* is a program that the cluster runs on a host. Its *shim* is the process that supervises it.
 //! - A *lease* is the time for which a host counts as present. The host renews it regularly, and a *grant* is the leader's
 //!   positive answer to a renewal.
-//! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader. Each grant moves
-//!   the runner's *deadline* to one hold later, and the shim stops the runner when the deadline passes. A runner with the policy
-//!   `keep` has no deadline: it keeps running without that contact.
+//! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader. The shim stops
+//!   the runner at its *deadline*, about one hold after the last renewal that was granted. A runner with the policy `keep` has no
+//!   deadline: it keeps running when its host loses contact.
 //! - A *fence* is the leader's committed declaration that certain runners of a silent host are dead. It *covers* those runners.
 //!
 //! A *host epoch* begins when the cluster admits a connecting host, and ends with the first fence of that host. Each host epoch
 //! has one timer. The timer runs from the last renewal received in this Raft term, or from the term's first commit if that is
 //! later. All timers are discarded when the term ends.
 //!
-//! An *extended grant* gives runners more time than usual. On a cluster's only host it sets no deadlines, and during maintenance
-//! (an announced absence of the leader and the other Raft nodes) it lengthens the holds. When the extension ends, the leader
-//! sends *bounding grants*, which bring the deadlines back to normal. One unbroken series of bounding grants is a *phase*, and
-//! has a number. The host confirms that its deadlines are normal again by sending that number in a renewal (rule P13). The leader
-//! records the confirmation with the command `LeaseBounded`.
+//! An *extended grant* gives runners more time than usual. There are two cases. If the cluster has only one host, the grant sets
+//! no deadlines. During maintenance (an announced absence of the Raft nodes), the grant lengthens the holds.
+//!
+//! When a second host joins or the maintenance ends, the leader sends *bounding grants*, which bring the deadlines back to normal.
+//! One unbroken series of bounding grants is a *phase*, and has a number. Once its deadlines are normal again, the host confirms
+//! this by sending the phase number in a renewal (rule P13). The leader records the confirmation with `MarkLeaseBounded`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stratavore_model::LeaseBound;
 use stratavore_model::command::{
-    ConfirmReboot, FenceHost, HostUnreachable, LeaseBounded, StopWaitingForHost,
+    ConfirmReboot, FenceHost, HostUnreachable, MarkLeaseBounded, StopWaitingForHost,
 };
 use stratavore_model::query::{Coverable, GrantTerms};
 use stratavore_model::{
-    Command, CoveredEpoch, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, HostId, has_silence_outlasted,
+    Command, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, FencedRun, HostId, has_silence_outlasted,
 };
 
 /// The time since an arbitrary fixed starting point. It never decreases.
@@ -51,12 +52,11 @@ pub struct HostView {
     /// The host epoch that was ended by a fence or by the host's removal (rule P7). Runners whose holds expire later are covered
     /// by further fences, which refer to this same host epoch.
     pub fenced_epoch: Option<Epoch>,
-    /// After a reboot, the host epoch from before the reboot. It is set while the leader still waits for the holds of the runners
-    /// from that time to expire. The leader waits because what looks like a reboot might be a clone of a machine that is still
-    /// running (rule P8).
+    /// The host epoch from before a reboot. What looks like a reboot might be a clone of a machine that is still running. So the
+    /// leader waits for the holds of the earlier boot's runners to expire (rule P8). This field is set during that wait.
     pub earlier_boot_epoch: Option<Epoch>,
-    /// Whether the cluster still waits for the host to list all runners that it has. The cluster needs that list after it was
-    /// restored from a backup or forced to go on without a quorum, because it might have forgotten runners (rule P30).
+    /// Whether the cluster still waits for the host to list all runners that it has. A cluster can forget runners when it is
+    /// restored from a backup or forced to go on without a quorum. It then needs this list from every host (rule P30).
     pub is_runner_list_missing: bool,
     /// The length of the host's lease.
     pub ttl_ms: u64,
@@ -108,12 +108,12 @@ pub struct Renewal {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RenewalAnswer {
     Grant {
-        /// Whether the grant sets no deadlines, as for a cluster's only host.
+        /// Whether the grant sets no deadlines, as for the host of a single-host cluster.
         unbounded: bool,
         /// The phase number if this is a bounding grant; 0 for any other grant.
         phase: u64,
         /// By how much maintenance extends the lease and every hold; 0 outside maintenance.
-        widen_ms: u64,
+        extension_ms: u64,
     },
     /// The host epoch has ended (rule P3).
     Fenced,
@@ -175,7 +175,7 @@ impl Leases {
         // Only a confirmation of the current phase counts. After an earlier phase, an extended grant might have extended the
         // deadlines again.
         let to_propose = (phase != 0 && renewal.bounded_phase == phase).then(|| {
-            Command::LeaseBounded(LeaseBounded {
+            Command::MarkLeaseBounded(MarkLeaseBounded {
                 host: renewal.host,
                 host_epoch: renewal.host_epoch,
                 // Identifies the latest maintenance, so that the command is refused if a newer one has begun meanwhile.
@@ -183,7 +183,7 @@ impl Leases {
             })
         });
         let unbounded = terms.bound == LeaseBound::Unbounded;
-        (RenewalAnswer::Grant { unbounded, phase, widen_ms: terms.widen_ms }, to_propose)
+        (RenewalAnswer::Grant { unbounded, phase, extension_ms: terms.extension_ms }, to_propose)
     }
 
     /// Returns the phase number for a grant. A bounding grant continues the current phase, or begins one numbered `log_index`.
@@ -197,8 +197,8 @@ impl Leases {
         0
     }
 
-    /// Checks every timer and returns the commands to propose. It does not look up the runners of hosts that renew in time,
-    /// because there can be 20,000 such hosts and it is called twenty times per lease length.
+    /// Checks every timer and returns the commands to propose. This method runs twenty times per lease length, and there can be
+    /// 20,000 hosts. So it does not look up the runners of hosts that renew in time.
     pub fn on_tick(&mut self, now: Moment, state: &impl LeaseState) -> Vec<Command> {
         let hosts = state.hosts();
         let min_ttl_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
@@ -309,8 +309,8 @@ impl Leases {
     }
 
     /// Records the outcome of proposing `command`. `applied` is true if the command's log entry, or a later entry of this term,
-    /// is known to be applied. False does not mean that the proposal failed: the entry might still be committed. In that case a
-    /// host with a proposed fence continues to get no answer (rule P7).
+    /// is known to be applied. False does not mean that the proposal failed: the entry might still be committed. So if `applied`
+    /// is false for a fence, the host's renewals continue to get no answer (rule P7).
     pub fn on_proposal_outcome(&mut self, command: &Command, applied: bool) {
         if let (Command::FenceHost(fence), true) = (command, applied) {
             self.fences_in_flight.remove(&(fence.host, fence.host_epoch));
@@ -326,12 +326,12 @@ fn was_stalled(gap: Duration, ttl_ms: u64) -> bool {
 
 /// The runners whose hold has expired after `waited_ms` of silence, as many as fit in one log entry. The rest follow at a later
 /// tick.
-fn with_expired_hold(candidates: Vec<Coverable>, waited_ms: u64) -> Vec<CoveredEpoch> {
+fn with_expired_hold(candidates: Vec<Coverable>, waited_ms: u64) -> Vec<FencedRun> {
     let expired =
         candidates.into_iter().filter(|candidate| has_silence_outlasted(candidate.hold_ms, waited_ms));
     expired
         // This `epoch` is not a host epoch. It identifies one start of the runner.
-        .map(|candidate| CoveredEpoch { runner: candidate.runner, epoch: candidate.epoch })
+        .map(|candidate| FencedRun { runner: candidate.runner, epoch: candidate.epoch })
         .take(DEAD_RUNNERS_PER_ENTRY_MAX)
         .collect()
 }

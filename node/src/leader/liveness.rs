@@ -2,8 +2,9 @@
 //! present. The *host agent*, the daemon on each host, renews it periodically. [`Leases`] makes the decisions; this module
 //! supplies the time and the Raft calls.
 //!
-//! The leader grants a renewal only after a *quorum round*, in which a majority of the nodes confirms that it still leads. The
-//! round must begin after the renewal arrived, and one round serves a whole batch of renewals (rule P5 in docs/protocol.md).
+//! The leader grants a renewal only after a *quorum round*, in which a majority of the nodes confirms that this node is still the
+//! leader. The round must begin after the renewal arrived, and one round serves a whole batch of renewals (rule P5 in
+//! docs/protocol.md).
 //!
 //! When a host stays silent, the leader proposes a *fence*, which declares the host's *runners* (the user commands that it runs)
 //! dead (rule P7). A *host epoch* lasts from when the cluster admits a host until the host is next fenced. Each host epoch has
@@ -30,9 +31,9 @@ const QUEUE_CAPACITY: usize = 2 * crate::link::LINKS_MAX;
 const BATCH_MAX: usize = 4096;
 
 /// The shortest time between the starts of two rounds. A round costs the same for one renewal as for thousands, so a busy leader
-/// batches renewals; after an idle period it answers at once. Delaying an answer by this pause is harmless. A lease counts from
-/// when the host agent sent the renewal, so a late answer does not lengthen it. The pause is also only a twentieth of the time
-/// between a host's renewals.
+/// collects renewals during this pause. After an idle period, the leader answers at once. The delay is safe: a lease counts from
+/// when the host agent sent the renewal, so a late answer does not lengthen the lease. The delay is also small, a twentieth of
+/// the time between a host's renewals.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 /// The limit on the total *weight* of the Raft commands in one entry. Weight is a rough measure of size: a command weighs
@@ -105,8 +106,8 @@ pub(crate) struct LivenessTask {
     renewals: RenewalQueue,
     lease_length: Duration,
     timers: Arc<TermTimers>,
-    /// The setting `daemon.idle_renewals_per_second`, which is the total rate of renewals that the leader aims for from hosts
-    /// without runners. The answer to a renewal tells such a host how often to renew.
+    /// The setting `daemon.idle_renewals_per_second`: if the renewals of all hosts together would exceed this rate, the leader's
+    /// answers tell the hosts without runners to renew less often.
     idle_renewals_per_second: u32,
 }
 
@@ -207,8 +208,8 @@ impl LivenessTask {
                 None => {}
             }
         }
-        // A grant can let a host's runners run without contact for longer than normal, for example during planned maintenance.
-        // These commands record that the normal limit applies again.
+        // A host that loses contact with the leader stops each runner at a deadline. An earlier grant might have extended or removed
+        // these deadlines, for example during planned maintenance. The follow-up commands record that they are back to normal.
         self.propose(follow_up_commands).await;
     }
 
@@ -295,7 +296,7 @@ fn lease_settings(state: &State) -> LeaseSettings {
 
 #[cfg(test)]
 mod tests {
-    use stratavore_model::CoveredEpoch;
+    use stratavore_model::FencedRun;
     use stratavore_model::command::{FenceHost, HostReachable};
 
     use super::*;
@@ -306,7 +307,7 @@ mod tests {
         // An epoch is identified by a position in the Raft log. Any position will do here.
         let host_epoch = Epoch { incarnation: 1, index: 1 };
         let small = Command::HostReachable(HostReachable { host, host_epoch });
-        let fenced_runner = CoveredEpoch { runner: "0000000001".parse().unwrap(), epoch: host_epoch };
+        let fenced_runner = FencedRun { runner: "0000000001".parse().unwrap(), epoch: host_epoch };
         let runners = vec![fenced_runner; DEAD_RUNNERS_PER_ENTRY_MAX];
         let large = Command::FenceHost(FenceHost { host, host_epoch, waited_ms: 1, runners });
         assert_eq!(commands_in_next_entry(&vec![small.clone(); 1000]), 256);

@@ -1,8 +1,8 @@
 //! The leader's loop that ends automatic maintenance.
 //!
-//! *Runners* are the commands that the cluster runs on its hosts. Some runners must stop when their host has had no contact with
+//! *Runners* are the programs that the cluster runs on its hosts. Some runners must stop when their host has had no contact with
 //! the nodes (the Raft servers) for a set time. *Maintenance* extends that time, so that they survive a planned outage of the
-//! nodes. It is *automatic* if a node turned it on because its own shutdown would leave the cluster without a quorum.
+//! nodes. A node turns maintenance on if its own shutdown would leave the cluster without a quorum. Such maintenance is *automatic*.
 //!
 //! The leader turns automatic maintenance off once there is a quorum again, counting only nodes that respond and are not shutting
 //! down (rule P13 in docs/protocol.md). This loop cannot end maintenance that a person turned on, because the state machine does
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// The interval is short so that maintenance ends promptly. While it lasts, the cluster waits longer before it restarts the
+/// The interval is short so that maintenance ends promptly. During maintenance, the cluster waits longer before it restarts the
 /// runners of a dead host elsewhere.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -33,9 +33,9 @@ pub(crate) async fn run(term: Term, stop: CancellationToken) {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         // Maintenance must not end while a stopping node needs it, so the order of these checks matters. A node marks itself as
-        // shutting down before it turns maintenance on. If the first check sees that maintenance, the second check therefore
-        // sees that the node is shutting down. A node that begins to shut down after the checks keeps watching the maintenance,
-        // and turns it on again if this loop ends it.
+        // shutting down before it turns maintenance on. So if the first check finds that maintenance is on, the second check
+        // finds that the node is shutting down. A node might also begin to shut down just after the checks. That node keeps
+        // watching the state, and turns maintenance on again if this loop ends it.
         if !term.raft.read(is_automatic_maintenance_active)
             || !term.raft.presence().await.has_quorum_after_shutdowns()
         {

@@ -30,7 +30,7 @@ pub struct MembershipInputs {
     pub is_joint: bool,
     /// The nodes that should be in the cluster, with their Raft addresses. A node that an operator has removed is not listed.
     pub registered: Vec<(NodeId, String)>,
-    /// Learners whose log is close to the leader's.
+    /// The learners that have replicated all, or nearly all, of the leader's log.
     pub caught_up: BTreeSet<NodeId>,
 }
 
@@ -66,7 +66,7 @@ impl MembershipInputs {
             return None;
         }
         let leaving = self.registered_address(self.me).is_none();
-        // Leadership can go only to a voter that stays. If there is none, the steps below must create one first.
+        // Leadership can go only to a voter that is still registered. If there is none, the steps below must first promote a learner.
         if leaving && self.voters().iter().any(|voter| self.registered_address(*voter).is_some()) {
             return Some(MembershipChange::TransferLeadership);
         }
@@ -93,7 +93,7 @@ impl MembershipInputs {
 
     /// Returns a new set of voters if one is needed. The set has an odd size, and is filled with this node first, then the
     /// current voters, then learners that have caught up. A voter is demoted only if it is no longer registered, or to keep the
-    /// number odd.
+    /// number of voters odd.
     fn change_voters(&self) -> Option<MembershipChange> {
         let voters = self.voters();
         let staying_voters =

@@ -1,4 +1,4 @@
-//! The work that only the Raft leader does. Among other things, it places runners (the commands that the cluster runs) on hosts,
+//! The work that only the Raft leader does. Among other things, it places runners (the programs that the cluster runs) on hosts,
 //! decides whether hosts are alive, trims (deletes) old data from the replicated state, and manages the Raft membership. A host
 //! shows that it is alive by renewing its *lease*, the time for which the leader counts it as alive.
 //!
@@ -18,7 +18,7 @@ pub(crate) mod planning_input;
 mod preemption; // Stops runners of lower priority to make room for queued ones.
 mod quotas;
 pub(crate) mod schedules;
-pub(crate) mod speculative; // Proposes a request to start runners together with their placement on hosts.
+pub(crate) mod speculative; // Proposes a launch of runners and their placement on hosts in one Raft append.
 pub(crate) mod timers;
 pub(crate) mod trimming;
 
@@ -52,7 +52,7 @@ pub(crate) struct Term {
 }
 
 impl Term {
-    /// Proposes a command that the state machine refuses if it is committed in another term (rule P7).
+    /// Proposes a command. The state machine refuses the command if it is committed in another term (rule P7).
     ///
     /// # Errors
     /// As [`Handle::propose`].

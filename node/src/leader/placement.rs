@@ -1,4 +1,4 @@
-//! The Raft leader's loop that places queued runners on hosts. A runner is a command that the cluster runs.
+//! The Raft leader's loop that places queued runners on hosts. A runner is a program that the cluster runs.
 //!
 //! In each *round*, the loop asks the scheduler for a plan and proposes the plan's placements to Raft. Changes of the replicated
 //! state trigger the rounds, and a slow timer is only a fallback. Runners that are queued while a proposal is in flight are
@@ -200,8 +200,8 @@ impl PlacementLoop {
         {
             Ok(Reply::Assigned { placed, refused }) => {
                 self.counters.count_outcomes(placed.len(), &refused);
-                // If every placement was refused, the plan is out of date, so the rest of it is dropped. `ON_NEXT_CHANGE` then
-                // leads to a new plan, because it also counts the entries that were applied during this round.
+                // If every placement was refused, the plan is out of date, so the rest of it is dropped. `ON_NEXT_CHANGE` then starts
+                // the next round at once: it waits for any entry applied since this round began, and this entry is one.
                 if has_more && !placed.is_empty() { NextRound::AtOnce } else { NextRound::ON_NEXT_CHANGE }
             }
             Ok(other) => {

@@ -1,4 +1,4 @@
-//! The leader's loop for preemption. A *runner* is a command that the cluster runs on a host. A *session* is a conversation with
+//! The leader's loop for preemption. A *runner* is a program that the cluster runs on a host. A *session* is a conversation with
 //! a coding agent, and needs a runner to make progress.
 //!
 //! When no host has room for a queued runner, this loop preempts sessions of lower priority: their runners are stopped until
@@ -14,8 +14,8 @@ use crate::leader::Term;
 
 /// The loop polls, because a session can become preemptible merely through the passing of time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A check reads every session and every runner that has a host, which can be slow. The pause after a check is at least the
-/// duration of that check times this factor, so that the loop uses at most a twentieth of a core.
+/// A check reads every session and every runner that has a host, which can be slow. The pause after a check lasts at least this
+/// many times as long as the check did, so that the loop uses at most a twentieth of a core.
 const PAUSE_FACTOR: u32 = 20;
 
 /// Runs until this node's term as leader ends.

@@ -42,8 +42,8 @@ async fn propose_if_changed(term: &Term, quotas: &Quotas) -> bool {
             quotas.amount(Quota::TokensPerDay).and_then(|tokens| daily_budget_command(state, tokens, now));
         (cluster.map(|cluster| cluster.configured_quotas.clone()), budget_command)
     });
-    // `last_copied_section` is `None` if the cluster is not initialized yet, or if its cluster version (the set of features
-    // in force) is below 6, which introduced these quotas. The caller then retries.
+    // These quotas need an initialized cluster whose version (the set of enabled features) is at least 6. Until then,
+    // `last_copied_section` is `None` and the caller retries.
     if last_copied_section.is_none() {
         return false;
     }
@@ -58,8 +58,8 @@ async fn propose_if_changed(term: &Term, quotas: &Quotas) -> bool {
     replies.last().is_some_and(|reply| reply.rejected().is_none())
 }
 
-/// Builds the command that sets the cluster-wide daily budget to `amount` tokens. If `amount` is 0, the command removes that
-/// budget, and there is no command if the budget does not exist.
+/// Builds the command that sets the cluster-wide daily budget to `amount` tokens. An `amount` of 0 means that the budget
+/// is to be removed. In that case, the result is `None` if the budget does not exist.
 fn daily_budget_command(state: &State, amount: u64, now: Millis) -> Option<Command> {
     let (scope, period, unit) = (GLOBAL.to_owned(), Period::Daily, Unit::Tokens);
     let global_budgets = || spending::budgets(state, Some(GLOBAL));

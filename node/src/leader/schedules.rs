@@ -1,5 +1,5 @@
 //! The leader's loop for work that is due at set times. It *fires* each schedule that is due, which means that it launches the
-//! schedule's runners. A *runner* is one command that the cluster runs. The loop also stops runners that have exceeded their time
+//! schedule's runners. A *runner* is one program that the cluster runs. The loop also stops runners that have exceeded their time
 //! limit.
 
 use std::time::Duration;
@@ -42,8 +42,9 @@ pub fn due_schedule_commands(
     now: Millis,
     mut new_runner_id: impl FnMut() -> Option<RunnerId>,
 ) -> Vec<Command> {
-    // A runner is overdue if it has exceeded its time limit. `state.now()` is the cluster time in the replicated state, which can
-    // be ahead of `now`. `StopOverdue` finds the overdue runners itself, so this only checks whether any runner is overdue.
+    // A runner is overdue if it has exceeded its time limit. `StopOverdue` finds the overdue runners itself, so it is enough to
+    // check whether there are any. The check uses the later of two times, because the time recorded in the replicated state
+    // (`state.now()`) can be ahead of `now`.
     let stop_overdue =
         state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
     stop_overdue
@@ -55,8 +56,8 @@ pub fn due_schedule_commands(
 }
 
 /// Adds the project's current settings file to a `FireSchedule` command, so that the runners get the same settings as in a manual
-/// launch. If the file is unreadable or invalid, the launch still goes ahead, because no user is waiting to see the error. It
-/// then uses the copy of the file that was stored when the schedule was created.
+/// launch. If the file is unreadable or invalid, the launch still goes ahead, because no user is waiting to see the error. The
+/// launch then uses the copy of the file that was stored when the schedule was created.
 ///
 /// The file lies in the project's directory on the hosts. It is not read if the runners work elsewhere, such as in an empty
 /// directory or on uploaded files.

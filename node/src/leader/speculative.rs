@@ -1,5 +1,5 @@
 //! Proposes a launch and the placement of its runners in one Raft append, so that the runners start after one disk sync instead
-//! of two. A *runner* is a command that the cluster runs, a *launch* is a request to start runners, and a *placement* assigns a
+//! of two. A *runner* is a program that the cluster runs, a *launch* is a request to start runners, and a *placement* assigns a
 //! runner to a host.
 //!
 //! The placements are speculative: they are planned before the launch is applied. The state machine checks each of them again. If
@@ -34,8 +34,8 @@ impl SpeculativePlacer {
         Self { raft, counters, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
     }
 
-    /// Proposes the entry, and retries until its outcome is known. If the entry is a launch whose placements can be predicted,
-    /// they are proposed with it. The entry must be idempotent, because a retry might commit it twice (see
+    /// Proposes the entry, and retries until its outcome is known. If the entry is a launch and its placements can be predicted,
+    /// proposes the placements too. The entry must be idempotent, because a retry might commit it twice (see
     /// [`propose_until_committed`]).
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl SpeculativePlacer {
         }))
     }
 
-    /// Builds the `Assign` entry, which holds the placements and follows the launch in the Raft log. That entry is valid only in
+    /// Builds the `Assign` entry, which holds the placements and follows the launch in the Raft log. `Assign` is valid only in
     /// this leader's current term (rule P7). Returns `None` if this node is not the leader, or if no placements can be predicted.
     fn build_assign_entry(&self, launch: &Launch, entry: &Entry) -> Option<Entry> {
         let leadership = *self.raft.leadership().borrow();
@@ -107,7 +107,8 @@ pub fn predict_placements(state: &State, launch: &Launch, at: Millis) -> Vec<Pla
     if launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
         return Vec::new();
     }
-    // The state machine validates and completes the placement constraints when it applies the launch, so they cannot be used yet.
+    // Placement constraints get their final form only when the state machine applies the launch (it fills in a default group, for
+    // example). Hosts cannot be chosen by them before that.
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }

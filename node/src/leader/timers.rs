@@ -1,5 +1,5 @@
 //! The Raft leader's loop that *trims* the replicated state. A trim deletes old events, old records of ended runners (the
-//! commands that the cluster runs), and old request ids, which are kept to recognize retries (rules P25, P26 in
+//! programs that the cluster runs), and old request ids, which are kept to recognize retries (rules P25, P26 in
 //! docs/protocol.md).
 //!
 //! The loop also records how far events have been exported to Postgres and RabbitMQ. Such a record is a *progress note*. A trim
@@ -38,8 +38,8 @@ impl TrimLoop {
     /// Runs until the term ends.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         // A progress note also writes a size limit into the replicated state: how many bytes of events may wait for export. Until
-        // the first note there is no limit, so check whether a note is due before the loop sleeps for the first time. The minimum
-        // interval between two notes cannot delay this one, because this leader has not written a note yet.
+        // the first note there is no limit, so check whether a note is due before the loop sleeps for the first time. There is
+        // normally a minimum interval between two notes. It need not be ignored here, because this leader has written no note yet.
         let ignore_interval = false;
         tokio::select! {
             () = stop.cancelled() => return,

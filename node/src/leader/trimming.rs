@@ -30,8 +30,8 @@ impl TrimSchedule {
 
     /// Whether a trim is due. `state` is the replicated state as of the Raft index `applied_index`.
     ///
-    /// Besides the routine trims, a trim is due while a table of the state is over its size limit. Fixing that can take
-    /// several trims, because each deletes a bounded number of rows.
+    /// Besides the routine trims, a trim is due while the state has too many request ids or ended runners, or ones that are too
+    /// old. Deleting them can take several trims, because each trim deletes a bounded number of rows.
     #[must_use]
     pub fn is_due(&self, now: Moment, applied_index: u64, state: &State) -> bool {
         let Some((last_time, last_index)) = self.last_trim else { return true };
@@ -41,9 +41,10 @@ impl TrimSchedule {
         is_routine_due || Trim::is_due(state)
     }
 
-    /// The time since the last trim, or 0 before the first. The trim command carries this value. It measures the age of data
-    /// on a clock of its own, and advances that clock by at most a fixed multiple of this value. A jump of the wall clock thus
-    /// cannot make everything expire at once (rule P4).
+    /// The time since the last trim, or 0 before the first. The leader puts this time into the [`Trim`] command.
+    ///
+    /// A jump of the wall clock must not make all data expire at once (rule P4). So the state has a separate clock for measuring
+    /// the age of data. Each trim advances that clock by at most a fixed multiple of the time since the last trim.
     #[must_use]
     pub fn elapsed_ms(&self, now: Moment) -> u64 {
         let elapsed = self.last_trim.map_or(Duration::ZERO, |(last_time, _)| now.saturating_sub(last_time));

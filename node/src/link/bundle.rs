@@ -18,7 +18,8 @@ use crate::hosts::welcome;
 use crate::link::hub::Hub;
 
 /// The contents of a bundle: the addresses of the nodes, and all public keys that are registered for nodes. Some keys belong to
-/// no node yet: taking a backup of the cluster registers a key for the future node that will restore that backup.
+/// no node yet. Each backup of the cluster reserves one key. If that backup is restored, the first node of the restored cluster
+/// gets the key.
 type Bundle = (Vec<(NodeId, NodeAddresses)>, Vec<v1::TrustedNode>);
 
 fn current_bundle(state: &State) -> Bundle {
@@ -79,8 +80,8 @@ async fn send_changes<T: PartialEq>(
         if current == last_sent || try_send() {
             last_sent = current;
         } else {
-            // Contact with the leader can be restored without a new log entry. Make the next wait end even if no entry is
-            // applied.
+            // The bundle was withheld because this node is out of contact with the leader. Contact can return without a new log
+            // entry, so make the next wait end even if no entry is applied.
             applied_index.mark_changed();
         }
     }
@@ -96,7 +97,7 @@ mod tests {
     async fn a_withheld_bundle_is_sent_without_another_applied_entry() {
         let (index, index_receiver) = watch::channel(0_u64);
         let stop = CancellationToken::new();
-        // The first call returns 0, and then simulates applying the test's only log entry. Later calls return 1.
+        // The first call of `read` returns 0, and also simulates applying the test's only log entry. Later calls return 1.
         let read = || {
             let current = *index.borrow();
             if current == 0 {

@@ -4,9 +4,10 @@
 //! A *node* is a member of the Raft cluster. A *host* is a machine that runs commands for the cluster, and the *host agent* is
 //! its daemon.
 //!
-//! The cluster gets a new CA when a node is removed, because that node still has the old CA's key. Whoever connects to a node
-//! might know only an older CA, so each node has one certificate from every CA. A host or user needs only one certificate, from
-//! any of the CAs, because nodes recognise hosts and users by their registered public keys.
+//! The cluster gets a new CA when a node is removed, because the removed node still has the old CA's private key.
+//!
+//! Whoever connects to a node might know only an older CA, so each node has one certificate from every CA. A host or user needs
+//! only one certificate, from any of the CAs, because nodes recognise hosts and users by their registered public keys.
 
 use std::net::IpAddr;
 
@@ -79,8 +80,8 @@ impl Issuer {
             .transpose()
     }
 
-    /// Issues the first certificate of a node, host or user that is joining. The current CA signs it, because the joiner accepts
-    /// only the CA whose hash is in its join token. `key` must already be registered for `actor`.
+    /// Issues the first certificate of a node, host or user that is joining. The joiner's token holds a hash that identifies the
+    /// current CA, and the joiner accepts no other CA, so the current CA signs. `key` must already be registered for `actor`.
     ///
     /// # Errors
     /// Fails if this node has no contact with the leader, or has no state yet. Also fails if the CA does not work, which would be
@@ -122,7 +123,8 @@ impl Issuer {
         Ok(Issued { certificate_der: certificate.to_vec(), ca_der: ca_cert.to_vec() })
     }
 
-    /// Reads the clock that timestamps Raft entries, or the system clock (`id::now`) if no such clock has been set.
+    /// Returns this node's wall clock time (`id::now`), or the median of the Raft voters' clocks if the wall clock is far from that
+    /// median (see `health::clock`). Early in startup, it always returns the wall clock time.
     fn now_unix_seconds(&self) -> u64 {
         self.raft.leader_time_or(id::now()).0 / 1000
     }

@@ -1,5 +1,5 @@
 //! Serves the control stream of a host agent, the daemon on a host. This QUIC stream carries the node's instructions, the agent's
-//! signs of life, and its reports about its *runners* (the commands that the cluster runs on that host).
+//! signs of life, and its reports about its *runners* (the programs that the cluster runs on that host).
 //!
 //! This code takes over after the agent's first message, the *hello*, has been committed to the Raft log, and runs until the
 //! connection ends. Such an established connection is called a *link*, and the `Hub` is this node's table of links.
@@ -36,10 +36,11 @@ pub(crate) struct AcceptedAgent {
     pub(crate) peer: Peer,
     /// The number that the agent gave this connection. A connection with a higher number replaces one with a lower number.
     pub(crate) connection: u64,
-    /// Identifies the current admission of the host to the cluster. It changes when the host is admitted anew.
+    /// Identifies the host's current period in the cluster. A new period begins when the host connects after a reboot, after the
+    /// cluster gave up on it for being silent, or after the cluster was recovered. An ordinary reconnect keeps the value.
     pub(crate) host_epoch: Epoch,
-    /// The starts of runners that the hello listed. A runner can be started several times, and the `Epoch` identifies one start.
-    /// The agent already knows these starts, so the node does not request them again.
+    /// The runners that the hello listed. A runner can be started several times, and the `Epoch` identifies one start. The agent
+    /// already knows about these starts, so the node does not resend the details that are needed to start these runners.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The runner reports in the hello that are now committed.
     pub(crate) acknowledged: Vec<ObservedKey>,
@@ -85,7 +86,7 @@ enum LinkEnd {
 }
 
 impl AgentLink {
-    /// Serves the agent until either side ends the link. `dispatch` reaches the task that sends agents their instructions.
+    /// Serves the agent until either side ends the link. `dispatch` is a handle to the task that sends instructions to agents.
     pub(crate) async fn run(
         self,
         dispatch: &DispatchHandle,
@@ -163,8 +164,8 @@ async fn read_loop(
     }
 }
 
-/// Writes frames to the agent. Frames taken from the queue stay in `bytes` until they are written, so even if `run` is cancelled
-/// between two writes, `finish` can still complete the last frame.
+/// Writes frames to the agent. `run` can be cancelled when only part of a frame has been written. The unwritten part then stays in
+/// `bytes`, so that `finish` can complete the frame.
 struct Writer {
     send: quinn::SendStream,
     queue: mpsc::Receiver<Frame>,

@@ -1,8 +1,8 @@
 //! A runtime for quinn, the QUIC library, that runs an endpoint's *driver* on a dedicated thread. The driver is the task that
 //! reads the endpoint's UDP socket. The host agents (the daemons on the cluster's hosts) connect to that socket.
 //!
-//! On the shared tokio runtime, the driver would read for 50 microseconds, yield, and then wait until all runnable handshake
-//! tasks had had their turn. Each of those takes several hundred microseconds. When thousands of agents reconnect at once, the
+//! On the shared tokio runtime, the driver would read for 50 microseconds, yield, and then wait behind all runnable handshake
+//! tasks. Each such task takes several hundred microseconds. When thousands of agents reconnect at once, the
 //! socket's buffer would overflow, and for each dropped datagram an agent would have to wait for a timeout.
 
 use std::fmt;

@@ -28,19 +28,21 @@ const HANDSHAKES_UNVALIDATED_MAX: usize = 32;
 /// agents reconnect at once. The limit is high, so that they can queue here instead of being refused and backing off. A queued
 /// connection takes little memory: a packet or two.
 const PENDING_MAX: usize = 4096;
-/// The longest time that a connection stays queued. This is shorter than the agent's handshake timeout, so the agent gets a
-/// refusal and retries after its back-off.
+/// The longest time that a connection stays queued. The connection is then refused, and the agent retries after its back-off.
+/// This limit is shorter than the agent's handshake timeout, so that the agent is still waiting when the refusal is sent.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one handshake counts against `HANDSHAKES_MAX`. A slower handshake continues but no longer counts, so that a stalled
 /// client cannot block others.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
-/// The initial limit on the streams that one host agent can open. It needs one stream for its control messages, and one for each
-/// call that it makes to the node about a coding agent's session. The limit is low because quinn preallocates a table of this
-/// size per connection. The node raises the limit at the first such call.
+/// The initial limit on the streams that one host agent can open. The agent needs one stream for its control messages, and one
+/// for each call that it makes to the node about a coding agent's session. The node raises the limit at the first such call. The
+/// limit starts low because quinn preallocates a table of this size per connection.
 const INITIAL_STREAM_LIMIT: u32 = 8;
-/// The flow control window of a connection. Besides the streams that the agent opens, the node may open up to `AGENT_STREAMS_MAX`
-/// streams of its own, for requests and for the terminals of the commands on the host. The window therefore bounds both the
-/// terminal output that users have not read yet and the input that the commands have not read yet.
+/// The flow control window of a connection: the sum of its streams' windows. Besides the streams that the agent opens, the node
+/// may open up to `AGENT_STREAMS_MAX` of its own, for requests and for the terminals of the commands on the host.
+///
+/// As the receive window, this value limits the terminal output that users have not read yet. As the send window, it limits the
+/// input that the commands have not read yet.
 const CONNECTION_WINDOW_BYTES: u32 =
     window::connection_bytes(window::AGENT_STREAMS_MAX + INITIAL_STREAM_LIMIT);
 /// The largest UDP payload that Ethernet carries. Agents use the same value.
@@ -108,7 +110,7 @@ impl AgentEndpoint {
                 },
             }
         }
-        // Open connections watch the stop token themselves; this only refuses new ones.
+        // Refuse new connections. The tasks of open connections watch `stop` themselves.
         self.endpoint.set_server_config(None);
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! Handles a new QUIC connection from a host agent, the daemon that runs the cluster's commands (*runners*) on one host. The
+//! Handles a new QUIC connection from a host agent, the daemon that runs the cluster's programs (*runners*) on one host. The
 //! agent sends a `Hello` message, which this node checks and commits to the Raft log. The node then either refuses the agent or
 //! serves the connection until it ends. An accepted connection is called the host's *link*.
 //!
 //! Committing the hello determines the *host epoch*, which identifies the period in which the host counts as present. That
-//! period can span several links. It lasts until the host reboots, or is silent for so long that the cluster declares its runners
-//! dead.
+//! period can span several links. It ends when the host reboots, or when the host has been silent for so long that the cluster
+//! declares the host's runners dead.
 
 use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
@@ -38,7 +38,7 @@ pub(crate) struct Handshaker {
     pub(crate) raft: Handle,
     /// The links of this node, by host.
     pub(crate) hub: Hub,
-    /// Every open connection of this node, so that those of a removed host, node or user can be closed.
+    /// All open connections of this node. They are tracked so that a host, node or user can be disconnected when it is removed.
     pub(crate) connections: Connections,
     /// The handle of the task that tells hosts which runners to run. That task is notified when a link opens or closes.
     pub(crate) dispatch: DispatchHandle,
@@ -53,7 +53,7 @@ pub(crate) struct Handshaker {
     /// This node's store for the transcripts and files of coding-agent sessions.
     pub(crate) sessions: crate::sessions::Sessions,
     pub(crate) tasks: Tasks,
-    /// Tracks whether this node's replicated state differs from that of the majority. If so, the node refuses all agents.
+    /// Tracks whether this node's replicated state differs from that of most nodes. While it differs, this node refuses all agents.
     pub(crate) quarantine: Quarantine,
 }
 
@@ -172,9 +172,9 @@ impl Handshaker {
                 let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
                 (state.incarnation(), name)
             });
-            // The incarnation is a number that each restore from a backup raises. A restore is expected to lose entries. If
-            // the incarnation is unchanged, there was no restore: the nodes were started from old copies of their data
-            // directories. That raises an alarm, whose advice to the operator depends on the number of Raft voters.
+            // Losing entries is expected in a restore from a backup. But each restore increases a number, the cluster's
+            // *incarnation*. If the incarnation is unchanged, there was no restore: the nodes were started from old copies of
+            // their data directories. This node then raises an alarm. The alarm's advice depends on the number of Raft voters.
             if seen.incarnation == incarnation {
                 let voters = self.raft.membership().voters().count();
                 self.quarantine.raise_old_data_alarm(&name, seen.index, applied.index, voters);

@@ -2,7 +2,7 @@
 //! whether to accept the hello, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation
 //! tests run the same code.
 //!
-//! A *runner* is a command that the cluster runs on a host. The leader *fences* a silent host by declaring its runners dead; the
+//! A *runner* is a program that the cluster runs on a host. The leader *fences* a silent host by declaring its runners dead; the
 //! fence is said to *cover* those runners. An accepted host gets a *host epoch*, an id that is valid until the host is fenced.
 //! The cluster's *incarnation* is a counter that increases whenever the cluster is restored from a backup or is forcibly
 //! recovered after losing its quorum.
@@ -72,18 +72,17 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     if state.cluster().is_none_or(|cluster| cluster.id.as_str() != hello.cluster_id) {
         return Err(Refusal::with_code("foreign_cluster", "the agent belongs to another cluster"));
     }
-    // `seen` is the newest Raft log position that the agent knows. An agent that has seen a newer incarnation must not obey an
-    // older one (rule P1). In the codes below, "older" and "later" describe this node's incarnation.
+    // `seen.incarnation` is the newest incarnation that the agent has seen. The agent must not obey a node of an older one (rule
+    // P1). In the refusal codes below, "older" and "later" describe this node's incarnation, compared with the agent's.
     if hello.seen.is_some_and(|seen| seen.incarnation > incarnation) {
         return Err(Refusal::with_code(
             "older_incarnation",
             format!("this cluster is at incarnation {incarnation}, the agent has seen a newer one"),
         ));
     }
-    // After a restore, nodes of the previous incarnation might still be running. Until the host rules that out, it keeps obeying
-    // them and sets `follows` to their incarnation; otherwise `follows` is 0. Such a host is refused, because the old nodes can
-    // still start runners on it. If this node accepted the host, it would wrongly treat the hello's list of runners as complete
-    // (rule P30).
+    // `follows` is the incarnation that the host obeys, or 0 if the host is willing to switch to a later one. After a restore, nodes
+    // of the previous incarnation might still be running. They can start runners on a host that obeys them, so the hello's list
+    // of runners might become incomplete. Such a host is therefore refused (rule P30).
     if hello.follows != 0 && hello.follows < incarnation {
         return Err(Refusal::with_code(
             "later_incarnation",
@@ -113,7 +112,7 @@ pub fn hello_entry(host: HostId, gateway: NodeId, hello: v1::Hello, now: Millis)
 }
 
 /// Interprets the state machine's reply to the entry from [`hello_entry`]. `state` is the replicated state after that entry was
-/// applied. Returns the host epoch, and the keys that identify which of the hello's runner reports are now committed.
+/// applied. Returns the host epoch, and one [`ObservedKey`] for each runner report in the hello that is now committed.
 ///
 /// # Errors
 /// Returns the refusal to send to the agent if the host was not accepted.
@@ -124,8 +123,7 @@ pub fn interpret_hello_reply(
 ) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
     match reply {
         Reply::Connected { host_epoch, acknowledged } => Ok((host_epoch, acknowledged)),
-        // `CoveredAlive` means that the hello lists a running runner that a fence has declared dead.
-        Reply::Rejected(rejected) if rejected.code == Code::CoveredAlive => {
+        Reply::Rejected(rejected) if rejected.code == Code::FencedRunnerAlive => {
             Err(Refusal::Fenced(rejected.message, fenced_refusal(state, host).covered))
         }
         Reply::Rejected(rejected) => Err(to_refusal(rejected)),

@@ -30,7 +30,7 @@ pub(crate) enum CloseReason {
     /// majority's state (rule P24).
     Quarantined,
     /// An agent's report about the commands on its host could not be committed through Raft. Closing the link makes the agent
-    /// reconnect and report on all of them again.
+    /// reconnect and report on all its commands again.
     ReportFailed,
 }
 
@@ -176,8 +176,8 @@ impl Hub {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).get(&host).cloned()
     }
 
-    /// As [`Self::get`], but returns `None` if the cluster has recorded a newer connection of the host. The
-    /// agent has then moved to another node, although its old connection may look open until the idle timeout.
+    /// As [`Self::get`], but returns `None` if the cluster has recorded a newer connection of the host. The agent has then moved
+    /// to another node. Its old connection to this node may still look open until QUIC's idle timeout closes it.
     pub(crate) fn get_current(&self, host: &HostRecord) -> Option<LinkHandle> {
         self.get(host.id).filter(|link| link.connection_number() >= host.connection)
     }

@@ -1,11 +1,11 @@
 //! Commits the reports of host agents, and acknowledges them. A *host agent* ("agent" below) is the daemon on a host, and a
-//! *runner* is a command that it runs for the cluster. A report is a list of *observations*, each of which gives the state of one
-//! runner. A report is proposed to Raft at once, unless a proposal is in flight. Reports that arrive during that time are batched
-//! into the next proposal.
+//! *runner* is a program that it runs for the cluster. A report is a list of *observations*, each of which gives the state of one
+//! runner. If no proposal is in flight, a report is proposed to Raft at once. Otherwise it waits, and the waiting reports are
+//! batched into the next proposal.
 //!
-//! A *link* is one agent's connection to this node. Each report names its *host epoch*, the id of the host's current period in
-//! the cluster. That period ends when the host is declared dead, for example. The state machine refuses reports from an earlier
-//! period.
+//! A *link* is one agent's connection to this node. A *host epoch* is a period during which the cluster counts a host as present.
+//! It ends, for example, when the host reboots or is declared dead. Each report names its host epoch, and the state machine
+//! refuses the report if that host epoch has ended.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -158,8 +158,8 @@ impl Ingest {
         }
     }
 
-    /// Retries for as long as the cluster has no quorum (rule P17). Giving up would close the links. The links also carry the
-    /// input and output of the runners' terminals, which users can keep using without a quorum.
+    /// Retries for as long as the cluster has no quorum (rule P17). Giving up would close the links, and so cut users off from
+    /// the runners' terminals. Terminal input and output travel over the same links, and need no quorum.
     async fn propose_with_retries(&self, proposal: Entry) -> Result<Applied, ProposeError> {
         let mut has_warned = false;
         loop {

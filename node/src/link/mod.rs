@@ -1,9 +1,9 @@
-//! The node's side of the QUIC connections to host agents. A host agent is the daemon on each host that runs commands (*runners*)
+//! The node's side of the QUIC connections to host agents. A host agent is the daemon on each host that runs programs (*runners*)
 //! for the cluster. A *link* is one agent's established connection, and the `hub` is the table of links.
 //!
-//! Over a link, the node tells the agent which runners to run (`Desired`), and receives reports about those runners. It also
-//! receives *lease renewals*, the periodic messages by which a host shows that it is alive. Finally, it opens streams to the
-//! agent for people who view a runner's terminal or logs.
+//! Over a link, the node tells the agent which runners to run (`Desired`), and receives reports about those runners. The node
+//! also receives *lease renewals*, the periodic messages by which a host shows that it is alive. When a person views a runner's
+//! terminal or logs, the node opens a stream to the agent.
 //!
 //! In the diagram, lower-case names are modules and capitalised names are messages. `control` reads the agent's messages.
 //! `ingest` proposes the agent's reports to Raft and then acknowledges them with `ObservedAck`. A `Grant` answers a lease

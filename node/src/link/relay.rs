@@ -49,8 +49,8 @@ impl From<FrameError> for RelayError {
 pub(crate) enum Replies {
     /// Replies that come directly from an agent that is connected to this node.
     Direct(FrameReader<quinn::RecvStream>),
-    /// Replies that come through the host's gateway. `_channel` is held because the number of its `Arc` clones tells how many
-    /// streams use that gRPC connection.
+    /// Replies that come through the host's gateway. `_channel` is the gRPC connection to the gateway. This node counts the
+    /// streams on that connection by the `Arc`'s reference count, so each stream must hold a clone.
     ViaGateway {
         responses: Streaming<HostStreamResponse>,
         _channel: std::sync::Arc<tonic::transport::Channel>,
@@ -120,7 +120,7 @@ impl Requests {
 
     /// Tells the host that the viewer will send no more input.
     pub(crate) fn finish(self) {
-        // `finish` fails only if the stream is already closed, which is fine. A stream through a gateway needs no call:
+        // `stream.finish` fails only if the stream is already closed, which is fine. A stream through a gateway needs no call:
         // dropping `self` closes the `mpsc` channel, which signals the end.
         if let Self::Direct(mut stream) = self {
             stream.finish().ok();

@@ -18,8 +18,8 @@ const SIGNATURE_BYTES: usize = 32;
 /// Connection ids are random, and long enough that no two connections of a node share one.
 const CONNECTION_ID_BYTES: usize = 8;
 
-/// The shortest time between two resets. It is low because a restarted node must reset thousands of agents,
-/// and each reset is one small datagram.
+/// The shortest time between two resets. It is low because a restarted node must reset the connections of thousands of host
+/// agents. A high rate is cheap, since each reset is one small datagram.
 const RESET_INTERVAL_MIN: Duration = Duration::from_micros(200);
 
 /// Builds the endpoint's configuration. `secret` must be known only to this node and stay the same across

@@ -38,8 +38,8 @@ pub(crate) enum AdmissionPolicy {
     /// Like `Certified`, but a peer without a certificate or without HTTP/2 is passed to the web server, which
     /// offers no gRPC.
     CertifiedOrWeb(Web),
-    /// Any peer, for the port on which joining nodes, hosts and users get their first certificate. `rate_limiter` limits the rate
-    /// of new connections, and `lifetime` limits how long each stays open.
+    /// Any peer. This is the policy of the *join port*, on which new nodes, hosts and users get their first certificate.
+    /// `rate_limiter` limits the rate of new connections, and `lifetime` limits how long each stays open.
     Unauthenticated { lifetime: Duration, rate_limiter: Arc<Mutex<JoinRateLimiter>> },
 }
 

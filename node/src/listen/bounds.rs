@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 /// A TLS handshake takes two round trips; five seconds allow for a slow network and a busy machine.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of handshakes in progress in one pool. Each port has two pools: one for the networks from which a peer
-/// has recently authenticated, and one for all other networks. A handshake takes 12 to 40 KiB, so both pools together take at
-/// most 80 MiB.
+/// The maximum number of handshakes in progress. Each port applies this limit twice: to the networks from which a peer has
+/// recently authenticated, and separately to all other networks. A handshake takes 12 to 40 KiB of memory, so a port's handshakes
+/// take at most 80 MiB.
 pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
 /// The allowed rate of joins from all addresses together. At this rate, a thousand hosts join in twenty seconds.

@@ -19,8 +19,8 @@ use crate::program::exit::{Code, Failure};
 const BACKLOG: u32 = 1024;
 
 /// The size of a UDP socket's buffers. Each machine that runs commands for the cluster has a daemon, the *host agent*, which
-/// connects to a node over QUIC. With the default of about 208 KiB, datagrams are dropped when thousands of them reconnect at
-/// once.
+/// connects to a node over QUIC. The kernel's default buffer of about 208 KiB drops datagrams when thousands of host agents
+/// reconnect at once.
 const UDP_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// How long a starting node waits for its address to become available. DNS, DHCP or a VPN might become ready only after the node
@@ -143,8 +143,8 @@ async fn find_local_address(host: &str) -> Result<IpAddr, Failure> {
         .map_err(|error| address_failure(format!("cannot resolve the address {host:?}: {error}")))?
         .collect();
     candidates.sort_by_key(|address| address.ip().is_loopback());
-    // Binding port 0 shows whether this machine has the address. Any other error is ignored here: it shows up again when
-    // the real ports are bound.
+    // Binding port 0 fails with `AddrNotAvailable` if this machine does not have the address. Any other error is ignored here: it
+    // shows up again when the real ports are bound.
     let is_absent = |address: &&SocketAddr| {
         UdpSocket::bind(address).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
     };

@@ -2,8 +2,8 @@
 //! connection holds a *slot*. A *network* is one IPv4 address or one IPv6 /64 prefix.
 //!
 //! A new connection is never refused. If all slots are taken, the limiter picks the network that holds the most slots, and evicts
-//! the connection of that network that has been idle longest. A network is *known* if a peer has recently authenticated from it.
-//! Known networks have a separate pool of slots, so a flood from elsewhere cannot evict their connections.
+//! that network's longest-idle connection. A network is *known* if a peer has recently authenticated from it. Known networks have
+//! a separate pool of slots, so a flood from elsewhere cannot evict their connections.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::listen::bounds::network_of;
 
-/// The capacity of [`KnownNetworks::recent`]. Together with `earlier`, up to twice as many known networks are remembered.
+/// The capacity of [`KnownNetworks::recent`]. `earlier` holds as many again, so up to twice this many networks are remembered.
 const RECENT_NETWORKS_MAX: usize = 2048;
 
 /// The pre-auth slots of one port.

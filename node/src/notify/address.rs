@@ -56,8 +56,8 @@ pub(super) fn refuse_forbidden_ip(host: &Host) -> Result<(), AddressError> {
     }
 }
 
-/// Resolves a host name to its permitted addresses. Callers connect to exactly these addresses and do not resolve the name again.
-/// Otherwise the DNS record could be changed to a forbidden address after the check.
+/// Resolves a host name to its permitted addresses. The DNS record could be changed to a forbidden address after this check, so
+/// callers must connect to exactly these addresses, and must not resolve the name again.
 pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, AddressError> {
     let resolved = tokio::net::lookup_host((host, port)).await.map_err(|_| AddressError::Unresolved)?;
     keep_permitted(resolved.collect())

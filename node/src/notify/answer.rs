@@ -71,14 +71,15 @@ impl VerifiedTicket {
     }
 
     pub(super) fn has_expired(&self, raft: &Handle) -> bool {
-        // The node gives `raft` a clock at startup (`health::clock`). That clock shows the node's wall clock time, or the median
-        // of the Raft voters' clocks if the wall clock is far off. Until then, the plain wall clock (`id::now`) is used.
+        // `leader_time_or` reads a corrected clock (`health::clock`). It shows the node's wall clock time, or the median of the
+        // Raft voters' clocks if the wall clock is far off. The node installs the corrected clock at startup. Until it has done so,
+        // the plain wall clock (`id::now`) is used.
         raft.leader_time_or(id::now()) >= self.ticket.expires
     }
 
     /// Returns the label of the question's choice number `number`, counted from 1. The command `AnswerQuestion` accepts a
-    /// label or a number, but looks for a matching label first. If the labels are "2" and "4", then "2" selects the first choice
-    /// and not the second. So the command is always given the label.
+    /// label or a number, but looks for a matching label first. A number can therefore select the wrong choice: if the labels are
+    /// "2" and "4", then "2" selects the first choice and not the second. So the command is always given the label.
     pub(super) fn choice_label(&self, raft: &Handle, number: u8) -> Option<String> {
         let index = usize::from(number).checked_sub(1)?;
         raft.read(|state| state.question(&self.ticket.question)?.asked.choices.get(index).cloned())
@@ -124,8 +125,8 @@ impl VerifiedTicket {
                 actor: Actor::User(self.channel.owner.clone()),
                 request_id,
                 at: id::now(),
-                // This field restricts a command that the leader decided on to the Raft term of that decision. A person's answer
-                // is valid in any term.
+                // `term` is set only for the leader's own decisions, which are valid only in the Raft term in which they were made.
+                // A person's answer is valid in any term.
                 term: None,
                 command,
             };

@@ -1,8 +1,8 @@
 //! Classifies events for notifications, and selects those that a channel should report. A channel is one person's destination for
 //! notifications, with preferences that name event types or the groups in [`Group`]. Nothing here does I/O.
 //!
-//! A *session* is a conversation with a coding agent. A *runner* is a command that the cluster runs, such as a session's coding
-//! agent, and an *epoch* is one start of a runner. A *question* is something that a session asks a person, such as permission to
+//! A *session* is a conversation with a coding agent. A *runner* is a program that the cluster runs, such as a session's coding
+//! agent, and an *epoch* is one run of a runner. A *question* is something that a session asks a person, such as permission to
 //! run a command. It waits in the inbox (the list of open questions), unless a *policy* (an automatic rule) answers it.
 
 use std::cell::OnceCell;
@@ -18,8 +18,8 @@ use stratavore_model::{
 use super::outbox::QueuedEvent;
 use crate::history::pattern;
 
-/// How long to wait for the second of two related reports from a host. A report that a session is waiting can be followed by the
-/// session's question. A report that a session has failed can be followed by the end of its runner.
+/// A host can report one incident twice: first that a session is waiting and then its question, or first that a session has
+/// failed and then that its runner has ended. To avoid two notifications, the first report is held back for this long.
 const REPORT_DELAY_MS: u64 = 3000;
 
 /// The event groups that people are notified of by default.
@@ -61,7 +61,8 @@ pub(super) fn describe_failure(state: &State, event: &RecordedEvent) -> Option<S
         "oom" => Some("it ran out of memory".into()),
         "exited" => {
             let runner = state.runner(event.runner?)?;
-            // The event is about either the runner's latest epoch or an earlier epoch.
+            // The event has no exit code, so look it up in the runner. The event's epoch can be the runner's latest or an earlier
+            // one.
             let earlier_start = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
             let latest_exit = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
             let code = latest_exit.or_else(|| earlier_start.map(|start| &start.exit))?.code?;
@@ -202,8 +203,8 @@ fn is_reported_by_runner_end(state: &State, event: &RecordedEvent) -> bool {
     })
 }
 
-/// Whether the session waits at a dialog that shows only in its terminal, such as a login prompt. If it waits for a question in
-/// the inbox instead, that question causes its own notification.
+/// Whether the session waits at a dialog that shows only in its terminal, such as a login prompt. A session that waits for the
+/// answer to an inbox question does not count, because the question causes its own notification.
 fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
     let Some(runner) = event.runner.and_then(|id| state.runner(id)) else { return false };
     let explains_wait = |question: &QuestionRecord| {
@@ -237,14 +238,15 @@ impl Person {
         self.roles.has(UserRole::Developer, project)
     }
 
-    fn reports_project(&self, preferences: &Preferences, project: Option<&ProjectName>) -> bool {
+    /// Whether this person may view the project, and the preferences do not filter it out.
+    fn follows_project(&self, preferences: &Preferences, project: Option<&ProjectName>) -> bool {
         self.may_view(project)
             && (preferences.projects.is_empty()
                 || project.is_none_or(|name| preferences.projects.contains(name)))
     }
 
     /// Whether a channel with these preferences reports a question from a session that `started_by` launched in `project`.
-    pub(super) fn reports_question(
+    pub(super) fn wants_to_hear_of(
         &self,
         preferences: &Preferences,
         project: &ProjectName,
@@ -252,7 +254,7 @@ impl Person {
     ) -> bool {
         // With `everybody`, the channel also reports on sessions that other people have launched.
         (preferences.everybody || *started_by == self.actor)
-            && self.reports_project(preferences, Some(project))
+            && self.follows_project(preferences, Some(project))
     }
 
     /// Selects the events that a channel with these preferences reports.
@@ -271,7 +273,7 @@ impl Person {
                 && (group.is_some_and(|group| preferences.events.iter().any(|entry| entry == group.name()))
                     || (!type_patterns.is_empty() && pattern::matches_any(event, &type_patterns)))
                 && *priority >= preferences.min_priority
-                && self.reports_project(preferences, event.project.as_ref())
+                && self.follows_project(preferences, event.project.as_ref())
         };
         let to_queued = |ClassifiedEvent { event, priority, .. }: &ClassifiedEvent| QueuedEvent {
             event: event.id,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use stratavore_model::channel::{ChannelRecord, Cursor, Priority};
-use stratavore_model::command::NoteDelivery;
+use stratavore_model::command::RecordDelivery;
 use stratavore_model::{Actor, Command, EventId, Millis, ProjectName, RecordedEvent, State};
 use stratavore_raft::{EVENTS_READ_MAX, EventError};
 use tokio::task::{AbortHandle, JoinSet};
@@ -198,17 +198,19 @@ impl DeliveryLoop {
         for channel in self.channels.values_mut() {
             let (preferences, owner) = (&channel.record.preferences, &channel.owner);
             let reported = questions.iter().filter(|question| {
-                owner.reports_question(preferences, &question.project, &question.started_by)
+                owner.wants_to_hear_of(preferences, &question.project, &question.started_by)
             });
             channel.open_questions =
                 reported.map(|question| (question.asked_at, question.id.clone())).collect();
         }
     }
 
-    /// Reads the next page of events for every channel, and queues the events that the channel reports. A channel's *read
-    /// position* is the last event that was read for it, and can be ahead of its cursor. A channel whose queue is full has none
-    /// and is skipped. Channels at the same position, which is the usual case, share one read. Returns whether more events
-    /// remain.
+    /// Reads the next page of events for every channel, and queues the events that the channel reports. Returns whether more
+    /// events remain.
+    ///
+    /// A channel's *read position* is the last event that was read for it, and can be ahead of its cursor. Channels usually have
+    /// the same position, and then share one read. While a channel's queue is full, `read_position` returns `None`, so the
+    /// channel is skipped.
     fn read_events(&mut self) -> bool {
         let positions: BTreeSet<_> =
             self.channels.values().filter_map(|channel| channel.outbox.read_position()).collect();
@@ -292,9 +294,9 @@ impl DeliveryLoop {
         }
     }
 
-    /// Moves the cursor of each channel that has nothing to send into the newest segment of the event log. The log deletes old
-    /// events one segment at a time, and keeps every segment that a cursor has not passed. A channel with nothing to send would
-    /// otherwise prevent the deletion.
+    /// Advances the cursors of *idle* channels, which have nothing to send. The event log deletes old events one segment at a
+    /// time, but keeps every segment that some cursor has not passed. An idle channel would thus prevent the deletion, so its
+    /// cursor is moved into the newest segment.
     async fn advance_idle_cursors(&mut self) {
         let Some(newest_segment_start) =
             self.term.raft.read(|state| state.segments().next_back().map(|segment| segment.first))
@@ -346,7 +348,7 @@ fn progress_command(
     has_just_delivered: bool,
     failure: &str,
 ) -> Command {
-    Command::NoteDelivery(NoteDelivery {
+    Command::RecordDelivery(RecordDelivery {
         channel: record.id.clone(),
         done: delivered_until,
         sending: sending_until,
@@ -373,8 +375,7 @@ impl Attempt {
             self.term.raft.read(|state| state.channel(&record.id).map(|record| record.progress.clone()));
         let progress = progress.unwrap_or_default();
         let last_failure = progress.failure.map(|failure| failure.why).unwrap_or_default();
-        // Before sending, commit the cursor up to which the message reports events, so that a new leader knows which message was
-        // in flight.
+        // Commit `sending_until` before sending, so that a new leader knows which events the message in flight covers.
         if progress.sending != Some(sending_until) {
             self.commit(progress_command(
                 record,
@@ -389,8 +390,8 @@ impl Attempt {
         if let Some(message) = &message
             && let Err(error) = self.notifier.send(&record.destination, message).await
         {
-            // An unchanged reason is not committed again, so a service that is down for a day adds only one entry to the
-            // Raft log.
+            // A failure is committed only if its reason differs from the last failure's. So a service that is down for a day adds
+            // only one entry to the Raft log.
             if error.reason != last_failure {
                 tracing::warn!(
                     owner = %record.owner,

@@ -17,9 +17,8 @@ use super::address::{self, AddressError};
 
 /// The time limit for sending one message, from connecting to the response.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
-/// The time limit between two reads of a response. The node also receives messages from some services, by keeping a response
-/// open. The limit must allow for their silences: the push service ntfy sends a keepalive only every 45 s, and Telegram sends
-/// nothing until the end of a long poll.
+/// How long a response can stay silent. To receive messages from a service, the node keeps a response open. Such a response has
+/// long pauses: the push service ntfy sends a keepalive only every 45 s, and Telegram sends nothing until the end of a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The reason why a call to a notification service failed.

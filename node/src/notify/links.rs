@@ -100,13 +100,14 @@ fn verify_link(api: &Api, ticket: &str) -> Result<VerifiedTicket, Page> {
 }
 
 /// Fetches the open question with the permissions of the person who was notified. Also returns the question's full text. The
-/// cluster stores only the beginning of a long text, so the full text is `None` if it cannot be fetched from the session's host.
+/// cluster stores only the beginning of a long text, and the rest must be fetched from the session's host. If that fetch fails,
+/// the full text is `None`.
 async fn fetch_question(
     api: &Api,
     verified: &VerifiedTicket,
 ) -> Result<(v1::Question, Option<String>), Page> {
-    // `spki` is normally the hash of the public key in the caller's TLS certificate. This caller has none, so it is a
-    // placeholder.
+    // `spki` is normally the hash of the public key in the caller's TLS certificate. This caller has no certificate, so the
+    // zeros are a placeholder.
     let caller = Peer { actor: Actor::User(verified.channel.owner.clone()), spki: [0; 32] };
     let authorized = api.authorize::<Operate>(&caller, "get_question").await?;
     let request = v1::GetQuestionRequest { question: verified.ticket.question.clone() };
@@ -145,7 +146,7 @@ async fn show_question(State(api): State<Arc<Api>>, Path(ticket): Path<String>) 
     }
     content.push_str("<form method=\"post\">");
     for (label, number) in question.choices.iter().zip(1_u8..) {
-        // A person must not approve a tool call or a plan that they cannot read in full, so offer only "deny" in that case.
+        // A person must not approve what they cannot read in full. So if a tool call or a plan is cut short, offer only "deny".
         if full_text.is_some() || question.kind == OPTIONS || label == DENY {
             write!(content, "<button name=\"choice\" value=\"{number}\">{}</button>", escape_html(label))
                 .ok();
@@ -192,7 +193,8 @@ async fn submit_answer(
         None if form.text.trim().is_empty() => return Err(bad_answer()),
         None => String::new(),
     };
-    // `answer` uses the id to recognise a repeated submission. Each POST counts as a new submission.
+    // `answer` needs an idempotency key, because chat services can deliver a button press twice. The form has no such key, so
+    // each POST gets a fresh one.
     let (submission_id, free_text) = (uuid::Uuid::new_v4().to_string(), form.text.replace("\r\n", "\n"));
     match Box::pin(verified.answer(&api.notifier, &api.raft, &submission_id, (&label, &free_text))).await {
         Ok(outcome) if outcome.is_answered() => {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use stratavore_model::channel::{ChannelRecord, Disclosure, Service};
-use stratavore_model::command::NoteListening;
+use stratavore_model::command::RecordListenerProgress;
 use stratavore_model::{Command, State, canonical};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -56,8 +56,7 @@ fn channels_by_connection(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
         }
     }
     let hash_and_ids = |channels: Vec<&ChannelRecord>| {
-        // `secret_key` signs a channel's buttons. It is hashed here because a channel gets a new `secret_key` when it is
-        // replaced.
+        // `secret_key` signs a channel's buttons. Replacing a channel gives it a new `secret_key`, and so changes the hash.
         let secret_keys: Vec<_> = channels.iter().map(|channel| &channel.secret_key).collect();
         (canonical::hash(&secret_keys), channels.iter().map(|channel| channel.id.clone()).collect())
     };
@@ -121,8 +120,8 @@ impl Listener {
         }
     }
 
-    /// Records in the replicated state whether a channel's answers can be received, and which answer was handled last. It does
-    /// nothing if there is nothing new. `last_answer_id` is the service's id of an answer that has just been handled. `failure`
+    /// Records in the replicated state whether a channel's answers can be received, and which answer was handled last. Does
+    /// nothing if neither has changed. `last_answer_id` is the service's id of an answer that has just been handled. `failure`
     /// says why receiving fails, and is empty if it works.
     ///
     /// A failed commit is ignored. At worst the answer is then received again, which does no harm.
@@ -132,9 +131,9 @@ impl Listener {
         if last_answer_id.is_some()
             || recorded_failure.map(|recorded| recorded.why).unwrap_or_default() != failure
         {
-            // `NoteListening` is the Raft command that stores both values in the channel's record.
-            let note = NoteListening { channel: channel.into(), last_answer_id, failure: failure.into() };
-            Box::pin(self.term.propose(Command::NoteListening(note))).await.ok();
+            let note =
+                RecordListenerProgress { channel: channel.into(), last_answer_id, failure: failure.into() };
+            Box::pin(self.term.propose(Command::RecordListenerProgress(note))).await.ok();
         }
     }
 }

@@ -5,7 +5,7 @@
 //! A *channel* is a person's destination for notifications. A [`Disclosure`] level limits what a message reveals: `Nothing` gives
 //! only the kind of event, `Names` adds names, and `Full` adds the text.
 //!
-//! A *runner* is a command that the cluster runs, and a *session* is a conversation with a coding agent in a runner. A *question*
+//! A *runner* is a program that the cluster runs, and a *session* is a conversation with a coding agent in a runner. A *question*
 //! is what a coding agent asks a person: to allow a tool, to approve a plan, or to choose one of several options.
 
 use serde_json::{Value, json};
@@ -123,7 +123,7 @@ pub(super) struct Composer<'a> {
 }
 
 impl Composer<'_> {
-    /// Composes the message for a batch, which lists the events or the reminders of open questions that are sent together.
+    /// Composes one message for a whole batch. A batch lists either event ids, or open questions that need a reminder.
     /// `events` holds the batch's events, with `None` for each one that has already been trimmed (deleted) from the event log.
     /// Returns `None` if the recipient is no longer allowed to see any of the content.
     pub(super) fn compose(&self, batch: &Batch, events: &[Option<RecordedEvent>]) -> Option<Message> {
@@ -144,13 +144,13 @@ impl Composer<'_> {
             .chain(reminders)
             .collect();
         let message = if parts.len() > 1 { join_messages(parts) } else { parts.pop()? };
-        // `batch.end` is the position in the channel's events and reminders at which this batch ends. It differs for each batch,
-        // so it identifies the message.
+        // `batch.end` says how far delivery on this channel will have come once this batch is sent. It differs for each batch, so
+        // it identifies the message.
         Some(Message { id: message_id(self.channel, &batch.end), ..message })
     }
 
-    /// How much a message about `project` is allowed to reveal: the lesser of the channel's setting and what its owner's role
-    /// permits. Only a person with the developer role is allowed to read a session's text and to answer its questions.
+    /// How much a message about `project` is allowed to reveal: the level that is set for the channel, lowered if the
+    /// recipient's role requires it. Only a person with the developer role may read a session's text and answer its questions.
     fn disclosure(&self, project: Option<&ProjectName>) -> Disclosure {
         let allowed = if self.person.is_developer(project) { Disclosure::Full } else { Disclosure::Names };
         let requested = self.channel.preferences.text;
@@ -299,8 +299,8 @@ impl Composer<'_> {
         message
     }
 
-    /// Signs a ticket for `question`. A button's ticket has the number of a `choice`; a link's ticket has none. Returns `None` if
-    /// the channel has buttons and links turned off.
+    /// Signs a ticket for `question`. For a button, `choice` is the number of the answer that the button gives. For a link, it
+    /// is `None`. Returns `None` if the channel has buttons and links turned off.
     fn sign_ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
         // `buttons_ms` is how long buttons and links stay valid. 0 turns them off.
         let lifetime_ms = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;

@@ -18,7 +18,7 @@ type CountsByServiceAndOutcome = BTreeMap<(Service, &'static str), u64>;
 struct Counts {
     /// Attempts to send a message.
     attempts: CountsByServiceAndOutcome,
-    /// Answers that people have sent through a message service, to questions from coding agents.
+    /// People's answers to questions from coding agents. Only answers sent through a message service are counted.
     answers: CountsByServiceAndOutcome,
     /// The number of the cluster's events for which a notification has yet to be sent.
     waiting_events: u64,

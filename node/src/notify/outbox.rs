@@ -3,8 +3,8 @@
 //! respects quiet hours, and backs off after failures. It also adds reminders of *open questions*, which coding agents have asked
 //! and nobody has answered yet. It does no I/O and reads no clock.
 //!
-//! A [`Cursor`] says how far delivery has come, and has two parts. `event` is the newest event that it covers. `reminded` is a
-//! time: questions that were asked up to then need no further reminder.
+//! A [`Cursor`] says how far delivery has come, and has two fields. `event` is the newest event that needs no further sending.
+//! `reminded` is a time: questions that were asked up to then need no further reminder.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,7 +17,7 @@ const QUEUED_MAX: usize = 10_000;
 /// If at most this many open questions are queued, each gets its own message, with buttons for answering. If there are more, they
 /// are joined like other events.
 const SEPARATE_QUESTIONS_MAX: usize = 10;
-/// After [`BURST_MAX`] messages in a row, one is sent per period, and events that arrive meanwhile are joined.
+/// After [`BURST_MAX`] messages in a row, only one message is sent per period. Events that arrive meanwhile are joined.
 const RATE_LIMIT_PERIOD: Duration = Duration::from_secs(5);
 /// The most messages that can be sent in a row before the rate limit applies.
 const BURST_MAX: u32 = 5;
@@ -55,7 +55,8 @@ pub(super) struct SendContext<'a> {
     pub(super) events_per_message_max: usize,
     /// How long a delivered question stays open before its reminder is sent. 0 turns reminders off.
     pub(super) remind_after_ms: u64,
-    /// The time of asking and the id of each open question that this channel reports; oldest first.
+    /// The open questions that this channel reports, oldest first. Each pair holds the time when the question was asked, and its
+    /// id.
     pub(super) open_questions: &'a [(Millis, String)],
 }
 
@@ -137,7 +138,8 @@ impl Outbox {
         if context.elapsed < self.retry_at {
             return None;
         }
-        // If `sending_until` comes from the stored progress, the message waits until all of its events have been read again.
+        // A new Raft leader can inherit `sending_until` from the stored progress, but starts with an empty queue. The filter
+        // delays that unfinished message until all of its events have been read from the event log again.
         let end = self
             .sending_until
             .or_else(|| self.next_batch_end(context))
@@ -163,7 +165,8 @@ impl Outbox {
 
     /// Chooses the [`Batch::end`] of the next message, or returns `None` if no message is due.
     fn next_batch_end(&self, context: &SendContext<'_>) -> Option<Cursor> {
-        // Each delivery moves `burst_restored_at` one period later, so this is true when the burst is used up.
+        // Each delivery moves `burst_restored_at` one period later. Once it is more than `BURST_MAX - 1` periods away, the burst
+        // is used up.
         let is_rate_limited =
             self.burst_restored_at.saturating_sub(context.elapsed) > RATE_LIMIT_PERIOD * (BURST_MAX - 1);
         if self.queue.is_empty() {
@@ -195,8 +198,9 @@ impl Outbox {
         Some(Cursor { event: last.event, ..self.delivered_until })
     }
 
-    /// Returns the value that the cursor's `reminded` will have after the next reminder, or `None` if no reminder is due. A
-    /// message is about one question, unless more than [`SEPARATE_QUESTIONS_MAX`] are due for a reminder.
+    /// Returns the value that the cursor's `reminded` will have after the next reminder, or `None` if no reminder is due. Each
+    /// question gets its own reminder message, unless more than [`SEPARATE_QUESTIONS_MAX`] reminders are due. Then they are
+    /// joined.
     fn next_reminded_time(&self, context: &SendContext<'_>) -> Option<Millis> {
         let is_due = |(asked_at, id): &&(Millis, String)| {
             let delivered_at = self.delivered_at.get(id).unwrap_or(asked_at);

@@ -54,7 +54,7 @@ impl Settings {
         // The ntfy service publishes to a named topic. Without an access token, anyone who guesses the name can read the topic.
         if service == Service::Ntfy && ntfy::is_guessable(&destination) {
             preferences.buttons_ms = 0;
-            // `text` says how much a notification is allowed to reveal. Lower it only if the request did not set it.
+            // The setting `text` says how much a notification is allowed to reveal. Restrict it only if the request did not set it.
             if request.text.is_empty() {
                 preferences.text = Disclosure::Names;
             }
@@ -69,8 +69,8 @@ impl Settings {
         if service == Service::Webhook {
             preferences.buttons_ms = 0;
         }
-        // Slack and e-mail notifications never have buttons. The others have buttons only if they show the question's text, which
-        // requires `Disclosure::Full`. Without buttons, the person needs a link to answer.
+        // Slack and e-mail notifications never have buttons. Notifications through ntfy and Telegram have buttons only if they
+        // show the question's text, which requires `Disclosure::Full`. Without buttons, the person needs a link to answer.
         let needs_links =
             matches!(service, Service::Slack | Service::Email) || preferences.text != Disclosure::Full;
         if preferences.buttons_ms != 0 && needs_links && !has_web_url {

@@ -1,5 +1,5 @@
-//! Escapes and shortens untrusted text for notifications. *Hidden* characters, which would move a cursor, be invisible or reverse
-//! the text direction, are replaced by visible escapes such as `\u{1b}`.
+//! Escapes and shortens untrusted text for notifications. *Hidden* characters are those that move a cursor, are invisible or
+//! reverse the text direction. They are replaced by visible escapes such as `\u{1b}`.
 
 use std::fmt::Write;
 

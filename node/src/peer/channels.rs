@@ -80,9 +80,9 @@ impl Channels {
         Ok(channel)
     }
 
-    /// Returns a channel with capacity for one more long-lived stream. The caller must keep the `Arc` for as
-    /// long as the stream is open. The streams are counted because, on a connection at its stream limit, a new call
-    /// would wait until another ended, which may take days.
+    /// Returns a channel with capacity for one more long-lived stream. A connection allows only a limited number of streams. At
+    /// that limit, a new call would wait until a stream ends, which may take days. The streams are therefore counted, by the
+    /// `Arc`'s reference count. The caller must keep the `Arc` for as long as its stream is open.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::channel`].

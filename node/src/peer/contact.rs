@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::link::hub::Hub;
 
-/// How often the contact is checked. A node counts as out of contact after three election timeouts, so this interval adds little
-/// delay.
+/// How often the contact is checked. This is short compared with the three election timeouts after which a node counts as out of
+/// contact.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The task that watches the contact with the leader.

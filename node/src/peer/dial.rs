@@ -53,13 +53,12 @@ pub(crate) struct Dialer {
 struct DialResults {
     /// The nodes whose latest dial has not succeeded.
     unreached_nodes: BTreeSet<NodeId>,
-    /// The address at which this node last saw each peer: either the peer has announced the address, or it has answered there. It
-    /// can differ from the peer's address in the replicated state.
+    /// The address at which this node last saw each peer: the peer either announced that address or answered there. The
+    /// address can differ from the peer's address in the replicated state.
     last_seen_addresses: BTreeMap<NodeId, String>,
 }
 
 impl Dialer {
-    /// When a peer reports that this node was removed from the cluster, that is recorded in `removal_reports`.
     pub(crate) fn new(
         credentials: watch::Receiver<Arc<Credentials>>,
         registry: Arc<Registry>,
@@ -190,9 +189,9 @@ async fn connect_tls(
     Ok((stream, peer))
 }
 
-/// Opens a gRPC channel to `node` with a single connection. This is for use before this node has started Raft, when it has no
-/// registry to check the peer's key against. If the peer answers that this node was removed, that is recorded in
-/// `removal_reports`.
+/// Opens a gRPC channel to `node` with a single connection. Use it before the local node has started Raft: until then there is no
+/// registry to check the peer's key against. If the peer answers that the local node was removed from the cluster, the answer is
+/// recorded in `removal_reports`.
 ///
 /// # Errors
 /// Fails if `node` does not answer at `address`.
@@ -305,6 +304,7 @@ impl AsyncWrite for PeerStream {
 mod tests {
     use super::*;
 
+    /// The prefix `p21` refers to rule P21 (cluster membership) in docs/protocol.md.
     #[test]
     fn p21_a_node_is_dialled_at_its_newer_addresses_before_the_one_raft_has() {
         let some = |candidate: &str| Some(candidate.to_owned());

@@ -1,9 +1,10 @@
 //! Finds nodes that have moved to a new address and have not been able to announce it (rule P21 in docs/protocol.md).
 //!
 //! Each node's address is registered in the replicated state. If nodes swap addresses, or all get new addresses, they cannot
-//! reach each other at the registered addresses, and so cannot commit the change either. Therefore, while a peer is unreachable,
-//! this node probes the other addresses that it knows, and identifies the node that answers by its certificate. An address found
-//! this way is used only for Raft connections. Once Raft works again, the moved node registers its new addresses itself.
+//! reach each other at the registered addresses, and so cannot commit the new addresses either. Therefore, while a peer is
+//! unreachable, this node probes the other addresses that it knows. If a node answers, its certificate shows which node it is. An
+//! address found this way is used only for Raft connections. Once Raft works again, the moved node registers its new addresses
+//! itself.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -6,7 +6,7 @@
 //! - Raft traffic goes to the peer's Raft port. `dial` opens the connection with mutual TLS, and checks that the peer is the
 //!   intended node. `discovery` searches for nodes whose address has changed.
 //! - A gateway forwards the heartbeats of its host agents, called *renewals*, to the leader (`renewals`).
-//! - A node that is not a host's gateway reaches the terminals on that host through the gateway (`terminal`).
+//! - To reach a terminal on a host, the other nodes go through that host's gateway (`terminal`).
 //!
 //! Renewals and terminal streams go to the peer's API port. `channels` keeps those connections, and `service` answers the calls.
 

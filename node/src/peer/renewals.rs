@@ -3,7 +3,8 @@
 //! time for which the cluster considers the host alive. A *link* is an agent's connection to this node.
 //!
 //! If this node is the leader, renewals go straight to a local queue. Otherwise a task called the *relay* sends them to the
-//! leader over a gRPC stream. The relay gives each renewal a number, its *ticket*, which it uses to match the answer to the link.
+//! leader over a gRPC stream. The relay gives each renewal a number, the *ticket*. The leader's answer repeats the ticket, so
+//! the relay knows which link must get the answer.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -40,8 +41,8 @@ const MESSAGE_PAUSE: Duration = Duration::from_millis(50);
 /// answers one message before the next is ready.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
 
-/// The maximum number of forwarded renewals that await an answer. It is exceeded only if the leader does not answer. The oldest
-/// renewals are then forgotten.
+/// The maximum number of forwarded renewals that await an answer. This limit is reached only if the leader does not answer. The
+/// relay then forgets the oldest renewals.
 const UNANSWERED_MAX: usize = 2 * crate::link::LINKS_MAX;
 
 /// The pause between two attempts to open a stream.

@@ -110,8 +110,8 @@ impl PeerService for PeerServiceImpl {
             announced_addresses.ok_or_else(|| Status::invalid_argument("node"))?;
         // A node listens separately for API clients (`grpc`), host agents (`quic`), other nodes (`raft`) and newcomers (`join`).
         let addresses = NodeAddresses { grpc, quic, raft, join };
-        // Let Raft use the new address at once, before the address is committed. This node might be the only one that the caller
-        // has reached, and a commit might be impossible until Raft can connect to the caller.
+        // Let Raft use the new address at once, before the address is committed. The commit might be impossible until Raft can
+        // connect to the caller, and this node might be the only one that has heard of the new address.
         self.dialer.set_last_seen_address(*node, addresses.raft.clone());
         let announcement = SetNodeAddress { node: *node, addresses, version, max_version };
         if !announce::is_recorded(&self.raft, &announcement) {
@@ -168,8 +168,8 @@ impl PeerServiceImpl {
 
     /// Opens the requested stream to a host agent that is connected to this node.
     async fn open_host_stream(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
-        // A node must not open terminals if its state might be wrong (it is *quarantined*) or outdated (it is not *fresh*). It
-        // then cannot tell which users still have access (rule P17 in docs/protocol.md).
+        // A *quarantined* node's state might be wrong, and the state of a node that is not *fresh* might be outdated. Such a node
+        // cannot tell which users still have access, so it must not open terminals (rule P17 in docs/protocol.md).
         self.quarantine.check_can_serve().map_err(Status::unavailable)?;
         if !self.raft.is_fresh() {
             return Err(Status::unavailable("the host's gateway has lost touch with the cluster"));
@@ -185,7 +185,7 @@ impl PeerServiceImpl {
     }
 
     /// Checks that `actor`, who wants to use the terminal, is still a user of the cluster. The forwarding node has already
-    /// authenticated and authorised the user, so this only catches a user whose removal that node does not know of yet.
+    /// authenticated and authorised the user, but it might not know yet that the user has been removed.
     fn check_user(&self, actor: &str) -> Result<(), Status> {
         let is_current_user = match actor.parse() {
             Ok(Actor::User(name)) => {

@@ -1,5 +1,5 @@
 //! Lets any node open a stream to a host, for example to attach to a terminal or to read logs. Each host runs a host agent, which
-//! is connected to one node, called the host's *gateway*. If that is another node, the stream goes through that node.
+//! is connected to one node, called the host's *gateway*. If the gateway is not this node, the stream goes through the gateway.
 
 use stratavore_model::{Actor, HostId, HostRecord, NodeId};
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
@@ -31,8 +31,8 @@ impl HostRoute {
     /// Returns the route from node `this_node` to the host, and the sequence number of the host agent's current connection.
     /// Returns `None` if the host is not connected.
     ///
-    /// The gateway is taken from `host`, the record in the replicated state. Looking for a local connection would not be enough,
-    /// because an old connection can be dead and still look open until its idle timeout.
+    /// A host agent might have moved to another node while its old connection to this node still looks open, until the idle
+    /// timeout. So the gateway is taken from `host`, the record in the replicated state, and not from the local connections.
     ///
     /// `hub` holds the host agents' connections to this node, and `channels` holds this node's connections to other nodes.
     pub(crate) fn for_host(

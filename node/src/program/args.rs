@@ -147,8 +147,8 @@ pub enum Command {
         /// Host name or address that others reach this node at [default: that of the node that made the backup]
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Option<Advertise>,
-        /// The `removed-keys` file from an old node's data directory; it keeps out people, hosts and nodes removed since the
-        /// backup
+        /// The `removed-keys` file from an old node's data directory; with it, the people, hosts and nodes that were removed after
+        /// the backup stay locked out
         #[arg(long, value_name = "FILE")]
         removed_keys: Option<PathBuf>,
         /// Lowest incarnation to give the new cluster. The incarnation is a number that each `restore` or `recover` raises. Use

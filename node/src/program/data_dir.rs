@@ -76,9 +76,9 @@ impl NodeFile {
 
 /// Builds the error with which this node exits when it learns that it was removed from the cluster.
 ///
-/// If the removal is certain, this also writes [`REMOVED_MARKER`]. It is not certain for `LeftBehind`, where some nodes report
-/// the removal but this node cannot reach a quorum to confirm it. Those nodes might have been *recovered* without this node:
-/// forced to continue as a smaller cluster after they had lost their quorum.
+/// If the removal is certain, this also writes [`REMOVED_MARKER`]. With `LeftBehind`, the removal is uncertain: some nodes report
+/// it, but this node cannot reach a quorum to confirm it. The reporting nodes might have lost their quorum, and then been
+/// *recovered*: forced to continue as a smaller cluster, without this node.
 pub(crate) fn removal_failure(node: NodeId, source: &RemovalReason, dir: &DataDir) -> Failure {
     match source {
         RemovalReason::Removed(reason) => {
@@ -88,7 +88,7 @@ pub(crate) fn removal_failure(node: NodeId, source: &RemovalReason, dir: &DataDi
         RemovalReason::LeftBehind(reporting_nodes) => Failure::from_message(
             Code::Removed,
             format!(
-                "node {node} has no quorum: {} were recovered without it and report it as removed, and no other member answers",
+                "node {node} has no quorum: according to {}, the cluster was recovered without it, and no other member answers",
                 format_nodes(reporting_nodes)
             ),
             format!(
@@ -152,9 +152,10 @@ impl DataDir {
         ))
     }
 
-    /// Creates the directory if it is missing and locks it for `join`. After an interrupted join, the private key in `pki/` is
-    /// kept. The join token, the secret that admits this node, can register only one key, and the interrupted join might already
-    /// have registered this one.
+    /// Creates the directory if it is missing and locks it for `join`.
+    ///
+    /// A join token, the secret that admits this node, can register only one key with the cluster. An interrupted join might
+    /// already have registered the key in `pki/`, so that key is kept for the next attempt.
     ///
     /// # Errors
     /// As [`DataDir::create`].
@@ -167,7 +168,8 @@ impl DataDir {
         }
         let data_dir = Self::lock(path)?;
         data_dir.refuse_existing_node()?;
-        // An interrupted join might have created the databases without `node.json`. They are still empty.
+        // An interrupted join might have created the Raft databases before it could write `node.json`. The databases are still
+        // empty, so deleting them loses nothing.
         for name in ["raft-log", "state"] {
             match fs::remove_dir_all(path.join(name)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

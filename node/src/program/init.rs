@@ -114,7 +114,7 @@ impl KeyMaterial {
         Ok(InitCluster {
             cluster: self.cluster,
             nonce: self.nonce,
-            // Hosts, the machines that run the cluster's work, renew a lease to show that they are alive. This sets its timing.
+            // The timing of the leases that hosts (the machines that run the cluster's work) renew to show that they are alive.
             lease: config.lease.to_settings(),
             ca_cert_der: self.ca.certificate_der().to_vec(),
             ca_key_der: SecretBytes::new(self.ca.key_pkcs8_der().to_vec()),
@@ -124,7 +124,7 @@ impl KeyMaterial {
             node_version: env!("CARGO_PKG_VERSION").to_owned(),
             admin,
             admin_spki: self.admin.spki().0,
-            // The cluster version selects the features in force. A new cluster starts at the newest one that this node supports.
+            // The cluster version selects the features in force. A new cluster gets the newest version that this node supports.
             version: stratavore_model::NEWEST_CLUSTER_VERSION,
             node_max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
         })

@@ -1,6 +1,6 @@
 //! The safety check of `stratavored recover --lost-quorum`, the command that makes one node continue alone. The check asks the
-//! other nodes whether the quorum is really lost. This node might only be cut off, or have a damaged data directory. It must not
-//! then create a second cluster beside one that still works (rule P1 in docs/protocol.md).
+//! other nodes whether the quorum is really lost. The cluster might still work, while this node is merely cut off or has a
+//! damaged data directory. Continuing alone would then create a second cluster, which rule P1 in docs/protocol.md forbids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::peer::dial;
 use crate::program::data_dir::{self, DataDir, NodeFile};
 use crate::program::exit::{Code, Failure};
 
-/// How long to wait for another node's answer. It is long because a node that has no leader waits for one before it answers.
+/// How long to wait for another node's answer. The timeout is long because a node that has no leader waits for a leader before
+/// answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Another node's answer.
@@ -43,8 +44,8 @@ enum QuorumCheck {
     /// These voters are running, and together with this node they are enough for a quorum.
     QuorumPossible(BTreeSet<NodeId>),
     /// These nodes say that this node was removed. Such a claim can be wrong, because a node that was forced to continue alone
-    /// regards all others as removed. The claim is believed only if the voters that do not make it, including this node, are too
-    /// few for a quorum.
+    /// regards all others as removed. So the claim is believed only if no quorum can be formed without the nodes that make the
+    /// claim.
     Removed(BTreeSet<NodeId>),
 }
 
@@ -130,7 +131,8 @@ async fn query_status(credentials: &Credentials, node: NodeId, address: &str) ->
     // The connection records in `removal` whether the peer says that this node's key was removed.
     let removal = RemovalDetector::new();
     let query = async {
-        // The registry is a running node's list of the cluster's public keys. This node is not running, so it has none.
+        // A running node checks a peer's key against its *registry*, the list of the cluster's public keys. This node is not
+        // running, so it has no registry.
         let channel = dial::open_channel_without_registry(credentials, node, address, &removal).await.ok()?;
         let status = ClusterServiceClient::new(channel).get_status(GetStatusRequest::default()).await;
         Some(status.map_or(PeerStatus::NoQuorum, |status| {

@@ -38,15 +38,15 @@ pub fn main() -> ExitCode {
     let runs_node = matches!(args.command, Some(Command::Run { .. }));
     let result = match &args.command {
         Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) => {
-            // If root runs the command, the node's usual Unix user must still be able to use the new files. They are therefore
-            // given afterwards to the owner of `node.json`, a file that every node has in its data directory.
+            // If root runs the command, the new files belong to root, and the node's usual Unix user might be unable to use them.
+            // So they are afterwards given to the owner of `node.json`, a file that every node has in its data directory.
             owner::with_ownership_preserved(&data_dir.clone(), "node.json", || execute(args))
         }
         _ => execute(args),
     };
     match result {
         Ok(()) => {
-            // `finish` writes a last text, here none, and flushes the log.
+            // Flush the log. The argument is a final message to print, and there is none on success.
             log::finish("");
             ExitCode::SUCCESS
         }
@@ -68,8 +68,8 @@ fn disable_core_dumps() {
 }
 
 fn execute(args: Args) -> Result<(), Failure> {
-    let Args { command, config_check, shared } = args;
     // `shared` holds the options that every command takes, such as the sources of the configuration.
+    let Args { command, config_check, shared } = args;
     if config_check {
         let mut loaded = Config::load(shared.sources())?;
         // The configuration also has sections for the host agent, the daemon that runs the cluster's commands on a machine.

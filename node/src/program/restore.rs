@@ -1,9 +1,9 @@
 //! `stratavored restore`: creates a one-node cluster from a backup. The node has a new id and key, and the old nodes are removed.
 //!
-//! - An *agent* is the host agent: the daemon on each host that connects to a node and starts *runners*, the commands that the
+//! - An *agent* is the host agent: the daemon on each host that connects to a node and starts *runners*, the programs that the
 //!   cluster runs. A *pending* runner waits to be assigned to a host.
-//! - Agents accept only nodes whose keys they know. A backup therefore normally contains a *reserved* node id and key, which were
-//!   announced to the agents in advance for the node of a future restore.
+//! - Agents accept only nodes whose keys they know. So the cluster announces a *reserved* node id and key to them in advance.
+//!   A backup normally contains that id and key, and the restore gives them to the new node.
 //! - The *incarnation* is a counter that is part of the id of every event and of every start of a runner. A restore raises it, so
 //!   that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
 
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, Validity};
 use stratavore_model::command::{
-    CUT_KEYS_MAX, CreateToken, CutKeys, Joiner, RedeemToken, RemoveNode, SetNodeAddress,
+    CreateToken, Joiner, REVOKE_KEYS_MAX, RedeemToken, RemoveNode, RevokeKeys, SetNodeAddress,
 };
 use stratavore_model::{
     Actor, ClusterId, Command, Entry, HostState, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role, State,
@@ -124,7 +124,8 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     let removed = removed_file.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
     let dir = DataDir::create(data_dir).map_err(|failure| add_backup_cluster_id(failure, &header))?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
-    // The old cluster might have exported its events to Postgres, and those can have later incarnations than the backup.
+    // The old cluster might have reached a later incarnation than the backup's. If it exported events to Postgres, the highest
+    // incarnation is recorded there.
     let first_unused_incarnation =
         crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
     let incarnation_min = incarnation_min.max(first_unused_incarnation);
@@ -202,9 +203,10 @@ impl RestorePlan {
         Ok((params, identities))
     }
 
-    /// Chooses the new node's host name and ports. Agents dial the addresses that they already know, so the default is the
-    /// address of the node that made the backup. If `--advertise` names the machine of any old node, that node's ports are the
-    /// default.
+    /// Chooses the new node's host name and ports. Agents dial the addresses that they already know, so old addresses are reused.
+    /// Without `--advertise`, the new node takes the address of the node that made the backup. If `--advertise` names the machine
+    /// of an old node, the new node takes that node's ports. Ports given in the configuration or with `--advertise` take
+    /// precedence.
     fn choose_location(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
         let mut old_nodes: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
         // The node that made the backup comes first.
@@ -251,15 +253,13 @@ impl RestorePlan {
     /// The Raft log entries to apply after the incarnation is raised. They revoke the removed keys, replace the old nodes with
     /// the new one, and add the admin.
     ///
-    /// The last old node can be removed only after the new node has joined. A node is allowed to join only if its address suits
-    /// those of the existing nodes: either all are loopback addresses or none is (rule P21). To pass that check, the last old
-    /// node is first given the new node's address.
+    /// The last old node can be removed only after the new node has joined. But a join is refused if it would mix nodes that have
+    /// loopback addresses with nodes that do not. To pass that check, the last old node is first given the new node's address.
     fn follow_up_entries(&self, state: &State, identities: &NewIdentities) -> Result<Vec<Entry>, AnyError> {
-        // `CutKeys` is the command that revokes keys.
         let mut commands: Vec<Command> = self
             .removed
-            .chunks(CUT_KEYS_MAX)
-            .map(|keys| Command::CutKeys(CutKeys { keys: keys.to_vec() }))
+            .chunks(REVOKE_KEYS_MAX)
+            .map(|keys| Command::RevokeKeys(RevokeKeys { keys: keys.to_vec() }))
             .collect();
         let mut old_nodes: Vec<NodeId> =
             state.nodes().filter(|node| !node.removed).map(|node| node.id).collect();
@@ -377,7 +377,7 @@ fn backup_failure(error: &BackupError) -> Failure {
         BackupError::Newer { .. } => Failure::from_message(
             Code::Usage,
             message,
-            "install the version that made the backup; after `stratavore cluster finalize`, older versions cannot read backups",
+            "install the version that made the backup; after `stratavore cluster finalize` has ended an upgrade, older versions cannot read new backups",
         ),
         BackupError::Open(error) => storage::open_failure(error),
         BackupError::OtherCluster { .. } | BackupError::Refused(_) => {

@@ -34,7 +34,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 }
 
 /// Raises the soft limit on open files to the hard limit, because each client connection and each database file needs a file
-/// descriptor. The usual soft limit of 1024 only protects programs that use the `select` system call.
+/// descriptor. The usual soft limit of 1024 exists only for programs that use the `select` system call, which cannot handle
+/// higher descriptor numbers.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();

@@ -1,5 +1,5 @@
-//! Opens a node's databases: the Raft log and the replicated state. If that fails, it chooses the exit code and the next step
-//! that is suggested to the operator.
+//! Opens a node's databases: the Raft log and the replicated state. If that fails, this module chooses the exit code and
+//! suggests a next step to the operator.
 
 use std::path::Path;
 
@@ -33,8 +33,8 @@ pub(crate) async fn open(
 
 /// Converts an error in opening the databases into the message and the exit code for the operator.
 pub(crate) fn open_failure(error: &OpenError) -> Failure {
-    // The last argument of each call below is the suggested next step.
     let message = format_error_chain(error);
+    // The last argument of each `Failure::from_message` is the suggested next step.
     match error {
         OpenError::Corrupt { .. } => Failure::from_message(
             Code::Corrupt,
@@ -52,7 +52,8 @@ pub(crate) fn open_failure(error: &OpenError) -> Failure {
                 dir.display()
             ),
         ),
-        // The operator asked to accept such a loss, but the cluster has other voting nodes, which might still have the entries.
+        // The operator ran `stratavored recover --accept-loss`, but the cluster has other voting nodes, which might still have
+        // the lost entries.
         OpenError::OtherVoters { dir, .. } => Failure::from_message(
             Code::Conflict,
             message,

@@ -1,6 +1,6 @@
 //! A running cluster node. `Server` starts the node's parts, and shuts them down in the right order.
 //!
-//! A *host agent* is the daemon on each host that connects to a node. It starts *runners*, which are the commands that the
+//! A *host agent* is the daemon on each host. It connects to a node and starts *runners*, which are the programs that the
 //! cluster runs.
 
 pub(crate) mod hand_over;
@@ -60,7 +60,7 @@ pub struct Server {
     raft: Handle,
     /// The node's tasks, in groups that are stopped one after another.
     groups: TaskGroups,
-    /// Closes the QUIC endpoint to which host agents connect, and waits until they have been notified.
+    /// Closes the QUIC endpoint to which host agents connect, and waits until they have been told of the close.
     endpoint_closer: EndpointCloser,
     fatal_errors: mpsc::Receiver<String>,
     /// The parent of all task groups.
@@ -142,7 +142,8 @@ impl Server {
         )?;
         parts.start_leader_tasks(
             &groups,
-            // Hosts renew a lease to show that they are alive. Above this total rate, hosts without runners renew less often.
+            // Each host regularly renews a lease to show that it is alive. If all renewals together would exceed this rate, hosts
+            // without runners renew less often.
             options.config.daemon.idle_renewals_per_second,
             &options.config.quotas,
         );
@@ -156,7 +157,8 @@ impl Server {
             address::advertised_addresses(&node_file.advertise, ports),
             &options.peers,
         );
-        // Keep a file of the public keys that were removed from the cluster, so that they stay removed after a restore.
+        // A backup still contains the public keys that were removed from the cluster after it was taken. Keep a file of all removed
+        // keys, so that a restore can remove them again.
         removed_keys::start(&groups.loops, raft.clone(), data_dir.path())?;
         groups
             .loops
@@ -216,8 +218,9 @@ impl Server {
 
     /// Shuts the node down gracefully. Runners keep running.
     ///
-    /// If the cluster would have no quorum without this node, the node first turns on maintenance mode, in which runners are
-    /// allowed to run longer without contact with the cluster (rule P13).
+    /// Some runners are stopped when their host has had no contact with the cluster for a while. If there are such runners, and
+    /// the cluster would have no quorum without this node, the node first turns on maintenance mode. That mode gives the runners
+    /// more time (rule P13).
     ///
     /// If the node is the leader, it transfers leadership. Then it stops accepting connections. Finally it ends these, in order:
     /// API streams, the leader's tasks, the host agents' connections, background loops, calls in flight, and Raft.

@@ -298,8 +298,8 @@ impl NodeParts {
 
     /// Starts the task that runs the leader's loops whenever this node is the Raft leader.
     ///
-    /// `idle_renewals_per_second` is a rate of lease renewals. If all hosts together would exceed it, idle hosts renew less
-    /// often.
+    /// `idle_renewals_per_second` is a target for the total rate of lease renewals. If the hosts would exceed that rate, those
+    /// that run no commands renew their leases less often.
     pub(super) fn start_leader_tasks(
         &self,
         groups: &TaskGroups,
@@ -331,14 +331,16 @@ impl NodeParts {
     ) {
         let api = Api {
             web_origin: config.origin(),
-            // For the web page: its list of sessions, and a directory in which to compare saved versions of a session's files.
+            // The list of sessions and other commands that the web page shows.
             overview: crate::api::page::OverviewCache::default(),
+            // The directory in which the node compares saved versions of a session's files, for the web page.
             diff_dir: crate::api::page::DiffDir::new(data_dir),
             project_files: self.project_files(),
             sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),
-            // Chooses a host for a new command before the request to run it is committed, which saves one disk sync.
+            // Chooses a host for a new command early, so that the request to run it and the choice of host are written to the
+            // Raft log together. That saves one disk sync.
             placer: SpeculativePlacer::new(self.raft.clone(), self.placement_counters.clone()),
             hub: self.hub.clone(),
             renewals: self.renewals.clone(),
@@ -393,7 +395,7 @@ impl NodeParts {
         groups.serve.spawn(TaskKind::Serve, serve_task);
     }
 
-    /// Serves the port on which newcomers join the cluster. They have no certificate yet.
+    /// Serves the port on which new nodes, hosts and users join the cluster. They have no certificate yet.
     pub(super) fn start_join_listener(&self, groups: &TaskGroups, listener: TcpListener) {
         let rate_limiter = Arc::new(Mutex::new(JoinRateLimiter::new(Instant::now())));
         let admission_policy =

@@ -1,5 +1,5 @@
-//! Keeps runners (the programs that the cluster runs on its hosts) alive when stopping this node on purpose would
-//! leave the cluster without a quorum (rule P13 in docs/protocol.md).
+//! A planned stop of this node can leave the cluster without a quorum. This module keeps the *runners* (the programs
+//! that the cluster runs on its hosts) alive in that case (rule P13 in docs/protocol.md).
 //!
 //! Each host regularly renews a *lease*, the cluster's permission to run runners. Renewing needs a quorum. A runner's
 //! *hold* is how long it is allowed to run without a renewal; when a finite hold expires, the runner stops itself.
@@ -20,12 +20,12 @@ use crate::convert::id;
 /// earlier, when the quorum returns. Must not exceed the model's limit, `MAINTENANCE_MS_MAX`.
 const AUTOMATIC_MAINTENANCE_MS: u64 = 20 * 60 * 1000;
 
-/// How many renewal periods to wait. After two, every host has renewed, even if an election took up the
-/// first.
+/// How many renewal periods the node waits with maintenance on. After two periods, every host has renewed its lease,
+/// even if a leader election took up the first period.
 const RENEWAL_PERIODS: u32 = 2;
 
-/// The extra time allowed for committing the maintenance: an election and a round trip. The whole wait must
-/// stay short, because the process that stops the node might kill it after 15 s.
+/// The time allowed for committing the command that turns maintenance on: enough for an election and a round trip.
+/// This time plus the [`RENEWAL_PERIODS`] must stay short, because a stopping node might be killed after 15 s.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two checks of the applied state.
@@ -72,8 +72,9 @@ fn has_enough_maintenance(state: &State) -> bool {
 
 /// Keeps maintenance on for `duration` without interruption, and returns false if that fails.
 ///
-/// The leader ends automatic maintenance when it sees a quorum of nodes that are not stopping. It might have
-/// counted this node just before this stop began. So this function checks repeatedly, and turns maintenance on again.
+/// The leader ends automatic maintenance when it sees a quorum of nodes that are not stopping. If the leader counted
+/// the nodes just before this one began to stop, it might end the maintenance that this node has just turned on. So
+/// this function checks repeatedly, and turns maintenance on again if necessary.
 async fn keep_maintenance_on(node: NodeId, raft: &Handle, duration: Duration) -> bool {
     let deadline = Instant::now() + PROPOSAL_TIMEOUT + duration;
     let mut on_since = None;

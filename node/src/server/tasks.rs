@@ -1,7 +1,7 @@
 //! Spawns the node's background tasks in groups that can be stopped together. `TaskKind::name_and_policy` gives each kind of task
 //! its name in log messages, and says whether its failure ends the process.
 //!
-//! An *agent* here is the host agent: the daemon on each host that connects to a node and starts *runners*, the commands that the
+//! An *agent* here is the host agent: the daemon on each host that connects to a node and starts *runners*, the programs that the
 //! cluster runs.
 
 use std::fmt::Display;
@@ -33,7 +33,7 @@ pub(crate) enum TaskKind {
     AgentLink,
     /// Relays one terminal or log stream between a client and a host.
     Relay,
-    /// Forwards lease renewals, the heartbeats of this node's agents, to the leader.
+    /// Forwards the heartbeats (*lease renewals*) of the agents that are connected to this node. They go to the leader.
     Renewals,
     /// Watches whether this node is in contact with the leader.
     LeaderContact,
@@ -42,7 +42,7 @@ pub(crate) enum TaskKind {
     Quarantine,
     /// Compares this node's clock with those of the other Raft voters.
     Clock,
-    /// Sends agents the addresses and public keys of the nodes that they can trust.
+    /// Sends agents the addresses and public keys of the cluster's nodes, so that the agents know which nodes to trust.
     SendTrustedNodes,
     /// Tells agents which runners to run.
     Dispatch,
@@ -160,8 +160,8 @@ impl Tasks {
         task: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
         let fatal_sender = self.fatal_sender.clone();
-        // This uses combinators to save memory, since there are thousands of tasks. An async block would store `task` twice:
-        // once captured and once awaited.
+        // An async block would store `task` twice: as a captured variable, and again as the future that it awaits. There are
+        // thousands of tasks, so this uses combinators instead to save memory.
         let watched = AssertUnwindSafe(task).catch_unwind().map(move |outcome| match outcome {
             Ok(Ok(())) => {}
             Ok(Err(error)) => handle_failure(kind, &error.to_string(), &fatal_sender),

@@ -1,21 +1,22 @@
 //! Answers and authorizes the calls that hosts make about sessions. A *session* is one conversation of a coding agent, with its
 //! files. Most calls access the *store*, the nodes' replicated storage for session data.
 //!
-//! - A *runner* is the command that the cluster runs for a session. A *run* is one start of that runner, identified by an
+//! - A *runner* is the program that the cluster runs for a session. A *run* is one start of that runner, identified by an
 //!   *epoch*.
 //! - Each run writes a *journal*, its record of the conversation, to the store.
-//! - A run continues from its *resume point*, the end of the previous run's journal, which is committed to the Raft log.
+//! - A run continues from its *resume point*, the end of the previous run's journal. The Raft log records each resume point,
+//!   together with the epoch and host of the run that continues from it.
 //! - A *checkpoint* is a saved copy of the session's files at one moment. Its contents are stored in git *packs*.
 //! - A *scope* is the part of the store that belongs to one session or one project.
 //! - The cluster's *incarnation* is a number that increases with each restore from a backup.
 //!
 //! A host is allowed to read a session's data only while it has the session's newest run. It is allowed to write only the
-//! journals of its own runs, except after a restore.
+//! journals of its own runs. After a restore, it can also upload the journals of earlier runs, which might have been lost.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use stratavore_journal::{Remote, conversation, names};
-use stratavore_model::command::{NotePressure, NotePrograms, NoteSessions, SessionNote};
+use stratavore_model::command::{RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote};
 use stratavore_model::{Actor, Command, Epoch, HostId, State, secret};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::host_call::Call;
@@ -28,9 +29,9 @@ use super::{Sessions, check_version};
 use crate::api::error::{ApiError, Kind, Refusal};
 use crate::convert::{id, session};
 
-/// The most concurrent calls of a host. A connection starts with a lower stream limit, which is raised to this value at the
-/// host's first call. That saves memory, because QUIC reserves memory for each allowed stream and most hosts of a large cluster
-/// are idle.
+/// The most concurrent calls of a host. Each call uses one QUIC stream, and QUIC reserves memory for each allowed stream. Most
+/// hosts of a large cluster are idle, so a connection starts with a lower stream limit. The host's first call raises the limit to
+/// this value.
 const CALLS_MAX: u32 = 64;
 
 /// One run of a session, as claimed by the calling host.
@@ -55,8 +56,8 @@ enum Ownership {
     Current,
     /// The host had this run, but a later one has begun or the cluster was restored.
     Past,
-    /// Another host has the run, which is still starting. That host might lack the project's directory, so the calling host is
-    /// allowed to upload a copy of its own.
+    /// The run is still starting on another host, which might lack the project's directory. The calling host is allowed to upload
+    /// its own copy of that directory.
     Lender,
 }
 
@@ -170,15 +171,13 @@ impl Sessions {
             // The host reports the current summary of each of its sessions.
             Some(Call::Notes(notes)) => {
                 let notes = notes.notes.into_iter().filter_map(note_from_proto).collect();
-                self.propose(Actor::Host(host), Command::NoteSessions(NoteSessions { host, notes })).await?;
+                let command = RecordSessionSummaries { host, notes };
+                self.propose(Actor::Host(host), Command::RecordSessionSummaries(command)).await?;
             }
             // The host reports which coding agents it has installed.
             Some(Call::Programs(v1::Words { words })) => {
-                self.propose(
-                    Actor::Host(host),
-                    Command::NotePrograms(NotePrograms { host, features: words }),
-                )
-                .await?;
+                let command = RecordPrograms { host, features: words };
+                self.propose(Actor::Host(host), Command::RecordPrograms(command)).await?;
             }
             Some(Call::MemoryPressure(is_low_on_memory)) => {
                 self.raft.linearize().await?;
@@ -186,18 +185,15 @@ impl Sessions {
                     .raft
                     .read(|state| state.host(host).is_some_and(|row| row.memory_pressure != is_low_on_memory))
                 {
-                    self.propose(
-                        Actor::Host(host),
-                        Command::NotePressure(NotePressure { host, memory_pressure: is_low_on_memory }),
-                    )
-                    .await?;
+                    let command = RecordMemoryPressure { host, memory_pressure: is_low_on_memory };
+                    self.propose(Actor::Host(host), Command::RecordMemoryPressure(command)).await?;
                 }
             }
             // A coding agent asks its user a question.
             Some(Call::Question(asked)) => {
                 answer.words = vec![Box::pin(self.open_question(session_run, asked)).await?]
             }
-            // The host reports how such a question has ended.
+            // The host reports how a coding agent's question has ended.
             Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(session_run, receipt)).await?,
             Some(Call::AwaitAnswers(ids)) => answer.questions = self.await_answers(host, &ids.words).await,
             // The host lists the sessions whose files it holds, and learns which of them are deleted.
@@ -282,12 +278,12 @@ impl StoreAccess {
         let (Some(key), Some(verb)) = (&request.key, &request.verb) else { return false };
         // `key.epoch` is the number of a journal. It is 0 for an *object*, which is any other file, such as a pack.
         let is_object = |prefix: &str| key.epoch == 0 && key.file.starts_with(prefix);
-        let (is_current, has_run) =
-            (self.ownership == Ownership::Current, self.ownership != Ownership::Lender);
+        let is_current = self.ownership == Ownership::Current;
+        let is_own_run = self.ownership != Ownership::Lender;
         let is_memory = is_object(&names::memory_prefix(&self.person));
         if key.scope == session_run.session.to_string() {
-            // After a restore, a host is also allowed to upload the earlier journals from which its own run continued. A
-            // cluster that was never restored has incarnation 1.
+            // After a restore, a host is also allowed to upload the earlier journals from which its own run continued, because
+            // the restore might have lost them. An incarnation above 1 means that there has been a restore.
             let maybe_lost = key.epoch < session_run.journal_number()
                 && names::unpack_epoch(key.epoch).incarnation < incarnation
                 && incarnation > 1;
@@ -296,7 +292,7 @@ impl StoreAccess {
             return match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => is_current,
-                Verb::Append(_) => is_object(names::PACK) || (has_run && is_journal),
+                Verb::Append(_) => is_object(names::PACK) || (is_own_run && is_journal),
                 Verb::Discard(_) => is_current && is_object(names::PACK),
             };
         }
@@ -311,7 +307,7 @@ impl StoreAccess {
                             && (is_object(names::PACK) || is_object(names::SETTINGS_PREFIX) || is_memory))
                 }
                 Verb::Append(_) => {
-                    is_object(names::HISTORY) || is_object(names::PACK) || (has_run && is_memory)
+                    is_object(names::HISTORY) || is_object(names::PACK) || (is_own_run && is_memory)
                 }
                 Verb::Discard(_) => false,
             }

@@ -29,13 +29,13 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::peer::terminal::HostRoute;
 
-/// The maximum number of siblings that are searched for a copy of the project's directory, newest first. A *sibling* is another
-/// session with the same project and directory.
+/// A *sibling* is another session with the same project and directory. At most this many siblings, newest first, are searched for
+/// a copy of that directory.
 const SIBLINGS_MAX: usize = 16;
 
 impl Sessions {
-    /// Copies the origin's conversation and checkpoints into journal 0 of `session`, which precedes the journals of its runs.
-    /// Every attempt writes the same bytes, so retrying is safe.
+    /// Copies the origin's conversation and checkpoints into journal 0 of `session`. Journal 0 precedes the journals of the
+    /// session's runs. Every attempt writes the same bytes, so retrying is safe.
     pub(super) async fn copy_origin(&self, origin: &Origin, session: &SessionRecord) -> Result<(), ApiError> {
         // `end` is the position in the origin's journals up to which they are copied.
         let (scope, end) =
@@ -89,8 +89,8 @@ impl Sessions {
         self.append_all(&key, stored_bytes, buffer.into()).await.map(drop)
     }
 
-    /// Copies the packs of a checkpoint from one scope to another. A pack that the store has lost is skipped. That causes an
-    /// error only if someone later reads this checkpoint.
+    /// Copies the packs of a checkpoint from one scope to another. A pack that the store has lost is skipped. The missing pack
+    /// causes an error only if someone later reads this checkpoint.
     async fn copy_packs(
         &self,
         checkpoint_record: &CheckpointRecord,
@@ -103,7 +103,7 @@ impl Sessions {
             if pack.shared || !copied_pack_names.insert(pack.name.clone()) {
                 continue;
             }
-            // `names::pack` needs the project's name only for a shared pack, so it can be empty here.
+            // `names::pack` uses the project's name only for a shared pack, and this pack is not shared.
             let project = "";
             let (source, target) =
                 (names::pack(from_scope, project, pack), names::pack(to_scope, project, pack));
@@ -133,8 +133,8 @@ impl Sessions {
         Ok(offset)
     }
 
-    /// Gets the project's directory for a session whose host lacks it, and returns it as a checkpoint in JSON. It first asks
-    /// the other hosts. If none of them can provide the directory, it uses the checkpoint that a sibling took when it started.
+    /// Gets the project's directory for a session whose host lacks that directory. The result is a checkpoint in JSON. The other
+    /// hosts are asked first. If none of them can provide the directory, the checkpoint from the start of a sibling is used.
     pub(super) async fn fetch_project_directory(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
         // `session_run` is the run that needs the directory, and `person` is the user who launched it.
         let (session, person) = self.current_run(session_run)?;
@@ -159,7 +159,7 @@ impl Sessions {
         }
         let message = format!("workdir_missing: neither a host nor the store has {}", session.spec.workdir);
         let next_step = format!("upload your local files: stratavore launch {} --from .", session.project);
-        Err(Rejected::new(Code::NoHost, message, next_step).into())
+        Err(Rejected::new(Code::NoSuitableHost, message, next_step).into())
     }
 
     /// Asks `host` to upload its copy of the directory, and returns the resulting checkpoint.
@@ -216,8 +216,8 @@ fn directory_sources(
         .hosts()
         .filter(|host| host.id != requesting_host && host.state == HostState::Ready)
         .filter(|host| host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE))
-        // An isolated session runs under its user's own Unix account. A host that does not support isolation would read the
-        // directory with the privileges of its daemon instead of the user's.
+        // An isolated session runs under its user's own Unix account. For such a session, skip hosts that do not support
+        // isolation: they would read the directory with their daemon's privileges instead of the user's.
         .filter(|host| session.spec.isolation.is_offered_by(host))
         .map(|host| host.id)
         .collect();

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use stratavore_journal::remote::PIECE_BYTES;
 use stratavore_journal::{Remote, RemoteError, names, progress};
-use stratavore_model::command::OpenStore;
+use stratavore_model::command::InitStore;
 use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, State};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
@@ -47,8 +47,8 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Sessions {
     pub(crate) store: Store,
     pub(crate) config: Arc<config::Sessions>,
-    /// The node's API, to which this module passes the API calls that hosts forward for their coding agents. It is set after
-    /// construction and held weakly, because the API itself holds this struct.
+    /// The node's API. Hosts forward the API calls of their coding agents, and this module passes those calls to the API. The API
+    /// itself holds this struct, so the reference is weak and is set after construction.
     pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
     node: NodeId,
     raft: Handle,
@@ -78,7 +78,7 @@ impl Sessions {
             dir: data_dir.join("store"),
             bytes_max: config.bytes_max,
             archive: config.archive(),
-            // The function that extracts the text to search from a journal's records.
+            // This function extracts the searchable text from a journal's records.
             searchable_text: stratavore_journal::searchable,
         };
         let store = Store::open(options, Arc::new(members))?;
@@ -91,14 +91,13 @@ impl Sessions {
         self.raft.read(was_store_used) || !self.config.archive.is_empty()
     }
 
-    /// Returns the store. The first call in a cluster initializes the store, and records in the replicated state that it is in
-    /// use.
+    /// Returns the store. The first call in a cluster also initializes the store, and records that fact in the replicated state.
     pub(crate) async fn initialized_store(&self) -> Result<&Store, ApiError> {
         if !self.raft.read(was_store_used) {
             // Check the cluster's version before proposing, because a leader that runs Stratavore's first release could not
             // even decode the proposal (rule P22 in docs/protocol.md).
             self.raft.read(check_version)?;
-            match self.propose(Actor::Node(self.node), Command::OpenStore(OpenStore {})).await {
+            match self.propose(Actor::Node(self.node), Command::InitStore(InitStore {})).await {
                 // This node's proposal was the first, so this node initializes the empty store.
                 Ok(()) => self.store.initialize().await?,
                 Err(ApiError::Rejected(Rejected { code: Code::AlreadyInitialized, .. })) => {}

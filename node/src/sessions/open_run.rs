@@ -1,7 +1,8 @@
 //! Opens a new run of a *session*, which is one conversation with a coding agent. A *run* is one start of the session on a host,
 //! and is identified by its *epoch*. Each run writes its own *journal*, an append-only log of the conversation. Journals are kept
-//! in the *store*, the nodes' replicated storage for session data. The store numbers each journal with its run's epoch, packed
-//! into a single integer (`SessionRun::journal_number`). The field `epoch` of a position in a journal holds that integer.
+//! in the *store*, the nodes' replicated storage for session data. An epoch is a pair: the cluster's incarnation, which each
+//! restore raises, and a Raft log index. The *journal number* is that pair packed into one `u64`. The field `epoch` of `Point` and
+//! `JournalPosition` holds a journal number.
 //!
 //! Before a run starts, a majority of the nodes determines where the previous journal ends. That end is the run's *resume point*,
 //! and is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the previous host writes later is not part of
@@ -98,9 +99,10 @@ impl Sessions {
         }
         // The Raft state tells which journal should be the latest. If the store lacks that journal, the cluster was restored from
         // a backup, and the hosts are still uploading their journals again (rule S6).
-        let expected_epoch = session.resume_point.and_then(|previous| {
-            // `summary` is what the previous run's host last reported. If that run was still starting, or never reported its
-            // working directory (`tree`), expect only the journal that it resumed from.
+        let expected_journal_number = session.resume_point.and_then(|previous| {
+            // `summary` is what the previous run's host last reported. Its working directory (`tree`) is empty until a host has
+            // loaded the session's saved data. If it is empty, or the run was still starting, the run's own journal might never
+            // have been stored. Then expect only the journal that the run resumed from.
             if session.summary.tree.is_empty() || session.summary.activity == "starting" {
                 previous.after.map(|after| after.epoch)
             } else {
@@ -109,7 +111,7 @@ impl Sessions {
         });
         // With `skip_missing_data`, an older journal is accepted instead, but there must be at least one. The *archive* in the
         // message is a copy of the store in object storage.
-        if last_end.map(|last_end| last_end.epoch) < expected_epoch
+        if last_end.map(|last_end| last_end.epoch) < expected_journal_number
             && !(skip_missing_data && last_end.is_some())
         {
             return retry_later(
@@ -118,8 +120,9 @@ impl Sessions {
             );
         }
         let Some(last_end) = last_end else { return Ok(None) };
-        // The first record of the last journal names the runner that wrote it. After a restore, that can be a runner that was not
-        // in the backup and is still running the session. Only one runner at a time is allowed to run a session (rule S1).
+        // The first record of the last journal names the runner that wrote it. That runner might still be running the session,
+        // if it was launched after the backup from which the cluster was restored. Its host's report then adds it to the Raft
+        // state (rule P14), but not as the session's owner. Only one runner at a time is allowed to run a session (rule S1).
         let last_runner = conversation::read_begin_record(self, &scope, last_end).await?.runner.parse().ok();
         // A runner is `settled` once it is certain that all its processes are gone.
         let might_be_running = |id: &_| {

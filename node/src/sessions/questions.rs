@@ -104,8 +104,9 @@ fn update_unless_open(state: &State, host: HostId, id: &str) -> Option<QuestionN
             .zip(&question.asked.choices)
             .find(|(_, label)| is_chosen(label))
             .map(|(index, _)| index),
-        // `through` says how the answer was given. If a policy (an automatic rule) gave it, withhold the text. The coding agent
-        // could receive that text as a new message and try again, get the same answer, and so loop forever.
+        // `through` says how the answer was given. If a policy (an automatic rule) gave the answer, its text only names the
+        // policy, and is withheld. If that text were sent, the coding agent could mistake it for a new message, ask the same
+        // question again, get the same answer, and so loop forever.
         text: answer
             .filter(|answer| answer.through != POLICY)
             .map(|answer| answer.text.clone())

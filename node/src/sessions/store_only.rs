@@ -44,7 +44,7 @@ impl Sessions {
 
     /// Rebuilds a session's row from its newest journal. Returns `None` if the session has no journal, if the session was
     /// deleted, or if the journal cannot be parsed.
-    pub(crate) async fn load_found_session(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+    pub(crate) async fn rebuild_row_from_store(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
         match Box::pin(self.read_row_from_journal(id)).await {
             // A journal that cannot be parsed is reported as `Conflict`.
             Err(ApiError::Store(Error::Deleted | Error::Conflict(_))) => Ok(None),
@@ -61,8 +61,9 @@ impl Sessions {
         // The journal's first record, which describes the session.
         let mut begin_record = conversation::read_begin_record(self, &scope, journal_end).await?;
         if journal_end.epoch == 0 {
-            // Journal 0 holds what existed before the first run, and clients are allowed to upload it. Therefore do not trust
-            // what it says about the person, the host, or the runner (the process in which the session ran).
+            // Journal 0 holds the content with which the session was created, before its first run. A client can upload that
+            // journal, so its claims about the person, the host and the runner (the process in which the session ran) are not
+            // trusted.
             (begin_record.person, begin_record.runner, begin_record.host) = Default::default();
         }
         // Read only the last `TAIL_BYTES` of this one journal.
@@ -101,8 +102,8 @@ fn build_row(
         cache_tokens,
         files_changed,
     } = totals;
-    // `needs` names a feature that the session's host must have. `chat` is true if the user talks to the coding agent in plain
-    // lines of text, instead of through its full-screen interface.
+    // The field `needs` names a feature that the session's host must have. The field `chat` is true if the user talks to the
+    // coding agent in plain lines of text, instead of through its full-screen interface.
     let Begin { agent, needs, chat, command, env, workdir, tty, isolated, .. } = begin_record;
     // `agent` names the coding agent, or is "command" if the session runs a plain command instead. When the host loses contact
     // with the cluster, a plain command keeps running, but a coding agent is stopped.
@@ -113,8 +114,9 @@ fn build_row(
     // A resume point says when and on which host a run began. `after` is the place in an earlier journal from which the run
     // continued the conversation; it is left unset here.
     let resume_point_on = |host| ResumePoint {
-        // The journal's number packs two numbers, which the row keeps separately: the cluster's incarnation (a counter that each
-        // restore or forced recovery raises), and the index of the Raft log entry that assigned the run to its host.
+        // Here `epoch` is the journal's number, a single integer. The row stores it as an `Epoch`, which has two parts: the
+        // cluster's incarnation (a counter that each restore or forced recovery raises), and the index of the Raft log entry that
+        // assigned the run to its host.
         epoch: id::epoch_from_proto(names::unpack_epoch(epoch)),
         host,
         after: None,

@@ -2,8 +2,8 @@
 //!
 //! A session has a row in the Raft-replicated state, and its data is in the *store*, a separate replicated storage on the nodes.
 //! The store groups data into named *scopes*: one for each session, and one for each *upload*, a set of files that a user has
-//! sent for a new session to start from. A new session can start as a copy of an upload or of another session. That scope is its
-//! *origin*, and must be kept until the session has copied it.
+//! sent for a new session to start from. A new session can start as a copy of an upload or of another session. The scope to be
+//! copied is the new session's *origin*, and must be kept until the copy has been made.
 //!
 //! Every node runs the store's own background tasks. The leader also does the following:
 //!
@@ -109,8 +109,8 @@ impl Sessions {
         if deleted.is_empty() && inactive.is_empty() {
             return Ok(());
         }
-        // `rested` is the command's name for the inactive sessions.
-        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, rested: inactive })).await
+        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, long_unused: inactive }))
+            .await
     }
 
     /// Scans the store for data that has no row. Deletes uploads that are more than a day old and that no session still needs.
@@ -132,7 +132,7 @@ impl Sessions {
             return Ok(());
         }
         for id in self.ids_of_sessions_without_rows().await? {
-            let rebuilt_row = self.load_found_session(id).await?;
+            let rebuilt_row = self.rebuild_row_from_store(id).await?;
             if let Some(session) =
                 rebuilt_row.filter(|row| self.raft.read(|state| self.is_expired(row, state)))
             {
@@ -149,7 +149,7 @@ impl Sessions {
 /// The current time on the clock by which old data is deleted. That clock follows the cluster's time, but advances by at most one
 /// day per real hour, so that a wrong wall clock cannot expire everything at once (rule P4).
 fn retention_time(state: &State) -> Millis {
-    state.clock().age
+    state.clock().retention_now
 }
 
 /// Returns the ids of all sessions that were active after `since`. Their number is not limited: the next round uses a later

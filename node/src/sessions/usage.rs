@@ -18,8 +18,8 @@ impl Sessions {
         // Bring this node's state up to date first. Otherwise the answer could contain a grant that the host has already given
         // back through another node.
         self.raft.linearize().await?;
-        // Use the clock with which this node timestamps Raft entries when it leads. If none is set, use the wall clock
-        // (`id::now`). The result is never earlier than the time in the replicated state.
+        // `leader_time_or` reads the clock that this node uses for the timestamps of Raft entries while it is the leader. If that
+        // clock has not been installed yet, the wall clock (`id::now`) is used. `State::now` is the time in the replicated state.
         let now = || self.raft.leader_time_or(id::now()).max(self.raft.read(State::now));
         let (reports, time) = (HostUsageReports::new(host, usage), now());
         for command in self.raft.read(|state| reports.commands(state, time)) {

@@ -1,5 +1,5 @@
 //! Computes the *bill*: the sums of the charges, grouped by the columns that the caller asks for. A *charge* records one day's
-//! usage of model tokens and its cost. To save space, a project's old charges are merged into a single charge, which has the
+//! usage of model tokens and its cost. To save space, a project's old charges are merged into totals. A merged charge has the
 //! special day number 0.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,14 +53,15 @@ pub(crate) struct BillInput {
 }
 
 /// Copies the data for `request` from the state. `is_visible` tells whether the caller is allowed to see a project.
-pub(crate) fn copy_input(
+pub(crate) fn copy_charges(
     state: &State,
     request: &GetBillRequest,
     is_visible: impl Fn(&str) -> bool,
 ) -> BillInput {
     let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
-    // Charges are sorted by day, so merged charges (day 0) come first. A merged charge does not record which days it covers. Once
-    // there is one, a bill therefore counts as complete only if it starts after the day of the oldest unmerged charge.
+    // Charges are sorted by day, so merged charges (day 0) come first. Charges are merged oldest first, so the oldest
+    // day that still has charges might have lost some to merging. Once any charge is merged, a bill is therefore complete only
+    // if it starts after that day.
     let mut charge_days = spending::charges(state).map(|charge| charge.day);
     let incomplete = charge_days.next() == Some(0)
         && charge_days.find(|day| *day > 0).is_none_or(|first| days.start <= first);
@@ -93,7 +94,7 @@ pub(crate) fn summarize(
     let (mut sums, mut unpriced_models) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
     for charge in bill.charges().filter(|charge| projects.contains(&charge.project)) {
         let group: Vec<_> = columns.iter().map(|read_column| read_column(charge)).collect();
-        // Usage that a subscription covers gets lines of its own.
+        // Usage that is paid for by a subscription at the model provider gets separate lines.
         let line_sums = sums.entry((charge.item.subscription, group)).or_default();
         for (sum, applies) in line_sums.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {
             if applies {
@@ -121,7 +122,7 @@ pub(crate) fn summarize(
 }
 
 /// Token totals for the metrics, keyed by scope and name. There is a total for the cluster, for each project, and for each live
-/// *runner* (a command that the cluster runs). A runner's total counts from its last start.
+/// *runner* (a program that the cluster runs). A runner's total counts from its last start.
 pub(crate) fn token_totals(state: &State) -> BTreeMap<(&'static str, &str), u64> {
     let mut sums = BTreeMap::from([(("global", ""), 0_u64)]);
     let mut add = |key, tokens| {

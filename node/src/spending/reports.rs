@@ -41,8 +41,8 @@ impl HostUsageReports {
         if reports.is_empty() {
             return Vec::new();
         }
-        // A budget starts afresh in each period, such as a day. After an outage, a report can arrive before the Raft leader has
-        // started the current period. Renew such budgets first, so that the usage is charged to the current period.
+        // A budget is *renewed* (starts afresh) in each period, such as a day. After an outage, a report can arrive before the
+        // Raft leader has renewed the budgets that are due. Renew them first, so that the usage is charged to the current period.
         let renewals = calendar::due_renewals(state, now).into_iter().map(Command::RenewBudgets);
         renewals.chain([Command::ChargeUsage(ChargeUsage { host: self.host, reports })]).collect()
     }

@@ -29,8 +29,8 @@ use crate::identity::admission::{ConnectionGuard, Peer};
 const TOKEN_PREFIX: &str = "sva1.";
 const SECRET_BYTES: usize = 32;
 
-/// The settings of the port for browsers, which is configured in the section `web`. The node also serves HTTP on its API port,
-/// for which there is no `BrowserPort`.
+/// The settings of the port for browsers, from the section `web` of the node's configuration. The node also serves HTTP on its
+/// API port. For requests to the API port, an `Option<BrowserPort>` is `None`.
 pub(super) struct BrowserPort {
     /// `https://HOST[:PORT]`.
     pub(super) origin: String,
@@ -48,8 +48,8 @@ pub(super) enum AuthMethod {
 
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
-    /// The caller's identity. `peer.spki` is the hash of the caller's credential: its public key, token or cookie. The replicated
-    /// state calls each of these a *key*, and looks it up by that hash.
+    /// The caller's identity. `peer.spki` is the hash of the caller's credential: a public key, a token or a cookie. In the
+    /// replicated state, all three kinds of credential are called *keys*, and are looked up by their hash.
     pub(super) peer: Peer,
     pub(super) auth_method: AuthMethod,
     /// When the token or cookie expires; `None` for a certificate.
@@ -186,8 +186,9 @@ impl Web {
         Ok(caller)
     }
 
-    /// Registers an API call as if it were a connection, so that the node cancels the call when the caller is removed or loses a
-    /// role. The caller's credential is checked again, since it might have been revoked while a slow request body arrived.
+    /// Registers an API call in the node's set of connections. The node closes a user's connections when the user is removed or
+    /// loses a role, and thus cancels this call too. The credential is checked again here, since it might have been revoked while
+    /// a slow request body arrived.
     pub(super) fn register_call(&self, caller: &Caller) -> Result<ConnectionGuard, Problem> {
         let registration = self.connections.register(Some(&caller.peer)).ok_or_else(too_many_connections)?;
         self.check_credential_still_valid(caller).map(|()| registration)
@@ -195,7 +196,7 @@ impl Web {
 
     /// Waits until a call must be cancelled, and returns the reason.
     pub(super) async fn call_cancelled(&self, caller: &Caller, registration: &ConnectionGuard) -> Problem {
-        // In order: the caller is removed or loses a role, the caller's credential expires, or the node shuts down.
+        // The three branches wait for: the caller's removal or loss of a role, the credential's expiry, and the node's shutdown.
         tokio::select! {
             () = registration.cancellation_token().cancelled() => {}
             () = sleep_until_optional(caller.valid_until) => {}
@@ -263,8 +264,8 @@ impl Web {
             Err(error) => Err(error.into()),
             Ok(()) => {
                 let cookie = browser_port.cookie_header(&device_secret, DEVICE_LIFETIME_MS / 1000);
-                // The web UI expects a `key`, a second secret that only the local proxy of `stratavore ui` uses. Here it is
-                // empty.
+                // The web UI expects a second secret in the field `key`. Only the local proxy of `stratavore ui` uses such a
+                // secret, so the node sends an empty one.
                 Ok((cookie, [(header::CONTENT_TYPE, JSON)], r#"{"key":""}"#).into_response())
             }
         }

@@ -48,8 +48,8 @@ enum AuthState {
         /// When the connection is closed because the caller's token or cookie has expired; `None` for a certificate.
         close_at: Option<Instant>,
     },
-    /// The gRPC server has accepted the connection, and passes on the requests that are not gRPC. That server also closes the
-    /// connection when necessary.
+    /// The connection belongs to the gRPC server, which hands any non-gRPC requests to the web server. The gRPC server also closes
+    /// the connection when necessary.
     OwnedByGrpc,
 }
 

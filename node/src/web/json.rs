@@ -40,8 +40,8 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Pr
         .map_err(|error| Problem::bad_argument("body", format!("unexpected JSON: {error}"), OPENAPI_HINT))
 }
 
-/// Converts JSON to an encoded protobuf message. Every empty `request_id` field in the message, including nested ones, is set to
-/// `idempotency_key`. If that key is empty, a random id is used. The cluster recognises a retried request by this id.
+/// Converts JSON to an encoded protobuf message. The cluster recognises a retried request by its `request_id` field. Every empty
+/// `request_id` in the message, including nested ones, is set to `idempotency_key`, or to a random id if that key is empty.
 pub(super) fn json_to_protobuf(
     descriptor: &MessageDescriptor,
     value: Value,

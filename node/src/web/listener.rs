@@ -23,7 +23,7 @@ use crate::listen::{self, PortLabels};
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// How error messages name this port and its setting. No command-line flag sets it, so `flag` holds the environment variable.
+/// How error messages name this port and its setting. The port has no command-line flag, so `flag` names an environment variable.
 const PORT: PortLabels = PortLabels { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };
 
 /// How often the certificate files are read again. A tool such as certbot replaces them every few weeks without notifying the

@@ -75,8 +75,8 @@ impl DocumentBuilder {
         for (name, rpc) in RPCS.iter() {
             self.add_operation("POST", &format!("rpc/{name}"), rpc, &[], name);
         }
-        // `whoami` is not an RPC, so it is described by hand. In its response, `through` says how the caller authenticated, and
-        // `page` is a hash of the web UI's files.
+        // `whoami` is not an RPC, so it is described by hand. In its response, the field `through` says how the caller
+        // authenticated, and the field `page` is a hash of the web UI's files.
         let roles = json!({"type": "object", "description": "The caller's roles. See the schema `Roles`."});
         let mut caller = object_of_strings(&["name", "through", "device", "version", "page"]);
         caller["properties"]["roles"] = roles;
@@ -107,7 +107,8 @@ impl DocumentBuilder {
                         "type": "http",
                         "scheme": "bearer",
                         "description": "To get a token, run `stratavore token create --role api --as ROLE`. \
-                            ROLE is the token's access role: viewer, developer, operator or admin.",
+                            `--role api` selects the kind of token. \
+                            `--as` sets what the token may do: viewer, developer, operator or admin.",
                     },
                     "certificate": {"type": "mutualTLS", "description": "To get a certificate, run `stratavore login`."},
                 },

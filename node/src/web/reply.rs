@@ -16,7 +16,7 @@ use crate::api::error::{ApiError, Kind, Refusal};
 
 pub(super) const JSON: &str = "application/json";
 
-/// Smaller responses are not compressed, since they fit into a few packets anyway.
+/// A response smaller than this is not compressed, since it fits into a few packets anyway.
 const COMPRESSION_BYTES_MIN: usize = 4 * 1024;
 
 /// The length limit for each text in an error. It is needed because an error might quote a large request.
@@ -32,7 +32,7 @@ pub(super) struct Problem {
     allowed_methods: String,
 }
 
-/// Returns the name of the gRPC code and the HTTP status for a kind of error.
+/// For a kind of error, returns the name of its gRPC code, and its HTTP status.
 const fn code_and_status(kind: Kind) -> (&'static str, StatusCode) {
     match kind {
         Kind::InvalidArgument => ("INVALID_ARGUMENT", StatusCode::BAD_REQUEST),

@@ -19,8 +19,8 @@ pub(super) const ROUTES: &[Route] = &[
     // Paths that are kept for clients of Stratavore's predecessor.
     ("GET", "health", "CheckHealth", &[]),
     ("GET", "status", "GetStatus", &[]),
-    // The cluster brings the runners to their desired state by itself after every change. A request to `reconcile` therefore has
-    // nothing to trigger, and only returns the status.
+    // The cluster automatically brings the runners to their desired state after every change. A request to the path `reconcile`
+    // therefore has nothing to trigger, and only returns the status.
     ("POST", "reconcile", "GetStatus", &[]),
     ("GET", "runners/list", "ListRunners", &[("project_name", "project")]),
     ("GET", "runners/get", "GetRunner", &[("id", "runner"), ("runner_id", "runner")]),

@@ -1,6 +1,6 @@
-//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. Each stream has its own task. The task ends
-//! the stream when the caller is removed from the cluster or loses a role, or when the caller's credential expires, even if the
-//! caller is not reading. A *credential* is a client certificate, an API token, or the cookie of a signed-in browser (called a
+//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. A stream ends when the caller is removed
+//! from the cluster or loses a role, or when the caller's credential expires. Each stream has its own task, so this works even if
+//! the caller is not reading. A *credential* is a client certificate, an API token, or the cookie of a signed-in browser (called a
 //! *device*).
 //!
 //! Server-sent events go only to the client. A client that also needs to send data, such as keystrokes for a terminal, opens the
@@ -53,7 +53,7 @@ const READ_BUFFER_BYTES: usize = 2048;
 
 /// The RPC that streams cluster events.
 const EVENTS_RPC: &str = "SubscribeEvents";
-/// Without an idempotency key, the JSON conversion fills each empty `request_id` field of a message with a random id.
+/// Passed to [`json::json_to_protobuf`], this makes it fill each empty `request_id` field of a message with a random id.
 const NO_IDEMPOTENCY_KEY: &str = "";
 
 /// What a stream sends to the client.
@@ -306,9 +306,9 @@ impl Web {
         Ok((headers, Body::from_stream(events)).into_response())
     }
 
-    /// Decides after which event a subscription starts, writes that event's id into the encoded request, and returns the id. The
-    /// header `Last-Event-ID` takes precedence over the request's own `after` field. The first heartbeat passes the id to the
-    /// client, so that the client can resume without a gap even if the stream breaks before the first event.
+    /// Chooses the event after which a stream of cluster events starts, and writes its id into the `after` field of the encoded
+    /// request. The header `Last-Event-ID` overrides an id that is already in that field. Returns the id, for the first heartbeat.
+    /// With that id, the client can resume without a gap even if the stream breaks before the first event.
     fn set_event_start(&self, parts: &Parts, encoded: &mut Vec<u8>) -> Result<Option<EventId>, ApiError> {
         let mut request = SubscribeEventsRequest::decode(&encoded[..])
             .map_err(|error| ApiError::Internal(error.to_string()))?;
@@ -320,7 +320,7 @@ impl Web {
             )
         };
         let start_id = match super::header_text(parts, "last-event-id") {
-            // `follow` asks to keep the stream open for future events. If the client names no start, it gets only those.
+            // `follow` asks to keep the stream open for future events. A client that names no start gets no past events.
             "" if request.follow && request.after.is_none() => self.api.raft.newest_event()?,
             "" => request.after.map(id::event_id_from_proto),
             last_event_id => Some(last_event_id.parse().map_err(invalid_id)?),

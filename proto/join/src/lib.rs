@@ -62,7 +62,7 @@ impl JoinError {
             Self::Unanswered(_) => {
                 "check --server (the join port, default 50054); the same token and --data-dir can be used again"
             }
-            Self::Unusable(_) => "create a new token and join again with another --data-dir",
+            Self::Unusable(_) => "create a new token and join again with an empty --data-dir",
         }
     }
 }

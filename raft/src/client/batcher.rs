@@ -5,8 +5,8 @@
 //!
 //! A log entry is *in flight* from when it is sent to Raft until its result is known. If no entry is in flight, a proposal is
 //! sent at once. If one entry is in flight, a second is sent only when enough proposals are waiting, because many small entries
-//! are inefficient. The threshold is half of the recent peak number of concurrent callers, so that the callers are spread over
-//! two entries. It is never more than a full batch.
+//! are inefficient. The batcher tracks the recent peak number of concurrent callers. The threshold is half of that peak, so that
+//! the callers are spread over two entries. The threshold is never more than a full batch.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -137,9 +137,9 @@ impl Batcher {
 
     /// Replicates `entry`, whose encoded form is `bytes`. Fails unless this node is the leader.
     ///
-    /// Three kinds of entry bypass batching: a large entry, an entry that is already a batch, and an entry with `term` set. The
-    /// last kind is valid only in that Raft term. It cannot share a log entry, because the term is checked only for a log entry
-    /// as a whole (rule P7).
+    /// A proposal bypasses batching if it is large, is already a batch, or has `term` set. A proposal with `term` set is valid
+    /// only in that Raft term. The term is checked only for a log entry as a whole, so such a proposal needs a log entry of its
+    /// own (rule P7).
     pub(crate) async fn write(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
         let is_unbatchable = entry.term.is_some() || matches!(entry.command, ModelCommand::Batch(_));
         if is_unbatchable || bytes.len() >= UNBATCHED_BYTES_MIN {
@@ -298,8 +298,8 @@ mod tests {
         assert!(in_flight.iter().all(|proposal_count| *proposal_count >= 20), "{in_flight:?}");
     }
 
-    /// Returns a leader with one entry in flight, which completes when the slot is dropped. Until then the batcher sends no
-    /// second entry, because the recent peak of callers is set very high.
+    /// Returns a leader whose batcher has one entry in flight. That entry completes when the returned slot is dropped. Until then
+    /// the batcher sends no second entry, because this function sets the recent peak of callers very high.
     async fn busy_leader() -> (Node, Batcher, InFlightSlot) {
         let node = Node::start(1).await;
         let batcher = Batcher::new(node.handle().core().clone());

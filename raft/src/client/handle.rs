@@ -194,8 +194,8 @@ impl Handle {
         self.shared.state.subscribe_to_applied_index()
     }
 
-    /// Subscribes to a summary of each batch of applied entries: the ids of the records that the batch changed, and its events. A
-    /// receiver that lags has missed summaries, and must read the state again with [`Self::read`].
+    /// Subscribes to a summary of each batch of applied entries: the ids of the runners, hosts and sessions that the batch
+    /// changed, and its events. A receiver that lags has missed summaries, and must read the state again with [`Self::read`].
     #[must_use]
     pub fn subscribe_to_changes(&self) -> broadcast::Receiver<Arc<AppliedBatch>> {
         self.shared.state.subscribe_to_changes()
@@ -239,8 +239,8 @@ impl Handle {
         Ok(events::newest_id(&self.shared.state.db())?)
     }
 
-    /// The id of the newest event at or before `id`. If no stored event qualifies, returns the id of the last trimmed event, or
-    /// `None` if `id` lies before that event too.
+    /// The id of the newest stored event at or before `id`. If there is none, returns the id of the newest trimmed event,
+    /// provided that it is at or before `id`. Otherwise returns `None`.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -248,7 +248,7 @@ impl Handle {
         Ok(events::newest_id_upto(&self.shared.state.db(), id)?)
     }
 
-    /// The id of the last trimmed event. All later events are still stored.
+    /// The id of the newest trimmed event. All later events are still stored.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -256,7 +256,7 @@ impl Handle {
         Ok(self.shared.state.db().trimmed_upto()?)
     }
 
-    /// Returns the newest events about a runner (a command that the cluster runs), newest first: at most `limit`, and never more
+    /// Returns the newest events about a runner (a program that the cluster runs), newest first: at most `limit`, and never more
     /// than [`crate::EVENTS_READ_MAX`].
     ///
     /// # Errors

@@ -32,8 +32,8 @@ pub const FRESHNESS_PERIOD: Duration = Duration::from_secs(2);
 /// one message.
 const CONFIRM_PERIOD: Duration = Duration::from_millis(500);
 
-/// After this many maximum election timeouts without a confirmation, the node counts as cut off. It then advises the hosts that
-/// are connected to it to switch to other nodes.
+/// How long a node can go without a confirmation before it counts as cut off, as a multiple of `election_timeout_max`. A node that
+/// is cut off advises its connected hosts to switch to other nodes.
 const CUT_OFF_AFTER_TIMEOUTS: u32 = 3;
 
 /// When this node's state was last confirmed.
@@ -187,13 +187,13 @@ impl Handle {
         self.last_quorum_confirmation().is_some_and(|confirmed| confirmed.elapsed() < FRESHNESS_PERIOD)
     }
 
-    /// Whether three maximum election timeouts have passed since the last confirmation, or since the start if there was none.
+    /// Whether this node has gone without a confirmation for more than three times the maximum election timeout.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.since_confirmed() > CUT_OFF_AFTER_TIMEOUTS * self.shared.last_confirmation.election_timeout_max
     }
 
-    /// Time since a leader confirmed this node's state, or since the node started.
+    /// The time since the last confirmation. If there was none, this is the time since the node started.
     pub(crate) fn since_confirmed(&self) -> Duration {
         self.last_quorum_confirmation().unwrap_or(self.shared.last_confirmation.node_started_at).elapsed()
     }

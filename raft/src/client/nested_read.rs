@@ -1,8 +1,8 @@
 //! Detects when a thread takes the read lock on the replicated state while it already holds that lock.
 //!
-//! A waiting writer has priority over new readers. If a writer starts to wait between the two reads, in order to apply a Raft log
-//! entry, the thread and the writer deadlock. That happens too rarely for tests to find it, so debug builds panic on every nested
-//! read.
+//! Such a nested read can deadlock, because a waiting writer has priority over new readers. Suppose that the writer, which
+//! applies Raft log entries, asks for the lock between the two reads. The writer then waits for the first read to end, and the
+//! second read waits for the writer. That happens too rarely for tests to find it, so debug builds panic on every nested read.
 
 use std::cell::Cell;
 

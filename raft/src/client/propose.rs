@@ -42,9 +42,10 @@ fn entry_time(proposer_time: Millis, term_bound: bool, leader_time: Option<Milli
     leader_time.filter(|_| !term_bound).unwrap_or(proposer_time)
 }
 
-/// Sets the timestamp of `entry` to `leader_time`, unless the entry is term-bound. The parts of a batch are stamped too,
-/// since they might carry the time of another node's clock. That matters only before cluster version 6. From that version on,
-/// the state machine uses the batch's timestamp for every part.
+/// Sets the timestamp of `entry` to `leader_time`, unless the entry is term-bound.
+///
+/// The entries inside a batch (its *parts*) are stamped too, since their timestamps might come from another node's clock. The
+/// state machine reads a part's own timestamp only before cluster version 6. From that version on, it uses the batch's timestamp.
 pub fn set_entry_timestamp(entry: &mut Entry, leader_time: Option<Millis>) {
     entry.at = entry_time(entry.at, entry.term.is_some(), leader_time);
     if let Command::Batch(parts) = &mut entry.command {
@@ -102,8 +103,9 @@ impl Handle {
     /// encoded entry.
     async fn deliver_to_leader(&self, entry: Entry, mut bytes: Bytes) -> Result<Applied, ProposeError> {
         let core = &self.shared.core;
-        // If this node becomes leader while the proposal waits, it must stamp the entry again. The first timestamp might date
-        // from just after the node started, before the node had compared its clock with the clocks of the other nodes.
+        // If this node is not the leader, the timestamp from `propose` might be wrong: a node that has just started has not yet
+        // checked its clock against the other nodes' clocks. The leader replaces the timestamp of a forwarded entry. But if this
+        // node becomes leader while the proposal waits, the entry is not forwarded, so this node must stamp it again itself.
         let mut needs_new_stamp = !core.current_leadership().is_leader;
         let term_bound = entry.term.is_some();
         let mut entry = Some(entry);
@@ -162,8 +164,8 @@ impl Handle {
         }
     }
 
-    /// Returns `hint` or the known leader. If there is neither, waits for a leader until `deadline`. A term-bound entry does not
-    /// wait, because a new leader has a new term.
+    /// Returns `hint` or the known leader. If there is neither, waits for a leader until `deadline`. With `term_bound`, returns
+    /// `None` instead of waiting: the next leader will have a new term, in which the entry is invalid.
     pub(crate) async fn wait_for_leader(
         &self,
         hint: Option<NodeId>,
@@ -235,7 +237,8 @@ impl Handle {
         let mut leadership = self.shared.core.leadership.clone();
         let another_leads = |current: &crate::Leadership| current.leader.is_some_and(|node| node != leader);
         if leadership.wait_for(another_leads).await.is_err() {
-            // openraft has stopped, so never complete. `forward` still ends when the leader answers or the proposal times out.
+            // openraft has stopped and reports no more leaders, so wait forever. `forward` still ends when the leader answers or
+            // the proposal times out.
             std::future::pending::<()>().await;
         }
         tokio::time::sleep(DEPOSED_TIMEOUT).await;

@@ -23,8 +23,8 @@ const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 /// for the next round.
 const READER_GROUPS: usize = 2;
 
-/// The result of a round. On success it holds a Raft log index that this node has applied, and that includes everything committed
-/// before the round began.
+/// The result of a round. On success it holds a Raft log index that this node has applied. Every entry that was committed before
+/// the round began is at or below that index.
 type ReadIndexResult = Result<u64, ReadError>;
 
 /// Runs the confirmation rounds of this node while it leads. Cheap to clone.
@@ -44,7 +44,7 @@ struct RoundQueue {
     timer_running: bool,
     /// The readers that wait for the next round.
     waiting: Vec<oneshot::Sender<ReadIndexResult>>,
-    /// Counts the readers that are waiting or in the round in flight, and remembers their recent peak.
+    /// Counts the waiting readers plus the readers of the current round, and remembers the recent peak of that count.
     concurrency: Concurrency,
 }
 
@@ -121,8 +121,8 @@ impl ReadRounds {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Confirms that this node is the leader, and waits until it has applied everything that was committed before this call. The
-    /// round that confirms this can be shared with other callers, but it always begins after this call.
+    /// Confirms that this node is the leader, and waits until it has applied everything that was committed before this call.
+    /// Other callers can share the round, but it never begins before this call.
     pub(crate) async fn confirm_leadership_and_wait(&self) -> ReadIndexResult {
         match self.start_or_enqueue() {
             // `_round` is held until the confirmation is complete.

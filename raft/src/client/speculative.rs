@@ -1,6 +1,6 @@
 //! Writes two proposals to the Raft log with one append and one disk sync. The second proposal is speculative: the caller
 //! computed it from a guess at the result of the first. If the guess was wrong, the state machine refuses the second. The leader
-//! uses this to create a runner (a command that the cluster runs) and assign it to a host in one step.
+//! uses such a pair to create a runner (a program that the cluster runs) and assign it to a host in one step.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,8 +30,8 @@ impl Handle {
         mut second: Entry,
     ) -> Result<(Applied, Option<Applied>), ProposeError> {
         let started = Instant::now();
-        // Both entries get the same timestamp (`at`), because they were decided together. It comes from the clock that was passed
-        // to `set_leader_clock` (rule P4). If that method has not been called, the timestamp of `first` is kept.
+        // Both entries get the same timestamp (`at`), because they were decided together. The timestamp comes from the leader's
+        // clock (rule P4). If no clock has been set with `set_leader_clock`, `first` keeps the timestamp that the caller gave it.
         first.at = self.leader_time_or(first.at);
         second.at = first.at;
         let commands = [to_command(&first), to_command(&second)];

@@ -42,21 +42,21 @@ pub struct BackupHeader {
     /// The cluster's incarnation at the time of the backup. This number is raised whenever the cluster is restored from a
     /// backup or recovered after data loss (rule P1 in docs/protocol.md).
     pub incarnation: u64,
-    /// The random part of the incarnation. If one backup is restored twice, both new clusters can have the same incarnation
-    /// number, and this value tells them apart.
+    /// A random value that accompanies the incarnation number. If one backup is restored twice, both new clusters can have the
+    /// same number, and this value tells them apart.
     pub nonce: [u8; 16],
     /// The backup includes every Raft log entry up to this index.
     pub index: u64,
     /// The Raft term of the entry at `index`.
     pub term: u64,
-    /// The cluster version, which determines the features that are enabled. A release of Stratavore that supports only older
-    /// cluster versions cannot restore the backup (rule P22).
+    /// The cluster version, which determines the features that are enabled. To restore the backup, a release of Stratavore must
+    /// support this version (rule P22).
     pub cluster_version: u32,
     /// The node that wrote the backup.
     pub node_id: NodeId,
     /// When the backup was taken, according to the clock in the replicated state.
     pub at: Millis,
-    /// The identity that is set aside for the first node after a restore. `None` if the cluster version was too old for that.
+    /// The identity that is set aside for the first node after a restore. `None` if the cluster version did not support reserving one.
     pub reserved: Option<ReservedNode>,
 }
 

@@ -6,9 +6,9 @@
 //! a pre-vote, the trial round that precedes a real election.
 //!
 //! This is safe because no step of the election is skipped. A quorum must grant the pre-vote, and each node does so only if it
-//! has detected the exit too or its own leader lease has expired. Cancelling the lease early cannot cause stale answers either:
-//! the leader never relies on the lease. It checks with a quorum before it answers a read. It does the same before it answers a
-//! keep-alive message from a host, a machine on which the cluster runs commands (rule P5 in docs/protocol.md).
+//! has detected the exit too or its own leader lease has expired. Cancelling the lease early cannot cause stale answers either,
+//! because a leader never takes the lease as proof that it still leads. Instead, the leader checks with a quorum before it answers
+//! a read or a host's keep-alive message (rule P5 in docs/protocol.md). A host is a machine on which the cluster runs commands.
 //!
 //! A leader that is cut off, frozen or without power does not refuse connections. The ordinary timeouts handle those cases.
 
@@ -29,8 +29,8 @@ use crate::network::client::Network;
 /// matters.
 pub(crate) const BROKEN_STREAMS_MAX: usize = 4;
 
-/// The total time for probing the leader's port. An exiting process closes its streams and its port within milliseconds of each
-/// other, in either order. Probing for longer would gain nothing over the ordinary election timeout.
+/// The total time for probing the leader's port. The first probe can be too early, because an exiting process might close its port
+/// a few milliseconds after its streams. Probing for longer than this would gain nothing over the ordinary election timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Pause between two probes.
@@ -93,8 +93,8 @@ impl FailureDetector {
         let mut leadership = self.core.leadership.clone();
         let mut wait = CAMPAIGN_STAGGER * position;
         for _ in 0..=PRE_VOTE_RETRIES {
-            // The wait also ends when another node starts an election, because that raises this node's term. If the wait times
-            // out, `elect(true)` starts a pre-vote.
+            // Stop as soon as the term or the leader changes. Another node's election counts too, because it raises this node's
+            // term. If nothing changes within `wait`, `elect(true)` starts a pre-vote.
             let changed = leadership.wait_for(|current| {
                 current.term != old_leadership.term || current.leader != old_leadership.leader
             });

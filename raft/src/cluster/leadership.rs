@@ -198,8 +198,8 @@ pub(crate) async fn watch_core(
         raft.runtime_config().tick(!leads_alone(&metrics.borrow_watched()));
         let (current, failure) = {
             let latest = metrics.borrow_watched();
-            // A node that is catching up also applies old memberships from before it joined, which do not list it. It therefore
-            // counts as removed only if it was a member earlier.
+            // A node counts as removed only when the membership changes from listing it to not listing it. Being unlisted is not
+            // enough, because a new node that is catching up also applies memberships from before it joined.
             let is_member = latest.committed_membership_config.membership().get_node(&me).is_some();
             if was_member && !is_member {
                 removed.send_replace(true);

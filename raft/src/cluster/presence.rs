@@ -68,7 +68,7 @@ impl Handle {
     /// A human-readable reason why the node did not answer.
     pub(crate) async fn peer_status(&self, node: NodeId) -> Result<pb::StandingResponse, String> {
         let member = self.member(node).ok_or_else(|| format!("node {node} is not known"))?;
-        // Nothing is forwarded here. The forwarder only supplies the connection to the other node.
+        // The forwarder normally passes requests on to the leader. Here it only supplies the connection to the other node.
         let mut client = self.shared.forwarder.network().client(node.0, &member.raft_address);
         let call = client.standing(pb::StandingRequest {});
         match tokio::time::timeout(STATUS_TIMEOUT, call).await {

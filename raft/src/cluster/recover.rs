@@ -65,8 +65,8 @@ pub struct Recovered {
 /// Keeps what is readable in the data directory, and raises the incarnation. Damaged databases are renamed with the suffix
 /// `.damaged`. If the recovery is interrupted, the node refuses to start until the recovery is run again.
 ///
-/// [`recover_lost_quorum`] is the recovery for a cluster that has lost most of its voters. If that recovery was interrupted, this
-/// function only continues it.
+/// [`recover_lost_quorum`] is the recovery for a cluster that has lost most of its voters. If such a recovery was interrupted,
+/// this function calls [`recover_lost_quorum`] again and does nothing else.
 ///
 /// # Errors
 /// When the directory holds no cluster, a different cluster or a cluster with other voters, or when neither the log nor the state
@@ -86,9 +86,9 @@ pub async fn recover_accepting_data_loss(
     // `image()` is the in-memory copy of the state.
     let voters: Vec<u64> = stores.state.image().membership.voter_ids().collect();
     if voters.iter().any(|voter| *voter != params.node_id.0) {
-        // This is not a single-node cluster, so refuse. If the repair above has discarded data, also leave the recovery
-        // unfinished, which keeps the node from starting. Its log may lack entries that it acknowledged to the other voters. The
-        // repair has rewritten the mark, so nothing else would reveal that loss.
+        // This is not a single-node cluster, so refuse. But the repair above may already have discarded entries that this node
+        // acknowledged to the other voters. The repair has also rewritten the mark, so the mark no longer reveals such a loss.
+        // If anything was lost, the recovery is therefore left unfinished, which keeps the node from starting.
         if losses.is_empty() {
             recovering::record_finished(&layout)?;
         }
@@ -158,7 +158,8 @@ pub(crate) fn open_and_repair_stores(
     identity: Identity,
     losses: &mut Vec<String>,
 ) -> Result<Stores, OpenError> {
-    // The stores report to `fatal` any failure that must stop the node. On a full disk it deletes the reserve file to make room.
+    // `fatal` collects the failures that must stop the node. If the disk is full, `fatal` makes room by deleting the reserve file,
+    // which exists only to occupy space.
     let fatal = FatalFailures::new(layout.disk_reserve_file());
     let counters = Arc::new(Counters::default());
     let state = salvage_state(layout, &identity, &counters, &fatal, losses)?;

@@ -12,7 +12,7 @@ use rustix::fs::FallocateFlags;
 /// less than 32 MiB.
 pub(crate) const RESERVE_BYTES: usize = 32 << 20;
 
-/// Makes sure that the file exists at full size, with blocks allocated: a sparse file would reserve nothing.
+/// Makes sure that the reserve file exists at full size, with blocks allocated: a sparse file would reserve nothing.
 ///
 /// # Errors
 /// Fails if the disk is full or the file cannot be written. A partial file is removed.

@@ -42,7 +42,8 @@ pub struct RestoreParams {
     pub raft_address: String,
     /// A random value that tells two restores apart if they arrive at the same incarnation number.
     pub nonce: [u8; 16],
-    /// The lowest acceptable new incarnation. It matters if the old cluster raised its incarnation after the backup was taken.
+    /// The lowest acceptable new incarnation. Normally the new incarnation is the backup's plus one. That is too low if the old
+    /// cluster raised its incarnation after the backup was taken.
     pub incarnation_min: u64,
     /// The current wall-clock time.
     pub now: Millis,
@@ -219,7 +220,7 @@ fn write_state(
 }
 
 /// Unpacks the backup's snapshot into a temporary database, in the same way as a snapshot that is received from a peer. The
-/// database has the identity of the node that wrote the backup, because the new identity is chosen only after the content has
+/// database gets the id of the node that wrote the backup, because the new node's id is chosen only after the backup's state has
 /// been read.
 fn unpack_backup(layout: &Layout, backup: &mut BackupReader) -> Result<Received, BackupError> {
     let identity = Identity { node_id: backup.header.node_id, cluster_id: backup.header.cluster_id };

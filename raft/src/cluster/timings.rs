@@ -6,8 +6,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::error::OpenError;
 
-/// How many entries the log keeps although the newest snapshot already includes them. They let a lagging follower catch up
-/// without a snapshot.
+/// The default of [`RaftTimings::kept_log_entries`].
 pub const KEPT_LOG_ENTRIES: u64 = 200_000;
 
 /// The default interval between two heartbeats of a leader.
@@ -34,14 +33,15 @@ pub struct RaftTimings {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// How many entries the log keeps although the newest snapshot already includes them.
+    /// How many entries the log keeps although the newest snapshot already includes them. These entries let a lagging follower
+    /// catch up without a snapshot.
     pub kept_log_entries: u64,
 }
 
 impl Default for RaftTimings {
     /// Timings for nodes in one data center: an unresponsive leader is replaced in about two seconds. That is the leader lease
-    /// (1 s) plus the election timeout (0.5 to 1 s). If the leader's process has exited, the module `failure_detector` starts an
-    /// election without waiting for either.
+    /// (1 s; see [`Self::with_heartbeat`]) plus the election timeout (0.5 to 1 s). If the leader's process has exited, the module
+    /// `failure_detector` starts an election without waiting for either.
     fn default() -> Self {
         Self::with_heartbeat(HEARTBEAT_MS)
     }
@@ -81,15 +81,15 @@ impl RaftTimings {
             max_in_snapshot_log_to_keep: self.kept_log_entries,
             purge_batch_size: (self.kept_log_entries / PURGES_PER_KEPT_LOG).max(1),
             api_batch_linger_ms: 0,
-            // A restarted leader must not continue its old term. The reason is that a leader must know when it last heard from
-            // each worker host in its term, to decide whether the host has been silent for too long. Those times are kept only in
-            // memory, so a restart loses them (rule P7 in docs/protocol.md).
+            // To decide whether a worker host has been silent for too long, a leader must know when it last heard from that host
+            // during its term. Those times are kept only in memory, so a restart loses them. A restarted leader therefore must
+            // not continue its old term (rule P7 in docs/protocol.md).
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
             allow_log_reversion: Some(false),
             // A leader that has lost its quorum pauses its heartbeats for this long, so that the other nodes can elect a new
             // leader. It then sends heartbeats for the same time to probe for a quorum, and repeats both steps. openraft requires
-            // at least its leader lease (which equals `election_max_ms`) plus the longest election timeout.
+            // this interval to be at least the leader lease plus the longest election timeout. Each equals `election_max_ms`.
             quorum_loss_probe_interval: Some(2 * self.election_max_ms),
             ..Config::default()
         };

@@ -29,8 +29,8 @@ pub(crate) enum Waiter {
     Append(IOFlushed<TypeConfig>),
     /// A task that is waiting in `submit_and_wait`, for example after saving a vote or truncating the log.
     Caller(oneshot::Sender<io::Result<()>>),
-    /// Nobody is notified. The write is queued only so that its update of the high-water mark is applied in order with the other
-    /// updates.
+    /// Nobody is notified. The write is queued only to update the high-water mark. The queue keeps all updates of the mark in
+    /// order.
     Nobody,
 }
 

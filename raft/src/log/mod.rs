@@ -7,5 +7,5 @@ pub(crate) mod mark;
 pub(crate) mod store;
 // Hooks at which tests can abort the process or delay a sync to disk.
 pub(crate) mod sync_point;
-// What is kept in memory: the log's positions, its size and its newest entries.
+// What is kept in memory: the ids of the last committed, purged and stored entries, the log's size, and its newest entries.
 pub(crate) mod tail;

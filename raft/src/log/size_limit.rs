@@ -12,9 +12,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs until openraft stops. Whenever the log exceeds its limit, the loop takes a snapshot and purges the oldest entries.
 pub(crate) async fn run(raft: Raft, log: LogStore) {
     loop {
-        // The index up to which entries must be purged. Only entries that a snapshot covers can be purged.
+        // The index up to which entries must be purged.
         let purge_index = log.wait_until_over_limit().await;
         tracing::info!(upto = purge_index, "the log has outgrown its size limit and is being purged");
+        // Take a snapshot first, because only entries that a snapshot covers can be purged.
         if raft.trigger().snapshot().await.is_err() {
             return;
         }

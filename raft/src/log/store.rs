@@ -3,7 +3,7 @@
 //!
 //! Writes reach the database in order. A background thread syncs them to disk, many writes at a time. Each entry stores the
 //! checksum of its predecessor. A separate file, the high-water mark, records what has been synced: the vote, and the ids of the
-//! last entry and the last purged entry. A restarting node uses it to detect lost writes (rule P19 in docs/protocol.md).
+//! last entry and the last purged entry. A restarting node uses the mark to detect lost writes (rule P19 in docs/protocol.md).
 
 use std::fmt::Debug;
 use std::io;
@@ -54,7 +54,7 @@ impl MetaCell {
 
     /// Wraps `body` with a checksum and the cell's number, for storing.
     pub(crate) fn seal(self, body: &[u8]) -> Vec<u8> {
-        // Only entries store the checksum of a predecessor, so a cell passes 0 for that.
+        // The 0 is the predecessor's checksum. Unlike a log entry, a cell has no predecessor.
         codec::wrap_with_checksum(self as u64, 0, body).0
     }
 }
@@ -71,7 +71,8 @@ struct Inner {
     /// The queue of the sync thread. In the names `GroupCommit` and `CommitThread`, "commit" means a sync to disk, not a Raft
     /// commit.
     sync_queue: GroupCommit,
-    /// What is kept in memory: the newest entries, the vote, and the ids of the last, last committed and last purged entries.
+    /// What is kept in memory: the newest entries, the vote, and the ids of the last entry, the last committed entry and the last
+    /// purged entry.
     tail: Mutex<Tail>,
     /// The high-water mark.
     mark: MarkKeeper,
@@ -183,7 +184,8 @@ impl LogStore {
     /// Reads the entries in `[start, end)` from memory or from disk. The log must contain them all. Stops early at
     /// `bytes_max`, but always returns at least one entry.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
-        // The iterator reads a consistent view. It is created under the lock, so that no truncation or purge comes in between.
+        // The iterator sees the database as it was when the iterator was created. The `tail` lock is held from the cache lookup
+        // until then, so no truncation or purge can happen between the two steps.
         let iterator = {
             let tail = self.tail();
             if let Some(entries) = tail.cached_entries(start, end, bytes_max) {
@@ -251,7 +253,7 @@ impl LogStore {
         self.read(start, end, READ_BYTES_MAX)
     }
 
-    /// The checksum of a stored entry, which the entry after it must store too.
+    /// Reads the checksum of the entry at `index`. The next entry must store this value as its predecessor's checksum.
     fn read_checksum(&self, index: u64) -> io::Result<u32> {
         let value = self
             .inner
@@ -347,8 +349,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // The id is written to disk only with the next append. That is safe: if a restarted node finds an older id, it just
-        // applies fewer entries before it accepts Raft connections (rule P20).
+        // The id is written to disk only with the next append. That is safe. At startup, a node applies the entries up to
+        // the stored id before it accepts Raft connections (rule P20). With an outdated id, it just applies the rest later.
         self.tail().committed = committed;
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! What the storage of the Raft log keeps in memory: the vote, the ids of the last committed, purged and stored entries, the
-//! log's size, and a cache of the newest entries. The type [`Tail`] is named after that cache. This file also has the scan that
-//! checks the stored log at startup.
+//! [`Tail`] is the part of the Raft log store that is kept in memory. It holds the vote, the log's size, and the ids of three
+//! entries: the last committed, the last purged and the last stored. It also caches the newest entries, hence its name. This file
+//! also has the scan that checks the stored log at startup.
 
 use std::collections::VecDeque;
 use std::io;
@@ -62,8 +62,8 @@ pub(crate) enum Scan {
 }
 
 impl Tail {
-    /// Reads the whole log. Checks every checksum, that each entry stores the checksum of its predecessor, and that no entry is
-    /// missing (rule P19 in docs/protocol.md).
+    /// Reads the whole log. Checks that every checksum is correct, that each entry stores the checksum of its predecessor, and
+    /// that no entry is missing (rule P19 in docs/protocol.md).
     ///
     /// # Errors
     /// When stored metadata, such as the vote, is damaged, or the database cannot be read at all.

@@ -187,8 +187,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             .map_err(status_to_rpc_error)?
             .ok_or_else(|| unreachable_peer("the append was not answered"))?;
         Ok(match wire::append_result_from_pb(response).map_err(decode_error_to_rpc_error)? {
-            // `matched` is the last log entry that the peer has accepted. `PartialSuccess` is the variant that can carry it, so
-            // it is used even if the peer has accepted all entries.
+            // `matched` is the last log entry that the peer has accepted. Only `PartialSuccess` can carry `matched`, so
+            // that variant is used even if the peer has accepted all entries.
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
             Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),

@@ -4,7 +4,8 @@
 //! A field named `vote` holds openraft's `Vote`, a term together with the node that was voted for in it. A leader identifies
 //! itself by its `Vote`, so this type appears in all three calls.
 //!
-//! The `outcome` of a response is `None` if it is of a kind that this release does not know.
+//! The protobuf responses to *append* and *transfer* carry their result in a `oneof` named `outcome`. If a peer sends a variant
+//! that this release does not know, prost decodes `outcome` as `None`, and the conversion fails with [`RecordError::Unknown`].
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,

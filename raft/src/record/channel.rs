@@ -34,8 +34,8 @@ message!(Preferences as ChannelPreferences {
     events, projects, everybody, text, min_priority, quiet, wake_priority, time_zone, remind_after_ms, buttons_ms
 });
 message!(QuietHours as QuietHours { from, until });
-// The leader's progress in delivering the channel's messages. A person can answer a question by pressing a button in a message;
-// the protobuf field `heard` holds the id of the last such answer that the leader has fetched and handled.
+// `Progress` says how far the Raft leader has got in delivering the channel's messages. A person can answer a coding agent's
+// question by pressing a button in a message. `last_answer_id` identifies the last such answer that the leader has handled.
 message!(Progress as ChannelProgress {
     done, sending, delivered, delivered_at: delivered_at_ms, failure, last_answer_id: heard, answers_failure
 });

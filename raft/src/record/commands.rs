@@ -17,23 +17,22 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, choice, message};
 
-/// Implements the conversions for each listed command, and for the enum `Command` that holds one of them. The enum has two more
-/// variants, `Batch` and `StopWaitingForHost`, whose conversions are defined separately in this file.
+/// Implements the conversions for each listed command, and for the enum `Command` that holds one of them. The enum has one more
+/// variant, `Batch`, whose conversions are defined separately in this file.
 macro_rules! commands {
-    ($($name:ident { $($fields:tt)* })*) => {
+    ($($name:ident { $($fields:tt)* })* ; $($renamed:ident as $stored:ident { $($renamed_fields:tt)* })*) => {
+        $(message!(model::command::$renamed as $stored { $($renamed_fields)* });)*
         $(message!(model::command::$name as $name { $($fields)* });)*
-        choice!(Command as pb::entry::Command, "command", [$($name,)* Batch], StopWaitingForHost as ForgoList);
+        choice!(Command as pb::entry::Command, "command", [$($name,)* Batch] $(, $renamed as $stored)*);
     };
 }
-
-// This command is not in the list, because its protobuf message has a different name.
-message!(model::command::StopWaitingForHost as ForgoList { host, waited_ms });
 
 commands! {
     InitCluster {
         cluster: cluster_id, nonce, lease, ca_cert_der, ca_key_der, node: node_id, node_addresses, node_spki,
         node_version, admin, admin_spki, version, node_max_version
     }
+    // The cluster's *incarnation* is a number that each restore from a backup or forced recovery raises. `n` is its new value.
     RaiseIncarnation { n, nonce, reason }
     CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone }
     SetQuota { project, max_runners }
@@ -48,8 +47,6 @@ commands! {
     RemoveSchedule { id }
     AddChannel { id, name, destination, preferences, secret_key, replace }
     RemoveChannel { owner, name }
-    NoteDelivery { channel, done, sending, delivered, failure }
-    NoteListening { channel, last_answer_id: heard, failure }
     StopOverdue {}
     OpenQuestion { host, session, epoch, id, asked, subject }
     AnswerQuestion { id, choice, text, through }
@@ -72,6 +69,8 @@ commands! {
     CreateToken { id, role, ttl_ms, labels, secret_sha256, roles }
     RevokeToken { id }
     CreateBearer { key, roles, ttl_ms, name }
+    // Signs in a browser (a *device*) that has opened a one-time link. `link` and `key` are the hashes of the link's secret and of
+    // the browser's new secret.
     AdmitDevice { link, key }
     RevokeBearer { key }
     RedeemToken { token, secret_sha256, spki, joiner }
@@ -81,9 +80,6 @@ commands! {
     ResetClock { to: to_ms }
     // To *fence* a silent host is to establish that its `--on-disconnect stop` runners are dead, so they can start elsewhere.
     FenceHost { host, host_epoch, waited_ms, runners }
-    // A runner is stopped at its *deadline* if its host has lost contact. Deadlines are absent in a cluster with only one host,
-    // and are extended during maintenance. This command records that a host's runners now have normal deadlines.
-    LeaseBounded { host, host_epoch, maintenance: maintenance_index }
     ConfirmReboot { host, host_epoch, waited_ms, runners }
     DeclareRunnerDead { runner, seen }
     DeclareHostDead { host, seen }
@@ -92,17 +88,10 @@ commands! {
     Finalize { version }
     SetMaintenance { for_ms }
     ReserveNode { spki }
-    CutKeys { keys }
     AdoptRunner { runner, project, name }
-    NoteNode { node: node_id, kind: what, text }
-    // *History* is the export of events to Postgres and RabbitMQ. A `Note…` command records a fact, here the export's progress.
-    NoteHistory { upto, at: at_ms, bytes_max, relay }
-    // Discards events that are not exported yet. If `end` is true, it turns the export off instead.
+    // Discards events that are not exported to Postgres or RabbitMQ yet. If `end` is true, it discards nothing and turns exporting off.
     DropHistory { end }
-    ChangeCa { lost_at: lost_at_index, ca_cert_der, ca_key_der }
-    // A host is *forgotten* if the cluster was restored from a backup that was made before the host joined, and so does not know
-    // it. `spki` is the hash of the host's public key.
-    NoteForgotten { host, spki }
+    ChangeCa { exposed_at_index: lost_at_index, ca_cert_der, ca_key_der }
     SetSecret { project, name, value }
     ChargeUsage { host, reports }
     SetBudget { scope, period, unit, amount, action, time_zone, window }
@@ -110,25 +99,39 @@ commands! {
     RenewBudgets { period, time_zone, window }
     SetPrices { date, text }
     TrimSpending { charges_kept }
-    OpenStore {}
     JoinSession { session, epoch, after }
-    NoteSessions { host, notes }
-    NotePrograms { host, features }
     MoveSession { session, host }
     Preempt { runner, host, victims }
-    NotePressure { host, memory_pressure: memory }
     DeleteSession { session }
-    // `rested` lists the coding-agent sessions that have long been unused.
-    DropSessions { deleted, rested }
-    AdoptSession { session }
+    DropSessions { deleted, long_unused: rested }
+    AdoptSession { session };
+
+    // These commands have another name in protobuf, which follows `as`.
+    StopWaitingForHost as ForgoList { host, waited_ms }
+    RevokeKeys as CutKeys { keys }
+    // A host's lease is *bounded* if its runners have deadlines, at which they are stopped if the host has lost contact. This command
+    // records a host's confirmation that the normal deadlines are in force. It is needed after a second host joins (a cluster's only
+    // host has no deadlines), and after a maintenance window ends (deadlines are extended during the window).
+    MarkLeaseBounded as LeaseBounded { host, host_epoch, maintenance: maintenance_index }
+    InitStore as OpenStore {}
+    RecordDelivery as NoteDelivery { channel, done, sending, delivered, failure }
+    // A host is *forgotten* if the cluster was restored from a backup that was made before the host joined, and so does not know
+    // it. `spki` is the hash of the host's public key.
+    RecordForgottenHost as NoteForgotten { host, spki }
+    RecordExportProgress as NoteHistory { upto, at: at_ms, bytes_max, relay }
+    RecordListenerProgress as NoteListening { channel, last_answer_id: heard, failure }
+    RecordNodeEvent as NoteNode { node: node_id, kind: what, text }
+    RecordMemoryPressure as NotePressure { host, memory_pressure: memory }
+    RecordPrograms as NotePrograms { host, features }
+    RecordSessionSummaries as NoteSessions { host, notes }
 }
 
 message!(Entry as Entry { actor, request_id, at: at_ms, term, command });
 message!(model::command::SessionNote as SessionNote { session, epoch, summary });
 message!(Placement as Placement { runner, host });
-// A host's report about one runner. Its `fence` is unrelated to `FenceHost`: it says how the host kills the runner's processes.
+// A host's report about one runner.
 message!(Observation as Observation {
-    runner, epoch, rev, state, pid, exit, reason, started_at: started_at_ms, fence
+    runner, epoch, rev, state, pid, exit, reason, started_at: started_at_ms, kill_mechanism: fence
 });
 message!(EventRetention as EventRetention { age_ms, count, bytes });
 
@@ -145,7 +148,7 @@ impl Stored for Vec<Entry> {
     }
 }
 
-/// Converts one element of the command `CutKeys`, which revokes public keys. An element is the hash of a key and the key's
+/// Converts one element of the command `RevokeKeys`, which revokes public keys. An element is the hash of a key and the key's
 /// owner.
 impl Stored for (model::SpkiHash, model::Actor) {
     type Pb = pb::CutKey;

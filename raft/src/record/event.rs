@@ -25,7 +25,7 @@ mod tests {
     /// Builds an event with every field set. `previous` is the link of the event before it.
     fn event_after(previous: &model::Link) -> RecordedEvent {
         let audit = AuditRecord { verb: "v".into(), arguments: "a=1".into(), outcome: "done".into() };
-        // The values are arbitrary. `id` and `epoch` both hold a position in the Raft log.
+        // The values are arbitrary.
         let mut event = RecordedEvent {
             id: EventId { incarnation: 1, index: 300, ordinal: 2 },
             at: Millis(1_700_000_000_000),

@@ -231,9 +231,9 @@ macro_rules! message {
     };
 }
 
-/// Implements [`Field`] for an enum that is stored as a protobuf `oneof`. The variants in square brackets have the same name in
-/// both. A variant with different names follows the brackets as `A as B`, where `A` is its name in the enum and `B` in the
-/// `oneof`.
+/// Implements [`Field`] for an enum that is stored as a protobuf `oneof`. Each variant in square brackets has the same name in the
+/// enum as in the `oneof`. The other variants are listed after the brackets: `A as B` means that the enum's variant `A` is called
+/// `B` in the `oneof`.
 ///
 /// A `oneof` decodes as `None` if a newer release has written a variant that this release does not know. Loading then fails with
 /// an error that contains `$description`.

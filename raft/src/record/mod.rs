@@ -58,8 +58,8 @@ pub(crate) fn empty_batch(at: model::Millis) -> model::Entry {
     model::Entry { actor: model::Actor::System, request_id: None, at, term: None, command }
 }
 
-/// Encodes a batch from `parts`, which are its already encoded entries. The result is the same as [`encode_entry`] gives for the
-/// whole batch, but no entry is encoded again.
+/// Encodes a batch. `parts` are the batch's entries, each already encoded. This returns the same bytes as calling
+/// [`encode_entry`] on the whole batch, but avoids encoding the entries again.
 pub(crate) fn encode_batch<'a>(at: model::Millis, parts: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
     /// The field numbers of `Entry.batch` and `Batch.entries` in `record.proto`.

@@ -7,7 +7,8 @@
 //! - `message!` lists the fields of a struct. `a: b` means that the field `a` is called `b` in the message.
 //!   `a: T { .. }` means that the fields of the nested struct `a` are stored directly in the message.
 //!
-//! The rest are written by hand. [`Stored`] converts a value on its own, and [`Field`] converts it as a field of a message.
+//! The rest are written by hand. [`Stored`] converts a value to and from its protobuf form. [`Field`] converts it to and from a
+//! field of a generated message, whose type can differ from that form: for example, prost wraps a nested message in an `Option`.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,6 @@ numbered!(
 );
 numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Worktree, Scratch]);
 numbered!(model::parking::Reason as ParkReason, "park reason", [Preempted, Memory, Budget]);
-// In this file, a *fence* is the mechanism by which a host kills all processes of a runner (a command that the cluster runs).
 numbered!(model::KillMechanism as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
 numbered!(model::bearer::BearerKind as BearerKind, "bearer kind", [Token, Link, Device]);
@@ -70,8 +70,8 @@ message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace
 // that source's name in the session store. `end` is the position in the source's journals (stored logs) where the copy stops.
 message!(model::session::Origin as Origin { scope, end, turn });
 message!(model::session::JournalPosition as Point { epoch, offset });
-// `has_side_data` says whether the session store also keeps work that the session does not continue from, such as what a
-// disconnected host wrote after the session had moved. That work is kept `apart` from the rest.
+// `has_side_data` says whether the session store holds work that the session does not continue from. For example, a disconnected
+// host can go on writing to a session that has moved to another host.
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
@@ -80,12 +80,12 @@ message!(model::session::Summary as SessionSummary {
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail
 });
-message!(model::HostFacts as HostFacts { slots, cpu_milli, memory_bytes, features, fence });
+message!(model::HostFacts as HostFacts { slots, cpu_milli, memory_bytes, features, kill_mechanism: fence });
 // An *epoch* identifies one run of a runner. It is *covered* once the cluster is sure that the processes of that run are dead,
 // even though their host is silent.
-message!(model::CoveredEpoch as Covered { runner, epoch });
-// The progress of publishing events. An event's *key* names the runner, host or project that the event is about. A key is *held*
-// while RabbitMQ does not accept its events. RabbitMQ has received all events up to `upto`, except for those of held keys.
+message!(model::FencedRun as Covered { runner, epoch });
+// `RelayCursor` records which events RabbitMQ has received: all up to `upto`, except those with a held key. An event's *key* names
+// the runner, host or project that the event is about. A key is *held* while RabbitMQ does not accept the events with that key.
 message!(model::RelayCursor as RelayCursor { upto, held });
 message!(model::Held as HeldKey { key, first });
 
@@ -121,11 +121,11 @@ impl Field for BTreeMap<model::RunnerId, model::Epoch> {
     type Pb = Vec<pb::Covered>;
 
     fn put(&self) -> Self::Pb {
-        self.iter().map(|(&runner, &epoch)| model::CoveredEpoch { runner, epoch }.store()).collect()
+        self.iter().map(|(&runner, &epoch)| model::FencedRun { runner, epoch }.store()).collect()
     }
 
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError> {
-        let pairs = Vec::<model::CoveredEpoch>::take(field, name)?;
+        let pairs = Vec::<model::FencedRun>::take(field, name)?;
         Ok(pairs.into_iter().map(|pair| (pair.runner, pair.epoch)).collect())
     }
 }

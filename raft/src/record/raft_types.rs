@@ -59,7 +59,8 @@ pub(crate) fn membership_from_pb(membership: pb::Membership) -> Result<Membershi
         .into_iter()
         .map(|(id, member)| (id, Member { raft_address: member.raft_address }))
         .collect();
-    // `configs` holds the sets of voters: one normally, two during a change, and none before the cluster is initialised.
+    // `configs` normally holds one set of voters. It holds two sets while the membership changes, and is empty before the cluster is
+    // initialised.
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }

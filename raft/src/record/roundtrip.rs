@@ -3,6 +3,7 @@
 //! each restore or forced recovery raises. The field values are arbitrary and mean nothing.
 
 mod channel;
+mod host;
 mod inbox;
 mod people;
 mod placement;
@@ -15,12 +16,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::command::{
-    AdoptRunner, Assign, ChangeCa, ConfirmReboot, CordonHost, CreateToken, CutKeys, DeclareHostDead,
+    AdoptRunner, Assign, ChangeCa, ConfirmReboot, CordonHost, CreateToken, DeclareHostDead,
     DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize, HostConnect,
-    HostReachable, HostUnreachable, InitCluster, Joiner, Kill, LabelHost, Launch, LeaseBounded, NodeNote,
-    NoteForgotten, NoteHistory, NoteNode, Observation, Placement, RaiseIncarnation, RedeemToken, RegisterKey,
-    RemoveHost, RemoveNode, Report, ReserveNode, ResetClock, Restart, RevokeToken, Selector, SetMaintenance,
-    SetNodeAddress, SetQuota, StopWaitingForHost, Trim,
+    HostReachable, HostUnreachable, InitCluster, Joiner, Kill, LabelHost, Launch, MarkLeaseBounded, NodeNote,
+    Observation, Placement, RaiseIncarnation, RecordExportProgress, RecordForgottenHost, RecordNodeEvent,
+    RedeemToken, RegisterKey, RemoveHost, RemoveNode, Report, ReserveNode, ResetClock, Restart, RevokeKeys,
+    RevokeToken, Selector, SetMaintenance, SetNodeAddress, SetQuota, StopWaitingForHost, Trim,
 };
 use model::{Actor, Command, Entry, Epoch, EventId, HostId, Millis, NodeId, Row, RunnerId, TokenId};
 use stratavore_model as model;
@@ -105,7 +106,7 @@ fn observation() -> Observation {
         exit: Some(sample_exit()),
         reason: "why".into(),
         started_at: Some(Millis(0)),
-        fence: model::KillMechanism::PidNamespace, // Here `fence` means how the host kills a process tree.
+        kill_mechanism: model::KillMechanism::PidNamespace,
     }
 }
 
@@ -149,24 +150,32 @@ fn cluster_commands() -> Vec<Command> {
             name: Some("n".parse().unwrap()),
         }),
         Command::ReserveNode(ReserveNode { spki: [3; 32] }),
-        Command::NoteNode(NoteNode { node: NodeId(7), kind: NodeNote::ClockOff, text: "t".into() }),
-        Command::CutKeys(CutKeys { keys: revoked_keys }),
+        Command::RecordNodeEvent(RecordNodeEvent {
+            node: NodeId(7),
+            kind: NodeNote::ClockOff,
+            text: "t".into(),
+        }),
+        Command::RevokeKeys(RevokeKeys { keys: revoked_keys }),
         Command::Trim(Trim { elapsed_ms: 6, events: EventRetention { age_ms: 1, count: 2, bytes: 3 } }),
         Command::ResetClock(ResetClock { to: Millis(12) }),
-        // Records how far the events have been exported.
-        Command::NoteHistory(NoteHistory { upto: EVENT, at: Millis(3), bytes_max: 4, relay: Some(cursor()) }),
+        Command::RecordExportProgress(RecordExportProgress {
+            upto: EVENT,
+            at: Millis(3),
+            bytes_max: 4,
+            relay: Some(cursor()),
+        }),
         Command::DropHistory(DropHistory { end: true }), // `end` turns the export of events off.
         Command::ChangeCa(ChangeCa {
-            lost_at: 13, // The log index at which a node that knew the CA's key was removed.
+            exposed_at_index: 13, // The log index at which a node that knew the CA's key was removed.
             ca_cert_der: vec![14],
             ca_key_der: model::SecretBytes::new(vec![15]),
         }),
-        // Records a host that the cluster no longer knows, because it was restored from an older backup.
-        Command::NoteForgotten(NoteForgotten { host: host_id(), spki: [16; 32] }),
+        // Records a host that is missing from the backup from which the cluster was restored.
+        Command::RecordForgottenHost(RecordForgottenHost { host: host_id(), spki: [16; 32] }),
     ]
 }
 
-/// How far the events have been exported to RabbitMQ. `held` lists the runners, hosts and projects whose events it refuses.
+/// How far the events have been exported to RabbitMQ. `held` lists the runners, hosts and projects whose events RabbitMQ refuses.
 fn cursor() -> model::RelayCursor {
     model::RelayCursor { upto: EVENT, held: vec![model::Held { key: "k".into(), first: EVENT }] }
 }
@@ -205,7 +214,7 @@ fn host_and_token_commands() -> Vec<Command> {
         cpu_milli: 2,
         memory_bytes: 3,
         features: vec!["cgroup2".into()],
-        fence: model::KillMechanism::Weak,
+        kill_mechanism: model::KillMechanism::Weak,
     };
     let redeem = |joiner| {
         Command::RedeemToken(RedeemToken { token: token_id(), secret_sha256: [7; 32], spki: [8; 32], joiner })
@@ -242,16 +251,17 @@ fn host_and_token_commands() -> Vec<Command> {
     ]
 }
 
-/// To *fence* a silent host is to declare its runners dead. Those runners are then *covered*. `LeaseBounded` records that a host
-/// has set deadlines for its runners, which a cluster's only host does not do. *Maintenance* is an announced downtime of the
-/// nodes. The field `maintenance` is the log index of the entry that announced the latest downtime that the host knew of.
+/// To *fence* a silent host is to declare its runners dead. `MarkLeaseBounded` records that a host will kill its runners if it
+/// loses contact for too long, so that fencing it is safe. It is refused for a cluster's only host, which keeps its runners running.
+/// Its field `maintenance` is the log index at which the latest maintenance (planned downtime of the nodes) began, as of the
+/// time when the host confirmed its deadlines for killing the runners.
 fn host_failure_commands() -> Vec<Command> {
-    let runners = vec![model::CoveredEpoch { runner: runner_id(), epoch: EPOCH }];
+    let runners = vec![model::FencedRun { runner: runner_id(), epoch: EPOCH }];
     let later = Epoch { index: 78, ..EPOCH };
     let fence_host = FenceHost { host: host_id(), host_epoch: later, waited_ms: 5, runners: runners.clone() };
     vec![
         Command::FenceHost(fence_host),
-        Command::LeaseBounded(LeaseBounded { host: host_id(), host_epoch: EPOCH, maintenance: 8 }),
+        Command::MarkLeaseBounded(MarkLeaseBounded { host: host_id(), host_epoch: EPOCH, maintenance: 8 }),
         Command::ConfirmReboot(ConfirmReboot { host: host_id(), host_epoch: later, waited_ms: 6, runners }),
         Command::StopWaitingForHost(StopWaitingForHost { host: host_id(), waited_ms: 7 }),
         Command::DeclareRunnerDead(DeclareRunnerDead { runner: "r".into(), seen: None }),
@@ -299,42 +309,6 @@ fn joining_encoded_entries_gives_the_same_bytes_as_encoding_a_batch_command() {
     }
 }
 
-/// `Bounding` means that the host is switching to deadlines. `widened_ms` is how much maintenance has extended the host's lease.
-fn host_row() -> model::HostRecord {
-    model::HostRecord {
-        id: host_id(),
-        name: "h".parse().unwrap(),
-        state: model::HostState::Unreachable,
-        labels: labels(),
-        slots: 1,
-        cpu_milli: 2,
-        memory_bytes: 3,
-        features: vec!["f".into()],
-        fence: model::KillMechanism::Unknown,
-        boot_id: "b".into(),
-        previous_boot_id: "a".into(),
-        host_epoch: Some(EPOCH),
-        connection: 4,
-        gateway: Some(NodeId(5)),
-        cordoned: true,
-        spki: [6; 32],
-        joined_at: Millis(7),
-        since: Millis(8),
-        agent_version: "v".into(),
-        fenced: Some(Epoch { index: 76, ..EPOCH }),
-        covered: BTreeMap::from([(runner_id(), EPOCH)]),
-        rebooted: Some(model::Reboot { old: Epoch { index: 75, ..EPOCH }, at: EPOCH }),
-        lease: model::HostLease { ttl_ms: 9, bound: model::LeaseBound::Bounding, widened_ms: 10 },
-        unlisted: true, // The host has not sent its list of runners since a recovery.
-        draining: true,
-        cloned: true,
-        unknown_runners: 11,
-        resources: [("gpu".into(), 4)].into(),
-        taints: vec!["gpu".into()],
-        memory_pressure: true,
-    }
-}
-
 fn token_row(state: model::TokenState) -> Row {
     Row::from(model::TokenRecord {
         id: token_id(),
@@ -371,20 +345,25 @@ fn miscellaneous_rows() -> Vec<Row> {
             version: 3,
             next_node: NodeId(4),
             raised_at_index: 5,
-            maintenance: Some(model::Maintenance { until: Millis(6), hold_ms: 7, at: 8, automatic: true }),
+            maintenance: Some(model::Maintenance {
+                until: Millis(6),
+                extension_ms: 7,
+                begun_at_index: 8,
+                automatic: true,
+            }),
             former_cas: vec![model::FormerCa {
                 ca_cert_der: vec![9],
                 ca_key_der: model::SecretBytes::new(vec![10]),
                 until: Millis(11),
             }],
-            ca_lost_at: 12, // The log index at which a node that knew the CA's key was removed.
+            ca_exposed_at_index: 12, // The log index at which a node that knew the CA's key was removed.
             has_store: false,
             resources: [("licence".into(), 5)].into(),
             began_with_roles: true,
             quotas: quotas::project_file().quotas,
             configured_quotas: "q".into(),
         })),
-        Row::Clock(model::ClockRecord { now: Millis(1), age: Millis(2), dedup_floor: Millis(3) }),
+        Row::Clock(model::ClockRecord { now: Millis(1), retention_now: Millis(2), dedup_floor: Millis(3) }),
         Row::from(model::NodeRecord {
             id: NodeId(1),
             addresses: addresses(),
@@ -446,7 +425,7 @@ fn every_row_round_trips() {
     rows.extend(people::rows());
     rows.extend(inbox::sample_rows());
     rows.extend(spending::sample_rows());
-    rows.push(Row::from(host_row()));
+    rows.push(Row::from(host::full_row()));
     rows.push(Row::from(runner::full_row()));
     rows.push(Row::from(runner::sparse_row()));
     rows.extend(states.map(token_row));

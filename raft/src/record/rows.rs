@@ -8,7 +8,8 @@
 //! - `a: b` is called `a` in the struct and `b` in the message.
 //! - `a: T { c: d }` flattens the nested struct `a` of type `T`: its field `c` is the message's field `d`.
 //!
-//! Where the two names of a field are unrelated, as in `requested_host: wish`, the message has kept an older name.
+//! Some fields have two unrelated names, as in `requested_host: wish`. The protobuf message then still uses the field's older
+//! name.
 //!
 //! The trait [`Stored`] converts a whole value: `store` converts to protobuf, and `load` converts back. The trait [`Field`] does
 //! the same for a value that is a field of a message, with `put` and `take`.
@@ -43,13 +44,13 @@ impl Stored for Row {
 
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
-    ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_lost_at: ca_lost_at_index,
+    ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_exposed_at_index: ca_lost_at_index,
     has_store, began_with_roles, resources, configured_quotas,
     quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes }
 });
-message!(model::Maintenance as Maintenance { until: until_ms, hold_ms, at: at_index, automatic });
+message!(model::Maintenance as Maintenance { until: until_ms, extension_ms: hold_ms, begun_at_index: at_index, automatic });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
-message!(model::ClockRecord as ClockRow { now: now_ms, age: age_ms, dedup_floor: dedup_floor_ms });
+message!(model::ClockRecord as ClockRow { now: now_ms, retention_now: age_ms, dedup_floor: dedup_floor_ms });
 message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version });
 message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions });
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed, bearer });
@@ -72,30 +73,30 @@ message!(model::ProjectRecord as ProjectRow {
 });
 
 // The cluster *fences* a host that has stopped responding: it declares runners on that host dead. `covered` lists those runners.
-// Fencing ends the *host epoch*, which began when the cluster accepted the host's connection. `fenced` is the host epoch that
-// ended last.
-//
-// The field `fence` of a host or runner is unrelated. It is the mechanism with which the host kills a runner's processes.
+// Fencing ends the *host epoch*, which began when the cluster accepted the host's connection.
 message!(model::HostRecord as HostRow {
-    id, name, state, labels, slots, cpu_milli, memory_bytes, features, fence, boot_id, previous_boot_id, host_epoch,
-    connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version, fenced, covered,
-    rebooted, lease, unlisted, draining, cloned, unknown_runners: strangers, resources, taints, memory_pressure
+    id, name, state, labels, slots, cpu_milli, memory_bytes, features, kill_mechanism: fence, boot_id, previous_boot_id, host_epoch,
+    connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version,
+    ended_host_epoch: fenced, covered, rebooted, lease, is_runner_list_missing: unlisted, draining, cloned,
+    unknown_runners: strangers, resources, taints, memory_pressure
 });
-message!(model::HostLease as HostLease { ttl_ms, bound, widened_ms });
+message!(model::HostLease as HostLease { ttl_ms, bound, max_extension_ms: widened_ms });
 message!(model::Reboot as Reboot { old, at });
 
 message!(model::RunnerRecord as RunnerRow {
     id, name, project, spec, state, lost, want: stop_wanted, restart_wanted, admitted,
-    queued: QueuePlace { index: queued_index, ordinal: queued_ordinal }, epoch, host, pinned, rev, pid, fence, exit,
+    queued: QueuePlace { index: queued_index, ordinal: queued_ordinal }, epoch, host, pinned, rev, pid,
+    kill_mechanism: fence, exit,
     reason, created_at: created_at_ms, started_at: started_at_ms, ended_at: ended_at_ms, created_by, request_id, ordinal,
-    stop_request_id, restarts, settled, on_disconnect, hold_ms, retry, launched_in, earlier, marks
+    stop_request_id, restarts, settled, on_disconnect, hold_ms, retry, placed_in_incarnation: launched_in, earlier,
+    run_details: marks
 });
 message!(model::Retry as Retry {
     attempts, not_before: not_before_ms, placed_at: placed_at_ms, last, involuntary_restarts: setbacks
 });
 message!(model::parking::Parked as Parked { reason, room_for, request });
-message!(model::EarlierBoot as EarlierBoot { host_epoch, widened_ms });
-message!(model::LastStart as LastStart { epoch, host, exit });
+message!(model::EarlierBoot as EarlierBoot { host_epoch, max_extension_ms: widened_ms });
+message!(model::PastStart as LastStart { epoch, host, exit });
 
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
@@ -112,7 +113,7 @@ message!(model::SegmentRecord as SegmentRow { first, last, count, bytes, newest:
 message!(model::ChainRecord as Chain { before, head });
 message!(model::ExportRecord as HistoryRow { upto, at: at_ms, bytes_max, alarmed, dropped, relay });
 
-/// `Want` says whether a runner (a command that the cluster runs) should run or stop. An absent field means that it should run.
+/// `Want` says whether a runner (a program that the cluster runs) should run or stop. An absent field means that it should run.
 impl Field for Want {
     type Pb = Option<pb::StopWanted>;
 
@@ -128,17 +129,18 @@ impl Field for Want {
     }
 }
 
-/// `Marks` holds optional facts about a runner, such as its deadline or that its host has rebooted (`boot`). In Stratavore's
-/// first release, a runner's row had no field `marks`. That field is left out when no fact is set, so that a row written by that
-/// release is still encoded to the same bytes.
-impl Field for model::Marks {
+/// `RunDetails` holds optional facts about a runner's current run, such as the end of its allowed run time (`deadline`) or a
+/// reboot of its host (`boot`). In Stratavore's first release, a runner's row had no such field. A row from that release must
+/// still encode to the same bytes, so the field is left out when no fact is set.
+impl Field for model::RunDetails {
     type Pb = Option<pb::Marks>;
 
     fn put(&self) -> Self::Pb {
-        let Self { moves, killed_in, boot, deadline, overdue, share, parked, nominated } = self;
+        let Self { is_moving, killed_in_incarnation, boot, deadline, overdue, share, parked, nominated } =
+            self;
         (!self.is_empty()).then(|| pb::Marks {
-            moves: *moves,
-            killed_in: *killed_in,
+            moves: *is_moving,
+            killed_in: *killed_in_incarnation,
             boot: boot.put(),
             deadline_ms: deadline.put(),
             overdue: *overdue,
@@ -151,8 +153,8 @@ impl Field for model::Marks {
 
     fn take(field: Self::Pb, _: &'static str) -> Result<Self, RecordError> {
         let Some(pb::Marks {
-            moves,
-            killed_in,
+            moves: is_moving,
+            killed_in: killed_in_incarnation,
             boot,
             deadline_ms,
             overdue,
@@ -165,8 +167,8 @@ impl Field for model::Marks {
             return Ok(Self::default());
         };
         Ok(Self {
-            moves,
-            killed_in,
+            is_moving,
+            killed_in_incarnation,
             boot: Field::take(boot, "boot")?,
             deadline: deadline_ms.map(model::Millis),
             overdue,

@@ -51,7 +51,8 @@ message!(spending::Grant as BudgetGrant { budget, opened, left });
 message!(spending::Window as BudgetWindow { since: since_ms, until: until_ms });
 message!(spending::LimitWindow as LimitWindow { name, percent_left, resets_at: resets_at_ms });
 message!(spending::Total as UsageTotal { reading, age_ms });
-// `running` is the maximum cost of the model requests in flight, and `next` the estimated cost of one that waits for a grant.
+// `running` is the maximum cost of the model requests in flight. `next` is the estimated cost of the model request that is
+// waiting for a grant.
 message!(spending::GrantRequest as GrantAsk { revision, running, next });
 message!(spending::UsageReport as UsageReport {
     session, epoch, project, account, totals, unproxied, ask, limits, closed

@@ -193,7 +193,7 @@ impl StateDb {
     }
 
     /// The digest of the state that [`Self::load`] would return.
-    pub(crate) fn digest_of_rows(&self) -> io::Result<[u8; 32]> {
+    pub(crate) fn compute_state_digest(&self) -> io::Result<[u8; 32]> {
         let db = self.db()?;
         read_rows(db.iterator_cf(column_family(db, ROWS)?, IteratorMode::Start), |rows| {
             model::State::digest_of(rows)
@@ -204,8 +204,8 @@ impl StateDb {
 /// A key and its value, as a RocksDB iterator yields them.
 type KeyValueResult = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
-/// Passes the rows to `consume` one at a time, because all rows together can take a gigabyte of memory. If a row cannot be
-/// read, the iterator ends there, and this function returns the error instead of the result of `consume`.
+/// Passes the rows to `consume` one at a time, because all rows together can take a gigabyte of memory. If a row cannot be read,
+/// `consume` sees no further rows. Its result is then discarded, and this function returns the error.
 fn read_rows<T>(
     items: impl Iterator<Item = KeyValueResult>,
     consume: impl FnOnce(&mut dyn Iterator<Item = model::Row>) -> T,

@@ -18,7 +18,7 @@ use stratavore_proto::raft as pb;
 use crate::client::handle::Handle;
 use crate::state::store::StateStore;
 
-/// Every node records its digest at each index that is a multiple of this, so that nodes have an index in common.
+/// Every node records its digest at each index that is a multiple of this number, so that nodes have an index in common.
 const RECORD_EVERY: u64 = 16;
 
 /// How many digests a node remembers. They span 1024 × 16 log entries, so a node that is up to that many entries behind the
@@ -129,8 +129,8 @@ pub struct DigestReport {
     pub disputed: bool,
 }
 
-/// Evaluates the nodes' digests at `index`. Only voters count toward the majority, but learners are also compared with its
-/// digest.
+/// Evaluates the nodes' digests at `index`. Only voters count toward the majority. Learners do not, but their digests are still
+/// compared with the majority's digest.
 fn evaluate(
     index: u64,
     voters: &BTreeSet<NodeId>,
@@ -142,8 +142,8 @@ fn evaluate(
         *counts.entry(digest).or_default() += 1;
     }
     let majority = counts.iter().find(|(_, count)| **count > voters.len() / 2).map(|(digest, _)| *digest);
-    // Selects the nodes that agree with the majority if `agrees` is true, and those that differ from it otherwise. Without a
-    // majority, no node is selected.
+    // `select_nodes(true)` yields the nodes that agree with the majority, and `select_nodes(false)` yields those that differ.
+    // Without a majority, both yield nothing.
     let select_nodes = |agrees: bool| {
         known_digests()
             .filter(move |(_, digest)| majority.is_some_and(|majority| (majority == *digest) == agrees))

@@ -1,8 +1,8 @@
 //! Stores and reads the event log, the cluster's history of changes. The log is part of the database that holds the replicated
-//! state, and an event is written in the same batch as the change that caused it. Old events are deleted (*trimmed*) when a Raft
-//! entry orders it.
+//! state, and an event is written in the same batch as the change that caused it. A Raft entry can order that old events be
+//! deleted (*trimmed*).
 //!
-//! The RocksDB column family `EVENTS` holds the events. `RUNNER_EVENTS` indexes them by the runner (a command that the cluster
+//! The RocksDB column family `EVENTS` holds the events. `RUNNER_EVENTS` indexes them by the runner (a program that the cluster
 //! runs) that they concern.
 
 use std::io;
@@ -61,7 +61,7 @@ pub(crate) fn put_event(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) 
 }
 
 /// Adds the new events in `changes` to the batch. If `changes` orders a trim, also deletes all events before
-/// [`Changes::first_kept_event`], even new ones.
+/// [`Changes::first_kept_event`], even those that were just added.
 pub(crate) fn write_changes(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::Result<()> {
     for event in changes.events() {
         put_event(db, batch, event)?;

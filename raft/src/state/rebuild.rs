@@ -20,8 +20,8 @@ const SNAPSHOT_START_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Handle {
-    /// Describes the known damage of this node's stored rows, if any. Damage is found at startup and by [`Self::scrub`]. A
-    /// damaged node must serve nothing until it has rebuilt its state.
+    /// Describes the damage that has been found in this node's stored rows, if any. Damage is found at startup and by
+    /// [`Self::scrub`]. A damaged node must serve nothing until it has rebuilt its state.
     #[must_use]
     pub fn state_damage(&self) -> Option<String> {
         self.shared.state.damage()

@@ -1,6 +1,6 @@
-//! Keeps the replies that result from applying Raft log entries. They are for callers on this node that forwarded a proposal to
-//! the leader, because the leader returns only the entry's index and not its reply. Applying is deterministic, so the reply that
-//! this node computes equals the leader's.
+//! Keeps the replies that result from applying Raft log entries. When a caller on this node forwards a proposal to the leader,
+//! the leader returns only the index of the new entry. The caller then gets the reply from here. Applying is deterministic, so
+//! the reply that this node computes equals the leader's.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stratavore_model::Reply;
 use tokio::sync::oneshot;
 
-/// The most replies that are kept. A reply to a batch of commands counts once, plus once for each command. At the cluster's
-/// highest throughput, this many replies last about a second, while a caller normally learns its entry's index within
+/// The most replies that are kept. A reply to a batch of N commands counts as N + 1 replies. Even at the cluster's highest
+/// throughput, a reply is kept for about a second. That is enough, because a caller normally learns its entry's index within
 /// milliseconds. A caller whose reply was already evicted is told that the outcome is unknown.
 const KEPT_MAX: usize = 65_536;
 

@@ -302,7 +302,7 @@ impl Writer {
             return Err(invalid_data("the snapshot's checksum does not match"));
         }
         if let Some(digest) = &self.digest
-            && self.db.digest_of_rows()? != digest.as_ref()
+            && self.db.compute_state_digest()? != digest.as_ref()
         {
             return Err(invalid_data(
                 "the snapshot's rows do not match its digest: the sender's state was altered",

@@ -30,12 +30,13 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership};
 /// state again. A batch usually holds one proposal, so a busy cluster fills the channel in about a second.
 const BATCH_CHANNEL_CAPACITY: usize = 4096;
 
-/// What one batch of applied log entries did: the ids of the records that it changed, and the events that it emitted.
+/// What one batch of applied log entries did: the ids of the runners, hosts and sessions that it changed, and the events that it
+/// emitted.
 #[derive(Debug, Clone, Default)]
 pub struct AppliedBatch {
     /// The index of the batch's last entry. The state has reached at least this index when a subscriber gets the batch.
     pub index: u64,
-    /// A runner is a command that the cluster runs on a host.
+    /// A runner is a program that the cluster runs on a host.
     pub runners: Vec<RunnerId>,
     pub hosts: Vec<HostId>,
     /// A session is one conversation of a coding agent, such as Claude Code.
@@ -92,8 +93,8 @@ struct Inner {
     changes: broadcast::Sender<Arc<AppliedBatch>>,
     replies: Replies,
     digests: Digests,
-    /// Set when the database is found to differ from the state that the applied log entries produced. The text describes the
-    /// difference (rule P24).
+    /// Describes how the database differs from the state that the applied log entries produced, or is `None` if no difference has
+    /// been found (rule P24).
     damage: Mutex<Option<String>>,
     /// Held while the image and the database are changed: when entries are applied, a snapshot is installed, or the state is
     /// rebuilt.
@@ -260,7 +261,7 @@ impl StateStore {
         self.inner.changes.subscribe()
     }
 
-    /// The results of applied entries. A caller on this node that forwarded a proposal to the leader gets its result here.
+    /// The results of applied entries. When this node forwards a caller's proposal to the leader, the caller gets the result here.
     pub(crate) fn replies(&self) -> &Replies {
         &self.inner.replies
     }
@@ -327,8 +328,7 @@ pub(crate) fn applied_index_of(image: &Image) -> u64 {
     applied_index(image.applied.as_ref())
 }
 
-/// Removes what a crash left behind: databases other than `active`, and temporary directories, whose names begin with
-/// `incoming-`.
+/// Removes what a crash left behind: databases (`db-*`) other than `active`, and temporary directories (`incoming-*`).
 fn remove_leftovers(layout: &Layout, active: &Path) {
     let Ok(files) = fs::read_dir(layout.state_dir()) else { return };
     for path in files.filter_map(|file| Some(file.ok()?.path())) {

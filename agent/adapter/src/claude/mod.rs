@@ -97,10 +97,10 @@ impl Adapter for Claude {
         adapter::choose_mode(wants_non_interactive, has_prompt, wants_chat, has_tty)
     }
 
-    /// Whether Claude Code's own settings choose the model's endpoint or the network route to it. If they do, Stratavore
+    /// Whether Claude Code's own settings choose the model's endpoint or the HTTP proxy for it. If they do, Stratavore
     /// does not send the requests through its own proxy. `has_url` is true if an environment variable names an endpoint.
-    fn has_own_route(&self, start: &Start, host: &Host, has_url: bool) -> bool {
-        plan::has_own_route(start, host, has_url)
+    fn has_own_endpoint_or_proxy(&self, start: &Start, host: &Host, has_url: bool) -> bool {
+        plan::has_own_endpoint_or_proxy(start, host, has_url)
     }
 
     /// Decides the arguments, environment and files with which Claude Code starts.

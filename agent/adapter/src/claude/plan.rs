@@ -222,10 +222,10 @@ fn use_host_login(host: &Host, settings: &mut Value, state: &mut Value, launch: 
     }
 }
 
-/// Whether Claude Code has its own network route to the model provider: its settings select an API URL, an HTTP proxy or
+/// Whether Claude Code reaches the model provider its own way: its settings select an API URL, an HTTP proxy or
 /// certificates. If so, its requests must not go through Stratavore's model proxy, the local process that counts their cost.
 /// `env_has_url` is true if an environment variable sets the API URL.
-pub(super) fn has_own_route(start: &Start, host: &Host, env_has_url: bool) -> bool {
+pub(super) fn has_own_endpoint_or_proxy(start: &Start, host: &Host, env_has_url: bool) -> bool {
     const URL_VARIABLE: &str = "ANTHROPIC_BASE_URL";
     const CERTIFICATE_VARIABLE: &str = "CLAUDE_CODE_CLIENT_CERT";
     let network_variables = [

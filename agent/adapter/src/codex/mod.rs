@@ -106,10 +106,10 @@ impl Adapter for Codex {
         )
     }
 
-    /// Whether Codex's own settings select the model's endpoint or the network route to it. If they do, Stratavore does not send
+    /// Whether Codex's own settings select the model's endpoint or the HTTP proxy for it. If they do, Stratavore does not send
     /// the requests through its model proxy. `has_url` is true if an environment variable names an endpoint.
-    fn has_own_route(&self, start: &Start, host: &Host, has_url: bool) -> bool {
-        provider::has_own_route(start, host, has_url)
+    fn has_own_endpoint_or_proxy(&self, start: &Start, host: &Host, has_url: bool) -> bool {
+        provider::has_own_endpoint_or_proxy(start, host, has_url)
     }
 
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {

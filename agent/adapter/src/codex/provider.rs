@@ -122,7 +122,7 @@ pub(super) fn local_resume_options(name: &str, user_config: &str) -> String {
 /// endpoint, which takes precedence over the configuration.
 ///
 /// If the result is true, Stratavore does not route Codex's model requests through its own proxy.
-pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
+pub(super) fn has_own_endpoint_or_proxy(start: &Start, host: &Host, has_url: bool) -> bool {
     let user_args = super::GRAMMAR.parse(&start.command);
     let profile = user_args.options.iter().find(|option| matches!(option.name.as_str(), "-p" | "--profile"));
     let profile_file = profile.and_then(|option| Some(format!("{}.config.toml", option.value.as_ref()?)));

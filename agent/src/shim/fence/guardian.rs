@@ -1,11 +1,11 @@
-//! The *guardian*: a process that kills a runner when its shim dies (rule P11 in docs/protocol.md). A *runner* is one command
-//! that this host runs for the cluster. Its *shim* is the process that owns its terminal, and that keeps running if the host
-//! agent (this host's daemon) exits. The guardian is the shim's parent. It exists only if the runner has a cgroup of its own,
-//! which is called its *leaf*.
+//! The *guardian*: a process that kills a runner when its shim dies (rule P11 in docs/protocol.md). A *runner* is one program
+//! that this host runs for the cluster. The *shim* process owns the runner's terminal, and keeps running if the host
+//! agent (this host's daemon) exits. The guardian is the shim's parent. There is a guardian only if the runner has a cgroup of
+//! its own, called the *leaf*.
 //!
-//! When the shim exits, for any reason, the guardian kills every process in the leaf and removes the leaf. It also kills those of
-//! the runner's processes that have left the leaf. It can find them because it is a subreaper (`PR_SET_CHILD_SUBREAPER`): they
-//! become its children when the shim dies.
+//! When the shim exits, for any reason, the guardian kills every process in the leaf and removes the leaf. Some of the runner's
+//! processes might have moved to another cgroup. The guardian finds and kills those too: it is a subreaper
+//! (`PR_SET_CHILD_SUBREAPER`), so they become its children when the shim dies.
 
 use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -33,7 +33,7 @@ const RELEASE_CODE_PAGES_DELAY: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_00
 pub(in crate::shim) fn run(shim_pipe: OwnedFd, leaf: &Leaf, shim: Pid) -> ! {
     set_name(c"stratavore-grd");
     // When the machine shuts down, every process gets SIGTERM. The shim then stops the runner gracefully, and the guardian must
-    // outlive it.
+    // outlive the shim.
     ignore_term();
     close_all_but(&[shim_pipe.as_raw_fd(), leaf.kill_fd().as_raw_fd(), leaf.dir().as_raw_fd()]);
     if !shim_exits_within(&shim_pipe, RELEASE_CODE_PAGES_DELAY) {

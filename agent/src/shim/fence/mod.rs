@@ -1,6 +1,6 @@
-//! A *fence* keeps together the processes of a *runner* (a command that the cluster runs), so that all of them can be found and
-//! killed. It is created by the runner's *shim*, the process that starts the command and owns its terminal. There are three kinds
-//! of fence:
+//! A *fence* keeps together the processes of a *runner* (a program that the cluster runs), so that all of them can be found and
+//! killed. The runner's *shim* creates the fence. The shim is the process that starts the command and owns its terminal. There
+//! are three kinds of fence:
 //!
 //! | fence | how all processes are killed | what kills them if the shim dies (rule P11 in docs/protocol.md) |
 //! |---|---|---|
@@ -49,10 +49,9 @@ pub struct Fence {
     pub leaf: Option<Leaf>,
     /// The runner's cgroup v1 directories, which [`Fence::remove`] removes.
     v1_dirs: Vec<String>,
-    /// The path of the file that counts OOM kills.
+    /// The path of the file that counts OOM kills. The counter is either this runner's own, or shared with unrelated processes.
     oom_counter_path: String,
-    /// The count in that file before the command started, if the file also counts the OOM kills of other processes. `None` if it
-    /// counts only this runner's OOM kills.
+    /// If the counter is shared, its value before the command started. `None` if the counter is this runner's own.
     shared_counter_baseline: Option<u64>,
 }
 
@@ -83,8 +82,8 @@ impl Fence {
         Ok(Self { leaf, v1_dirs: settings.v1_cgroups.clone(), oom_counter_path, shared_counter_baseline })
     }
 
-    /// Whether the kernel has OOM-killed a process of this runner. A rise of a shared counter might be due to some other process,
-    /// so it counts only if `command_got_sigkill` is true.
+    /// Whether the kernel has OOM-killed a process of this runner. A shared counter also rises when some other process is killed.
+    /// So a rise of a shared counter is attributed to this runner only if `command_got_sigkill` is true.
     #[must_use]
     pub fn oom_killed(&self, command_got_sigkill: bool) -> bool {
         (command_got_sigkill || self.shared_counter_baseline.is_none())

@@ -1,4 +1,4 @@
-//! The code that runs between fork and exec of a *runner*, a command that the cluster runs on this host. The parent is the
+//! The code that runs between fork and exec of a *runner*, a program that the cluster runs on this host. The parent is the
 //! *shim*, the process that owns the runner's terminal. If the runner gets a PID namespace, the forked child becomes the
 //! namespace's *init* (pid 1) and forks the command in turn.
 
@@ -34,7 +34,7 @@ pub(crate) struct ChildSetup<'a> {
     pub(crate) argv: Vec<CString>,
     pub(crate) env: Vec<CString>,
     pub(crate) workdir: CString,
-    /// What becomes stdin, stdout and stderr.
+    /// The descriptors that become the command's stdin, stdout and stderr.
     pub(crate) stdio: [BorrowedFd<'a>; 3],
     /// Whether stdin is a terminal, which then becomes the controlling terminal.
     pub(crate) tty: bool,
@@ -100,7 +100,7 @@ impl ChildSetup<'_> {
             arguments.flags = flags;
             arguments.exit_signal = u64::try_from(libc::SIGCHLD).unwrap_or(0);
             let pid = libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>());
-            // The seccomp filters of some containers block clone3. Without flags a plain fork does the same.
+            // The seccomp filters of some containers block clone3. If no flags are needed, a plain fork can replace it.
             if pid < 0 && flags == 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ENOSYS) {
                 return Ok(i64::from(libc::fork()));
             }
@@ -200,9 +200,9 @@ impl ChildSetup<'_> {
         }
     }
 
-    /// Runs the init, pid 1 of the namespace. The init forks the command, reaps orphans and reports the command's exit status. It
-    /// exits after the last process in the namespace, or is killed when the shim dies. The command itself must not be pid 1,
-    /// because the kernel delivers SIGTERM to pid 1 only if that process has a handler for it.
+    /// Runs the init, pid 1 of the namespace. The init forks the command, reaps orphans and reports the command's exit status.
+    /// The init exits once no other process is left in the namespace, and is killed if the shim dies. The command itself must not
+    /// be pid 1, because the kernel delivers SIGTERM to pid 1 only if that process has a handler for it.
     fn run_init(
         &self,
         argv: &[*const c_char],

@@ -121,8 +121,8 @@ pub(super) fn ignore_terminal_and_pipe_signals() {
     ignore(&[libc::SIGHUP, libc::SIGPIPE, libc::SIGINT, libc::SIGQUIT]);
 }
 
-/// Ignores SIGTERM. The *guardian*, the process that cleans up after the shim exits, calls this. It must outlive the shim, even
-/// when a machine shutdown sends SIGTERM to every process.
+/// Ignores SIGTERM. The caller is the *guardian*, a process that cleans up once the shim has exited. The guardian must outlive the
+/// shim, even when a machine shutdown sends SIGTERM to every process.
 pub(super) fn ignore_term() {
     ignore(&[libc::SIGTERM]);
 }

@@ -1,4 +1,4 @@
-//! The format of the log that records the output of a *runner*, a command that the cluster runs. The log is a bounded series of
+//! The format of the log that records the output of a *runner*, a program that the cluster runs. The log is a bounded series of
 //! files, called *segments*, each of which is a sequence of frames.
 //!
 //! A frame is `kind u8 | length u24 | dt_ms u32 | payload` (little endian). Most frames hold the bytes from one read of the

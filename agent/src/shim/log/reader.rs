@@ -1,4 +1,4 @@
-//! Reads the output log of a *runner* (a command that the cluster runs), even while the log is being written.
+//! Reads the output log of a *runner* (a program that the cluster runs), even while the log is being written.
 //!
 //! The log is a series of files (*segments*) made of frames; the parent module has the details. `OUT` and `ERR` frames hold
 //! output. A `HEAD` frame begins a segment and holds a timestamp, a `GAP` frame stands for output that was not recorded, and an
@@ -325,8 +325,9 @@ impl LogReader {
         Ok(true)
     }
 
-    /// Returns the next frame. After a result of `None`, there is no more data yet if `self.cursor` is still set. If
-    /// `self.cursor` was cleared, the segment is finished and the caller must seek again.
+    /// Returns the next frame, or `None` in two cases:
+    /// - No further frame has been written yet. `self.cursor` stays set.
+    /// - The segment is finished. `self.cursor` is cleared, and the caller must seek again.
     fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         if let Some(frame) = self.partly_read_frame.take() {
             return Ok(Some(frame));

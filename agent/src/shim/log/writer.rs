@@ -1,4 +1,4 @@
-//! Appends to the output log of a *runner*, a command that the cluster runs on this host. A write error never stops the runner:
+//! Appends to the output log of a *runner*, a program that the cluster runs on this host. A write error never stops the runner:
 //! output that cannot be written is counted as dropped.
 //!
 //! The parent module describes the format. The log is a *ring* of files, called *segments*: when there are too many segments, the
@@ -41,7 +41,7 @@ pub struct LogWriter {
     /// The handle that [`Self::dir`] resolves through.
     _dir_handle: File,
     limits: Limits,
-    /// First offsets of the segments on disk, oldest first; the last one is open.
+    /// The offset at which each segment on disk begins, oldest segment first. The newest segment is the open one.
     ring: VecDeque<u64>,
     /// The open segment.
     file: File,
@@ -180,8 +180,8 @@ impl LogWriter {
     }
 
     /// Starts a new segment if the open one has reached `segment_bytes`, and then deletes the oldest segments if there are too
-    /// many. Only bytes that were written count towards that size. So while output is being dropped for lack of disk space, the
-    /// open segment does not grow, and the old segments are kept.
+    /// many. Dropped output does not count towards `segment_bytes`, so output that is lost to a full disk never causes old
+    /// segments to be deleted.
     fn rotate_if_full(&mut self) {
         // A segment is named after its first offset, so a new one cannot begin at the same offset as the open one.
         if self.segment_length < self.limits.segment_bytes || self.ring.back() == Some(&self.offset) {
@@ -210,8 +210,8 @@ impl LogWriter {
         let now_ms = wall_ms();
         let since_head =
             |base_time_ms| now_ms.checked_sub(base_time_ms).and_then(|dt_ms| u32::try_from(dt_ms).ok());
-        // `dt_ms` is a `u32`, so it cannot be negative or exceed 49 days. If the clock was set back or that much time has passed,
-        // a new `HEAD` frame is needed.
+        // `dt_ms` is a `u32`, so it covers only the 49 days after the base time. A time outside that range, such as after the clock
+        // was set back, needs a new `HEAD` frame.
         if !self.has_head || since_head(self.base_time_ms).is_none() {
             self.write_head(now_ms);
         }

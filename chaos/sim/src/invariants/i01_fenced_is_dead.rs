@@ -4,7 +4,7 @@
 //! supervises one runner and outlives the agent.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_model::{Epoch, HostState, LastStart, OnDisconnect, RunnerRecord, State};
+use stratavore_model::{Epoch, HostState, OnDisconnect, PastStart, RunnerRecord, State};
 
 use super::super::clock::MS;
 use super::super::shim::Shim;
@@ -24,7 +24,7 @@ pub(super) fn is_given_up(state: &State, before: Option<&RunnerRecord>, after: &
 }
 
 /// Whether an earlier start of a runner was given up together with its host.
-pub(super) fn is_start_given_up(start: &LastStart) -> bool {
+pub(super) fn is_start_given_up(start: &PastStart) -> bool {
     start.exit.reason == "lost_with_host"
 }
 
@@ -44,7 +44,7 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
         let same = key.epoch().incarnation == epoch.incarnation && key.epoch().index == epoch.index;
         let subject = &world.machines[machine];
         // Only a deadline proves that a runner is dead. On a cloned machine that is out of contact, a runner without
-        // one (a `keep` runner, or any runner on a cluster's only host) can keep running unknown to the cluster.
+        // one (a `keep` runner, or any runner on the host of a single-host cluster) can keep running unknown to the cluster.
         let no_deadline = subject.shims.get(&key).is_some_and(|shim| shim.timer_ns().is_none());
         let exempt_clone = subject.cloned
             && (no_deadline || before.on_disconnect == OnDisconnect::Keep || is_brief(world, machine, &key));

@@ -5,7 +5,7 @@ use stratavore_model::{Command, DAY_MS, RunnerRecord, State};
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// How long an ended runner stays in the state, measured on the `age` clock, which limits the effect of a wrong system clock.
+/// How long an ended runner stays in the state, measured on the retention clock, which limits the effect of a wrong system clock.
 const LISTED_MS: u64 = 7 * DAY_MS;
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
@@ -18,7 +18,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
 
 fn is_old(runner: &RunnerRecord, after: &State) -> bool {
     let ended = runner.ended_at.filter(|_| !runner.is_live());
-    ended.is_some_and(|ended| ended < after.clock().age.minus(LISTED_MS))
+    ended.is_some_and(|ended| ended < after.clock().retention_now.minus(LISTED_MS))
 }
 
 /// Checks at the end that the state has every runner whose launch was acknowledged.

@@ -72,7 +72,7 @@ fn wrongly_restarted(
         return Some("somebody killed it");
     }
     let requeued = before.state != RunnerState::Pending && after.state == RunnerState::Pending;
-    let manual = before.restart_wanted && !before.marks.moves;
+    let manual = before.restart_wanted && !before.run_details.is_moving;
     let code = own_end(&step.entry.command, before).filter(|_| requeued && !manual)?;
     let must_stay_ended = match before.spec.restart {
         RestartPolicy::Never => true,

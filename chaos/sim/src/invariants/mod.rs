@@ -325,7 +325,7 @@ impl World {
         for event in &outcome.events {
             *self.checks.tally.entry(event.kind.as_str()).or_insert(0) += 1;
         }
-        if matches!((&entry.command, &outcome.reply), (Command::NoteForgotten(_), Reply::Host(_))) {
+        if matches!((&entry.command, &outcome.reply), (Command::RecordForgottenHost(_), Reply::Host(_))) {
             *self.checks.tally.entry(FORGOTTEN).or_insert(0) += 1;
         }
         if !self.story.is_recording() {

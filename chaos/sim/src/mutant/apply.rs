@@ -116,7 +116,7 @@ fn report_absent_as_dead(state: &State, hello: &mut HostConnect) {
                 exit: Some(Exit { reason: "absent".into(), ..Exit::default() }),
                 reason: "absent".into(),
                 started_at: None,
-                fence: KillMechanism::Unknown,
+                kill_mechanism: KillMechanism::Unknown,
             });
         }
     }
@@ -126,7 +126,7 @@ fn report_absent_as_dead(state: &State, hello: &mut HostConnect) {
 /// the epochs from when the host went silent.
 fn name_present(state: &State, fence: &mut FenceHost) {
     let Some(host) = state.host(fence.host).filter(|host| host.state != HostState::Removed) else { return };
-    fence.host_epoch = host.host_epoch.or(host.fenced).unwrap_or(fence.host_epoch);
+    fence.host_epoch = host.host_epoch.or(host.ended_host_epoch).unwrap_or(fence.host_epoch);
     for covered in &mut fence.runners {
         let present = state.runner(covered.runner).and_then(|runner| runner.epoch);
         covered.epoch = present.unwrap_or(covered.epoch);
@@ -148,7 +148,7 @@ fn forget_request(entry: &mut Entry, at: LogPosition) {
 fn is_forgotten(state: &State, entry: &Entry) -> bool {
     let Some(known) = entry.request_id.and_then(|id| state.dedup_row(&entry.actor, id)) else { return false };
     let newer =
-        |row: &Row| matches!(row, Row::Dedup(other) if other.time_for_trimming() > known.time_for_trimming());
+        |row: &Row| matches!(row, Row::Dedup(other) if other.retention_start() > known.retention_start());
     state.rows().filter(newer).count() >= REMEMBERED
 }
 

@@ -23,7 +23,7 @@ pub(super) fn alter(mutant: Mutant, state: &State, entry: &mut Entry) -> Option<
             confirm.runners.retain(|covered| placed(covered.runner).is_some_and(clean));
         }
         (Mutant::DrainMovesTheFinished, command) => each_observation(command, &mut |observation| {
-            let moves = placed(observation.runner).is_some_and(|runner| runner.marks.moves);
+            let moves = placed(observation.runner).is_some_and(|runner| runner.run_details.is_moving);
             if let Some(exit) = observation.exit.as_mut().filter(|exit| moves && exit.reason == "exited") {
                 exit.reason = "restarted".into();
             }

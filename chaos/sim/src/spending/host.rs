@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
-use stratavore_model::command::{JoinSession, NotePrograms, Observation};
+use stratavore_model::command::{JoinSession, Observation, RecordPrograms};
 use stratavore_model::spending::session_scopes;
 use stratavore_model::{Command, Epoch, Exit, HostId, RunnerId, RunnerRecord, RunnerState};
 use stratavore_proto::v1::{self, UsageAnswer, UsageItem, UsageReports};
@@ -308,7 +308,7 @@ impl World {
             lab.connect(id, "boot", host.connections, Vec::new());
             lab.as_host(
                 id,
-                Command::NotePrograms(NotePrograms { host: id, features: vec![PROGRAM.into()] }),
+                Command::RecordPrograms(RecordPrograms { host: id, features: vec![PROGRAM.into()] }),
             )?;
         }
         let (mut observations, mut new) = (Vec::new(), Vec::new());

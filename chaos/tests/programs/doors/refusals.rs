@@ -91,7 +91,7 @@ fn bad_lines_unknown_methods_and_huge_input_are_refused_and_the_next_request_is_
         (json!({"prompt": &huge[..20_000]}), "over 16384 bytes"),
         (json!({"prompt": 7}), "not valid for this tool"),
         (json!({"god": "now"}), "unknown field"),
-        (json!({"project": null}), "no project is named"),
+        (json!({"project": null}), "the project name is missing"),
         (json!({"project": "--god=now"}), "name"),
         (json!({"name": HOSTILE}), "name"),
         (json!({"agent": "sh"}), "invalid value"),

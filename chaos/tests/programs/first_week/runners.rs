@@ -93,7 +93,7 @@ fn a_project_is_changed_and_removed_and_its_successor_inherits_nothing() {
     farm.project("web");
     assert_eq!(output(&farm, &[], &["sh", "-c", "echo \"[$KEY]\""]), "[]\n");
 
-    farm.cli(&words("projects remove")).refused(2, &["no project is named"]);
+    farm.cli(&words("projects remove")).refused(2, &["the project name is missing"]);
     farm.project("remove");
     assert_eq!(
         farm.cli(&words("projects remove --stale -o json")).ok().items("ProjectList")[0]["name"],

@@ -143,7 +143,7 @@ fn parse<T: DeserializeOwned>(params: Value) -> Result<T> {
     serde_json::from_value(params).map_err(|error| {
         Failure::usage("the request's parameters are not valid for its method")
             .cause(error.to_string().chars().take(300).collect::<String>())
-            .next("use version 1 of the Agent Client Protocol")
+            .advise("use version 1 of the Agent Client Protocol")
     })
 }
 
@@ -165,7 +165,7 @@ fn check_cwd(cwd: &Path) -> Result<()> {
     }
     Err(Failure::usage("cannot open a session")
         .cause("cwd is not an absolute path")
-        .next("send the absolute path of the editor's directory as cwd"))
+        .advise("send the absolute path of the editor's directory as cwd"))
 }
 
 impl Server<'_> {
@@ -231,7 +231,7 @@ impl Server<'_> {
         if session.project != self.args.project {
             return Err(Failure::new(Exit::NotFound, format!("cannot load {}", session.name))
                 .cause(format!("it belongs to project {}", session.project))
-                .next(format!("configure the editor to run `stratavore acp {}`", session.project)));
+                .advise(format!("configure the editor to run `stratavore acp {}`", session.project)));
         }
         let already_open = self.find_open(&id).ok();
         if already_open.as_ref().is_some_and(|open| open.view.try_lock().is_err()) {
@@ -282,7 +282,7 @@ impl Server<'_> {
         self.open_sessions.borrow().get(id).cloned().ok_or_else(|| {
             Failure::new(Exit::NotFound, "this session is not open")
                 .cause("the editor has neither created nor loaded it")
-                .next("call session/new or session/load first")
+                .advise("call session/new or session/load first")
         })
     }
 
@@ -343,5 +343,5 @@ impl Server<'_> {
 fn prompt_in_progress() -> Failure {
     Failure::new(Exit::Conflict, "the session is already working on a prompt")
         .cause("a session handles one prompt at a time")
-        .next("wait for the prompt to finish, or cancel it")
+        .advise("wait for the prompt to finish, or cancel it")
 }

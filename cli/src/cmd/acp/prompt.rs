@@ -70,7 +70,7 @@ struct Progress {
     /// Whether the session was resumed without the message, because the message was too long for the resume request.
     was_resumed_without_message: bool,
     last_cancel_sent_at: Option<Instant>,
-    /// The reason for being blocked that the editor was last shown.
+    /// What the editor was last told about why the session is blocked.
     reported_reason: String,
     blocked_since: Option<Instant>,
 }
@@ -95,7 +95,7 @@ impl Prompt<'_> {
             outcome = Box::pin(self.run_turn()) => outcome,
             () = cancel_timeout => Err(Failure::new(Exit::Timeout, "the cancellation timed out, so the turn might continue")
                 .cause("the session is not running, or cannot be reached")
-                .next(format!("stratavore kill {}", self.session))),
+                .advise(format!("stratavore kill {}", self.session))),
         };
         // While `expects_echo` is set, the view skips the next user message in the conversation, because the editor already shows
         // it. The prompt is now over, so any later user message comes from another client and must be shown.
@@ -181,7 +181,7 @@ impl Prompt<'_> {
         }
         if is_cancelled && progress.last_cancel_sent_at.is_none_or(|at| at.elapsed() > CANCEL_INTERVAL) {
             // `Turn` normally recognizes a finished turn by a rise in the session's count of turns. A cancelled turn might end
-            // without raising that count.
+            // without raising that count, so set `may_be_uncounted`.
             (turn.may_be_uncounted, progress.last_cancel_sent_at) = (true, Some(Instant::now()));
             // Sending fails if the session is not running yet. The error is ignored, because the cancellation is repeated.
             Box::pin(chat::send_chat_command(app, session, &ChatCommand::Cancel)).await.ok();
@@ -189,10 +189,10 @@ impl Prompt<'_> {
         Ok(false)
     }
 
-    /// Sends the message. If the session is not live, it is resumed. A short message is included in the resume request. A long
-    /// message is sent by a later call, once the session is live.
+    /// Sends the message, and resumes the session if the session is not live. A short message is included in the resume request. A
+    /// long message is sent by a later call of this method, once the session is live.
     async fn send(&mut self, progress: &mut Progress, session: &Session) -> Result<()> {
-        // If the session has ended again before it got the message, give up. Otherwise it would be resumed endlessly.
+        // A resumed session can end again before it gets a long message. Give up then, to avoid resuming the session endlessly.
         if !session.live && progress.was_resumed_without_message {
             return Err(unfinished_turn_error(session));
         }
@@ -281,5 +281,5 @@ fn unfinished_turn_error(session: &Session) -> Failure {
     };
     Failure::new(Exit::Generic, format!("{} has not finished the turn", session.name))
         .cause(cause)
-        .next(format!("send the prompt again, or see stratavore logs {}", session.name))
+        .advise(format!("send the prompt again, or see stratavore logs {}", session.name))
 }

@@ -85,7 +85,7 @@ impl<'a> Questions<'a> {
             self.editor.withdraw_request(shown.request_id);
             let question = closed.iter().find(|question| question.id == id).cloned().unwrap_or_default();
             // A question that was closed without any answer counts as refused. `answered_through` says where the answer was
-            // given, such as "web" or "acp", and is empty if there was none.
+            // given, such as "web" or "acp" (an editor). It is empty if nobody answered.
             let is_refused = question.choice == "deny"
                 || (question.answered_through.is_empty() && question.choice.is_empty());
             let status = if is_refused { ToolCallStatus::Failed } else { ToolCallStatus::Completed };
@@ -154,7 +154,7 @@ fn permission_option(question: &Question, index: usize, choice: &str) -> Permiss
         (true, "allow") => ("Allow", PermissionOptionKind::AllowOnce),
         (true, "always") => ("Always allow", PermissionOptionKind::AllowAlways),
         (true, "deny") => ("Deny", PermissionOptionKind::RejectOnce),
-        // ACP requires a kind for every option, and has none for a plain choice.
+        // ACP requires a `PermissionOptionKind` for every option, but has no variant for an answer to a multiple-choice question.
         (_, label) => (label, PermissionOptionKind::AllowOnce),
     };
     PermissionOption::new(index.to_string(), one_line(name), kind)

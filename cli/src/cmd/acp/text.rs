@@ -31,9 +31,9 @@ pub(super) fn escape_markdown(text: &str) -> String {
 /// Joins the blocks of an editor's prompt into one message. Files below `cwd` get relative paths, because the session works on a
 /// copy of that directory.
 pub(super) fn prompt_to_message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
-    // `next` tells the user what to do next.
+    // `next` is advice for the user on how to fix the prompt.
     let usage_error =
-        |cause: &str, next: &str| Failure::usage("cannot send this prompt").cause(cause).next(next);
+        |cause: &str, next: &str| Failure::usage("cannot send this prompt").cause(cause).advise(next);
     // An embedded file appears as its path in `message`. Its content is collected in `attached`, which goes at the end.
     let (mut message, mut attached) = (String::new(), String::new());
     for block in blocks {
@@ -47,7 +47,8 @@ pub(super) fn prompt_to_message(blocks: &[ContentBlock], cwd: &Path) -> Result<S
                         "remove that file from the prompt",
                     ));
                 };
-                // The heading says "in the editor" because this content may have unsaved changes that the session's copy lacks.
+                // The editor's text can include unsaved changes that the session's copy of the file lacks. The heading therefore
+                // says "in the editor".
                 attached += &format!(
                     "\n\n{} in the editor:\n{}",
                     relative_path(&file.uri, cwd),

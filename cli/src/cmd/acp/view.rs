@@ -103,7 +103,8 @@ impl View {
         let Some(end) = conversation::journal_ends(&store, &session.id).await?.pop() else {
             return Ok(false);
         };
-        // Each part links to the part that it continues. In a new epoch, follow those links to list the parts, oldest first.
+        // Each part links to the part that it continues. If the epoch has changed since the last record that was sent, follow
+        // those links to list the parts, oldest first.
         let mut parts = if end.epoch == start.epoch {
             vec![end]
         } else {
@@ -164,8 +165,8 @@ impl View {
         self.send(SessionUpdate::ToolCallUpdate(ToolCallUpdate::new(id, fields)));
     }
 
-    /// Marks all pending tool calls as completed. This is needed because a result without text gets no record in the journal,
-    /// which would leave its call pending forever.
+    /// Marks all pending tool calls as completed. A tool's result gets no record in the journal if it has no text, so
+    /// such a call would otherwise stay pending forever.
     fn complete_pending_calls(&mut self) {
         while let Some(id) = self.pending_calls.pop_front() {
             self.update_tool_call(id, ToolCallUpdateFields::new().status(ToolCallStatus::Completed));

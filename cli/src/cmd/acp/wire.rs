@@ -100,7 +100,7 @@ pub(super) struct EditorClient {
     next_request_id: Cell<u64>,
     /// Our pending requests by id, each with its response once that has arrived.
     responses: RefCell<BTreeMap<u64, Option<Value>>>,
-    /// Wakes the waiting tasks when the editor sends a response, or cancels a prompt that it has sent to the coding agent.
+    /// Wakes the waiting tasks when the editor sends a response, and when the editor cancels a prompt (a message to the coding agent).
     pub(super) wakeup: Notify,
 }
 

@@ -1,4 +1,4 @@
-//! `stratavore attach` connects the user's terminal to the terminal of a *runner*, a command that the cluster runs on a host. If
+//! `stratavore attach` connects the user's terminal to the terminal of a *runner*, a program that the cluster runs on a host. If
 //! stdout is not a terminal, it copies the runner's raw output to stdout instead.
 //!
 //! One attached user, the *driver*, can type; all others only observe. A runner is *live* until it has ended. It can be started
@@ -80,7 +80,7 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
     if args.from_start && !is_raw {
         return Err(Failure::usage("--from-start needs output that is not a terminal")
             .cause("a terminal gets the current screen; the bytes since the start would garble it")
-            .next("run `stratavore logs`, or redirect the output"));
+            .advise("run `stratavore logs`, or redirect the output"));
     }
     Box::pin(attach_across_restarts(app, options, args.detach_keys.as_deref())).await
 }
@@ -99,9 +99,9 @@ pub(crate) async fn attach_to_runner(app: &App, runner: &str) -> Result<ExitCode
     .await
 }
 
-/// Attaches to a runner that was just launched. If the runner is `queued` (it is waiting for a host, or for room in a quota),
-/// this function first waits until it leaves the queue. A runner that is merely starting needs no wait here, because the node
-/// that handles the attach request waits for it.
+/// Attaches to a runner that was just launched. `queued` means that the runner is waiting for a host or for a quota. This
+/// function then first waits until the runner leaves the queue. It does not wait for the runner's command to start, because the
+/// node that handles the attach request does that.
 ///
 /// # Errors
 /// As [`run`].
@@ -143,7 +143,7 @@ async fn choose_default_runner(app: &App) -> Result<String> {
     else {
         return Err(Failure::new(CliExitCode::NotFound, "there is nothing to attach to")
             .cause("no runner is live")
-            .next(
+            .advise(
                 "run `stratavore PROJECT` to launch a runner, or `stratavore projects` to list the projects",
             ));
     };
@@ -186,7 +186,7 @@ async fn attach_across_restarts(
     }
     let mut print_greeting = true;
     loop {
-        let (end, epoch) = match attach_to_start(app, &options, detach_keys, print_greeting).await {
+        let (end, epoch) = match attach_once(app, &options, detach_keys, print_greeting).await {
             Err(failure) if failure.reason() == "no_terminal" && !options.raw => {
                 // Having no terminal is not an error if the runner is between two starts.
                 let runner = describe::fetch_runner(app, &name).await?.runner.unwrap_or_default();
@@ -213,8 +213,8 @@ async fn attach_across_restarts(
                 (EndedStart { exit, runner: runner.unwrap_or_default() }, epoch)
             }
             Ok((End::Refused(status), epoch)) => {
-                // The connection was interrupted and the node refuses to continue it, probably because this start has ended. The
-                // runner's record says how the start ended.
+                // The node ended the attachment, or refused to resume it after an interruption. The likely cause is that this
+                // start has ended, so look up the runner's record to see how it ended.
                 let runner = describe::fetch_runner(app, &name).await?.runner.unwrap_or_default();
                 match runner.exit.clone() {
                     Some(exit) if view::runner::is_ended(&runner) => (EndedStart { exit, runner }, epoch),
@@ -261,9 +261,9 @@ struct EndedStart {
     runner: Runner,
 }
 
-/// Attaches until the current start ends or the user detaches. Also returns the epoch of that start, if it is known. The greeting
-/// is a line that says how to detach.
-async fn attach_to_start(
+/// Attaches until the runner's current start ends or the user detaches. Returns why the attachment ended, and the epoch of the
+/// start if it is known. With `print_greeting`, a user at a terminal is first told how to detach.
+async fn attach_once(
     app: &App,
     options: &AttachOptions,
     detach_keys: Option<&str>,
@@ -273,7 +273,7 @@ async fn attach_to_start(
     let parser = DetachParser::new(detach_keys).map_err(|reason| {
         Failure::usage(format!("--detach-keys {detach_keys} cannot be used"))
             .cause(reason)
-            .next("stratavore attach --help")
+            .advise("stratavore attach --help")
     })?;
     let name = &options.runner;
     // `Progress` is the state that survives a reconnect. `can_answer_queries` lets the user's terminal answer the queries that
@@ -323,8 +323,8 @@ fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
             ),
             _ => format!("stratavore describe {name}"),
         };
-        // If the host could not even start the helper process that runs the command, `exit` has no details, and they are in
-        // `runner.reason` instead.
+        // The details of a failure are normally in `exit`. They are in `runner.reason` instead if the host could not even start
+        // the helper process that runs the command.
         let reason_has_details = exit.detail.is_empty() && runner.reason.starts_with(&exit.reason);
         let cause = if reason_has_details {
             runner.reason.clone()
@@ -333,7 +333,7 @@ fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
         };
         return Err(Failure::new(CliExitCode::Generic, format!("{name} has failed{host}"))
             .cause(cause)
-            .next(advice));
+            .advise(advice));
     }
     view::print_message(&crate::filter::one_line(&format!("{name} {}", view::runner::exit_text(exit))));
     OK

@@ -1,5 +1,5 @@
 //! The state of the short notices that `stratavore attach` draws over the last line of the terminal. `attach` connects the user's
-//! terminal to a runner, a command that runs in the cluster.
+//! terminal to a runner, a program that runs in the cluster.
 
 use tokio::time::Instant;
 

@@ -1,4 +1,4 @@
-//! `stratavore attach` connects the user's terminal to a *runner*, a command that the cluster runs on a host. This file tracks
+//! `stratavore attach` connects the user's terminal to a *runner*, a program that the cluster runs on a host. This file tracks
 //! how much output has been shown and how much input the runner has received, so that a broken stream can be reopened without
 //! losing or repeating a byte. It does no I/O: it turns the stream's messages into actions, and builds the request that opens the
 //! stream.
@@ -30,8 +30,8 @@ pub(crate) struct AttachOptions {
     /// Whether stdin and stdout are a terminal. If so, that terminal can answer the queries that the runner's program sends as
     /// escape sequences, such as a request for the cursor position.
     pub(crate) can_answer_queries: bool,
-    /// Whether to suggest `stratavore fork` while the runner is unreachable. That command continues a copy of a session (a
-    /// conversation of a coding agent, such as Claude Code), so this is set only if the runner has a session.
+    /// Whether to suggest `stratavore fork` while the runner is unreachable. It is set only if the runner has a *session*, a
+    /// conversation of a coding agent such as Claude Code. `fork` lets the user continue in a copy of the session.
     pub(crate) suggests_fork: bool,
     /// The id or name of the runner, used to fetch the questions that its coding agent asks the user. `None` if the runner has no
     /// session.
@@ -132,9 +132,10 @@ impl Progress {
         self.lost_input.take()
     }
 
-    /// Builds the request that opens or reopens the stream. When reopening, a user who was the driver sets `steal`, because the
-    /// host might still count the broken connection as the driver. A user who was replaced as the driver continues as an
-    /// observer.
+    /// Builds the request that opens or reopens the stream.
+    ///
+    /// After the driver's connection breaks, the host might still count that connection as the driver. So the driver reopens
+    /// with `steal`, to take the role back. A user who was replaced as the driver reopens as an observer.
     pub(crate) fn open_request(&self, size: Option<WindowSize>) -> AttachOpen {
         let from_start = (self.options.raw && self.options.from_start).then_some(0);
         let is_reopening = self.epoch.is_some();

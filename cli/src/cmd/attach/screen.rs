@@ -1,4 +1,4 @@
-//! The output side of `stratavore attach`, which connects the user to a runner (a command that the cluster runs).
+//! The output side of `stratavore attach`, which connects the user to a runner (a program that the cluster runs).
 //!
 //! If both the user and the runner have a terminal, the user's terminal is "lent" to the runner: it is in raw mode and shows the
 //! runner's screen. Otherwise the output is copied to stdout and stderr unchanged.
@@ -99,8 +99,8 @@ impl Screen {
     /// # Errors
     /// When stdout is closed.
     pub(super) fn flush(&mut self) -> Result<()> {
-        // A coding agent's question can stay on the screen for a long time. Repaint it with every write, or it would flicker when
-        // the runner shows an animation.
+        // A coding agent's question can stay on top of the runner's screen for a long time. Repaint the question with every
+        // write. Otherwise it would flicker when the runner shows an animation.
         if self.paint_at.take_if(|at| *at <= Instant::now()).is_some() || self.display.has_question() {
             self.display.paint();
         }

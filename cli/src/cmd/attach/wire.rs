@@ -1,4 +1,4 @@
-//! The gRPC stream of `stratavore attach`, which carries input to a runner (a command that the cluster runs) and its output back.
+//! The gRPC stream of `stratavore attach`, which carries input to a runner (a program that the cluster runs) and its output back.
 //! `ReconnectingStream` reopens the stream whenever it breaks, through any node that responds.
 
 use std::cell::RefCell;
@@ -50,8 +50,8 @@ pub(crate) struct ReconnectingStream<'a> {
     /// The pause before the next attempt to reopen the stream.
     pause: Duration,
     lost_at: Option<Instant>,
-    /// Set when the stream ends without reporting the runner's exit. It is cleared when the reopened stream delivers something
-    /// new. If the stream ends again while this is set, the result is [`Event::End`].
+    /// Set when the stream ends without reporting the runner's exit. It is cleared when the reopened stream delivers a message
+    /// other than `Ready`. If the stream ends again while this is set, [`Self::next`] returns [`Event::End`].
     ended_early: bool,
 }
 
@@ -109,7 +109,7 @@ impl<'a> ReconnectingStream<'a> {
         Ok((Self { client, state, pause: PAUSE_MIN, lost_at: None, ended_early: false }, message))
     }
 
-    /// When the stream was lost, `None` while it is up.
+    /// The time at which the stream was lost, or `None` while the stream is up.
     pub(crate) fn lost_at(&self) -> Option<Instant> {
         self.lost_at
     }
@@ -148,8 +148,8 @@ impl<'a> ReconnectingStream<'a> {
                         *ready = true;
                         self.pause = PAUSE_MIN;
                         self.lost_at = None;
-                        // A new message clears `ended_early`. `Ready` does not count as new, since every reopened stream begins
-                        // with it.
+                        // Every message except `Ready` clears `ended_early`. `Ready` shows no progress, since every reopened
+                        // stream begins with it.
                         self.ended_early &=
                             matches!(message.message, Some(attach_response::Message::Ready(_)));
                         return Event::Message(message);

@@ -45,7 +45,7 @@ pub(super) fn refuse_god_flag(app: &App) -> Result<()> {
         None => Ok(()),
         Some(_) => Err(Failure::usage("--god cannot be used with this command")
             .cause("it would exempt every session that this command starts from quotas and budgets")
-            .next("leave it out")),
+            .advise("leave it out")),
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArg
     let args = parsed.map_err(|error| {
         let text = error.to_string();
         let cause = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        Failure::usage("cannot start a session").cause(cause).next("correct that value")
+        Failure::usage("cannot start a session").cause(cause).advise("correct that value")
     })?;
     Ok(LaunchArgs { project: project.into(), ..args })
 }
@@ -113,7 +113,7 @@ pub(super) async fn send_message(
     if session::coding_agent_kind(session) == Kind::Command {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
-            .next("start a session that runs a coding agent"));
+            .advise("start a session that runs a coding agent"));
     }
     if session.live {
         send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
@@ -135,7 +135,7 @@ pub(super) async fn send_chat_command(app: &App, session: &Session, command: &Ch
             .cause(
                 "it is not a chat: it runs as a one-off task, or with the coding agent's terminal interface",
             )
-            .next("stop it and send the message again: it then resumes as a chat"));
+            .advise("stop it and send the message again: it then resumes as a chat"));
     }
     let (mut rest, began) = (line.as_str(), Instant::now());
     while !rest.is_empty() {

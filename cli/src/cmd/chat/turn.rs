@@ -55,7 +55,8 @@ impl Turn {
             return false;
         }
         let (summary, idle_time) = (latest_report(session), now - *self.idle_since.get_or_insert(now));
-        // Do not wait for a checkpoint if the session has never had one, or if it reports a problem with storing its files.
+        // `checkpoint_turn` is the turn to which the last stored checkpoint belongs. Do not wait for a new checkpoint if the
+        // session has never had one, or if the session reports a problem with storing its files.
         let is_done_storing = summary.checkpoint_turn >= summary.turns
             || summary.checkpoint.is_empty()
             || !summary.problem.is_empty();

@@ -106,8 +106,8 @@ pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Reads the current state of a question. It calls `ListQuestions`, because `GetQuestion` would also fetch the question's full
-/// text from the host on which the coding agent runs.
+/// Reads the current state of a question. This function calls `ListQuestions`, because `GetQuestion` would also fetch the
+/// question's full text from the host on which the coding agent runs.
 async fn reload_question(app: &App, outdated: &Question) -> Result<Option<Question>> {
     let request = ListQuestionsRequest { session: outdated.session.clone(), all: true, ..Default::default() };
     let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
@@ -139,12 +139,12 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
         }
     };
     Box::pin(tokio::time::timeout(RECEIPT_TIMEOUT, wait_for_receipt)).await.ok();
-    // The answer arrived too late: the coding agent had stopped waiting, or somebody had answered directly in the coding agent's
-    // terminal.
+    // The answer came too late if the coding agent had stopped waiting (`closed`), or if somebody had already answered in the
+    // coding agent's terminal.
     if question.state == "closed" || question.answered_through == "terminal" {
         return Err(Failure::new(Exit::Conflict, "your answer did not count")
             .cause(format!("question {} is {}", question.id, view::inbox::describe_outcome(&question)))
-            .next(format!("stratavore attach {}", question.session_name)));
+            .advise(format!("stratavore attach {}", question.session_name)));
     }
     let omitted_count = 0;
     match app.output() {
@@ -158,8 +158,8 @@ async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
     let (mut last_listed, mut has_received_list) = (BTreeMap::<String, Question>::new(), false);
     loop {
         let call = async |channel| client::inbox(channel).watch_questions(request.clone()).await;
-        // If a list has already been received, an earlier stream was lost. The client then retries for longer than it does for
-        // the first stream.
+        // If `has_received_list` is true, this call reopens a lost stream. The client then keeps trying for longer than when it
+        // opens the first stream.
         let mut stream = app.client()?.open_stream("watch the inbox", has_received_list, call).await?;
         let status = loop {
             let current = match stream.message().await {

@@ -1,7 +1,7 @@
 //! `stratavore mcp`: a Model Context Protocol server on stdin and stdout. Its tools let a coding agent start other sessions, send
 //! them messages and read their results. This file handles the protocol; `tools` implements the tools.
 //!
-//! A session is one conversation with a coding agent. A runner is a command that the cluster runs, such as a session's coding
+//! A session is one conversation with a coding agent. A runner is a program that the cluster runs, such as a session's coding
 //! agent. This server often runs inside a runner, because the coding agent starts it.
 
 mod catalog;
@@ -40,8 +40,8 @@ pub(crate) struct McpArgs {
     project: Option<String>,
 }
 
-/// The MCP request handler. The `rmcp` library runs handlers in tasks that must be `Send`, but the client that the tools use to
-/// call the cluster is not `Send`. The handler therefore passes each tool call through this channel to [`run_jobs`].
+/// The MCP request handler. The `rmcp` library runs handlers in tasks that must be `Send`, but the tools call the cluster through
+/// a gRPC client that is not `Send`. The handler therefore passes each tool call through this channel to [`run_jobs`].
 struct Server(mpsc::Sender<Job>);
 
 /// One tool call that waits to be run.
@@ -64,7 +64,8 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> std::result::Result<ListToolsResult, ErrorData> {
         let mut list = ListToolsResult::with_all_items(catalog::tools());
-        // From this protocol version on, the reply must include caching hints. A time to live of 0 means that it is never reused.
+        // From MCP version 2026-07-28 on, the reply must include caching hints. A time to live of 0 tells the MCP client never to
+        // reuse the reply.
         if context.protocol_version().is_some_and(|version| version >= ProtocolVersion::V_2026_07_28) {
             (list.ttl_ms, list.cache_scope) = (Some(0), Some(CacheScope::Public));
         }
@@ -117,7 +118,7 @@ pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
         Err(error) => {
             return Err(Failure::usage("the MCP handshake on stdin and stdout failed")
                 .cause(error.to_string().chars().take(300).collect::<String>())
-                .next("let an MCP client start this server; for example, run `claude mcp add stratavore -- stratavore mcp`"));
+                .advise("let an MCP client start this server; for example, run `claude mcp add stratavore -- stratavore mcp`"));
         }
     };
     tokio::select! {

@@ -1,7 +1,7 @@
 //! Implements the tools of `stratavore mcp`, a Model Context Protocol server. A *session* is a conversation with a coding agent
-//! that the cluster runs. With these tools, one coding agent (the *caller*) starts other sessions, sends them messages, reads
-//! them and stops them. A *turn* is one message to a session and all the work that follows from it. A *checkpoint* is a snapshot
-//! of a session's files.
+//! that the cluster runs. With these tools, one coding agent (the *caller*) starts other sessions, sends messages to them, reads
+//! their conversations and stops them. A *turn* is one message to a session and all the work that follows from it. A *checkpoint*
+//! is a snapshot of a session's files.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ const SESSION_FIELDS: [&str; 13] = [
     "files_changed",
     "tokens",
     "created_by",
-    // The runner (a command that the cluster runs) that started this session, if no person did.
+    // The runner (a program that the cluster runs) that started this session, if no person did.
     "parent_runner",
 ];
 
@@ -146,8 +146,8 @@ impl<'a> Tools<'a> {
         check_message(&arguments.prompt)?;
         let project = arguments.project.or_else(|| self.default_project.clone()).ok_or_else(|| {
             Failure::usage("cannot start a session")
-                .cause("no project is named")
-                .next("pass the argument `project`")
+                .cause("the project name is missing")
+                .advise("pass the argument `project`")
         })?;
         let files_option = match arguments.files.unwrap_or(Files::Project) {
             Files::Project => "--workspace=worktree",
@@ -177,9 +177,9 @@ impl<'a> Tools<'a> {
     async fn ask(&self, arguments: AskArguments) -> Result<Value> {
         check_message(&arguments.message)?;
         let (mut session, began) = (session::get(self.app, &arguments.session).await?, Instant::now());
-        // The state `running` does not say whether the coding agent is busy or idle, so wait for a more precise state. A session
-        // is `running` after the daemon on its host has restarted, until the daemon has inspected it. Do not wait for a session
-        // that runs a plain command instead of a coding agent, because it never gets a more precise state.
+        // After the daemon on a host has restarted, a session there has the state `running` until the daemon has inspected it.
+        // That state does not say whether the coding agent is busy or idle, so wait for a more precise one. The exception is a
+        // session that runs a plain command instead of a coding agent: it never gets a more precise state.
         while session.state == "running"
             && session::coding_agent_kind(&session) != stratavore_adapter::Kind::Command
             && began.elapsed().as_secs() < arguments.wait_seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS)
@@ -191,7 +191,7 @@ impl<'a> Tools<'a> {
             let cause = format!("the session's last turn is not over; the session is {}", session.state);
             return Err(Failure::new(Exit::Conflict, format!("cannot ask {} now", session.name))
                 .cause(cause)
-                .next("call wait_for_session first; only a person answers the session's questions"));
+                .advise("call wait_for_session first; only a person answers the session's questions"));
         }
         let no_queue = true; // Fail instead of waiting for quota or a free host.
         let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, no_queue))
@@ -220,8 +220,8 @@ impl<'a> Tools<'a> {
         self.pending.borrow_mut().entry(session.id.clone()).or_default().turn.is_over(session, Instant::now())
     }
 
-    /// Whether the session has a blocker that the caller has not been told about, and records that blocker as reported. A session
-    /// is blocked if it is `waiting` for a person, or `parked`: suspended for lack of budget or capacity.
+    /// Returns whether the session has a blocker that the caller has not been told about. Also records the blocker as reported. A
+    /// session is blocked if it is `waiting` for a person, or is `parked` (suspended for lack of budget or capacity).
     fn is_newly_blocked(&self, session: &Session) -> bool {
         let is_blocked = matches!(session.state.as_str(), "waiting" | "parked");
         let blocker = if is_blocked {
@@ -284,8 +284,8 @@ impl<'a> Tools<'a> {
         // Turn 0 is the start of the session.
         let first = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
         let newest = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
-        // A vault is a local store of checkpoints. If the current directory is a git repository, the vault reuses its objects, so
-        // that less has to be fetched.
+        // A vault is a local store of checkpoints. If the current directory is a git repository, the vault reuses that
+        // repository's objects, so that less has to be fetched.
         let temp = TempVault::new()?;
         temp.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
         temp.fetch(self.app, session, &first).await?;
@@ -334,7 +334,7 @@ fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T> {
     serde_json::from_value(arguments).map_err(|error| {
         Failure::usage("the arguments are not valid for this tool")
             .cause(truncate(&error.to_string(), 300))
-            .next("see the tool's input schema")
+            .advise("see the tool's input schema")
     })
 }
 
@@ -342,20 +342,20 @@ fn check_message(text: &str) -> Result<()> {
     if text.trim().is_empty() || text.len() > FIRST_MESSAGE_BYTES_MAX {
         return Err(Failure::usage("cannot send this message")
             .cause(format!("the message is blank, or is over {FIRST_MESSAGE_BYTES_MAX} bytes long"))
-            .next("put long text into a file, and start the session with `files: here`"));
+            .advise("put long text into a file, and start the session with `files: here`"));
     }
     Ok(())
 }
 
-/// Replaces the advice in an error (set with `Failure::next`). The usual advice names command-line options, which the caller
+/// Replaces the advice in an error (set with `Failure::advise`). The usual advice names command-line options, which the caller
 /// cannot use.
 fn with_tool_advice(failure: Failure) -> Failure {
     match failure.reason() {
         "quota_reached" | "no_capacity" => {
-            failure.next("call stop_session for a session that is done, or try later")
+            failure.advise("call stop_session for a session that is done, or try later")
         }
-        "no_host" => failure.next("ask a person: no host of the cluster has this coding agent"),
-        _ if chat::is_transient(&failure) => failure.next(
+        "no_host" => failure.advise("ask a person: no host of the cluster has this coding agent"),
+        _ if chat::is_transient(&failure) => failure.advise(
             "the call may have taken effect: check with list_sessions or read_session before you try again",
         ),
         _ => failure,

@@ -39,7 +39,7 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
         content.checkpoint_of_turn(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
     // A vault is a local store for the git objects of checkpoints.
     let temp = TempVault::new()?;
-    // If the current directory is a clone of the same repository, reuse its git objects instead of fetching them.
+    // If the current directory is a clone of the session's repository, reuse its git objects instead of fetching them.
     temp.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
     temp.fetch(app, &session, &from).await?;
     temp.fetch(app, &session, &to).await?;

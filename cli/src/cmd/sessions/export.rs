@@ -101,10 +101,10 @@ async fn export_to_git(app: &App, session: &Session, content: &Content, dir: &Pa
         ])?;
     }
     let pulled = pull::pull_into_branch(app, session, checkpoint, &dir, None).await?;
-    // `pulled` is `None` if the directory is not a repository. The method `next` attaches advice on what to do next to the error.
+    // `pulled` is `None` if the directory is not a repository. `next` gives the error a line of advice for the user.
     let pulled = pulled.ok_or_else(|| {
         failed_to(&action)("it is neither empty nor a repository")
-            .next("name a repository, or a new directory")
+            .advise("name a repository, or a new directory")
     })?;
     if was_empty {
         run_git(&["checkout", "--quiet", &pulled.branch])?;
@@ -125,7 +125,7 @@ async fn export_to_git(app: &App, session: &Session, content: &Content, dir: &Pa
 
 async fn export_to_directory(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
     let write_failure =
-        |error| failed_to(format!("export to {}", dir.display()))(error).next("name a new directory");
+        |error| failed_to(format!("export to {}", dir.display()))(error).advise("name a new directory");
     fs::create_dir(dir).map_err(write_failure)?;
     fs::write(dir.join("session.json"), format!("{:#}\n", view::session::to_json(session)))
         .map_err(write_failure)?;

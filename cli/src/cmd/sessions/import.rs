@@ -32,7 +32,8 @@ pub(super) struct ImportArgs {
     /// The directory to upload as the session's files, including uncommitted work.
     #[arg(long, value_name = "DIR", default_value = ".")]
     from: PathBuf,
-    /// Import only the conversation. The session's host clones the directory that is configured for the project instead.
+    /// Import only the conversation, and upload no files. The session will work in a git clone (without git, a copy) of the
+    /// directory that the project has on the hosts.
     #[arg(long)]
     no_files: bool,
 }
@@ -46,11 +47,11 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     let conversation = Conversation::find(args.conversation.as_deref(), &env_var, &dir).map_err(|error| {
         Failure::new(Exit::NotFound, "there is no conversation to import")
             .cause(error.to_string())
-            .next("stratavore sessions import --help")
+            .advise("stratavore sessions import --help")
     })?;
     let (kind, project) =
         (conversation.kind, args.project.map_or_else(|| new::project_name_for_dir(&dir), Ok)?);
-    // A new project's quota must allow at least one runner (running command), for this session.
+    // The session will need one runner (a program that the cluster runs), so a new project's quota must allow at least one.
     let min_runners = 1;
     new::create_project_if_missing(app, &project, &dir, min_runners, Some(kind)).await?;
     let (id, at_ms) = (Uuid::new_v4().to_string(), tree::now_ms());

@@ -23,8 +23,8 @@ pub(super) struct Chart {
     project: Option<String>,
     /// Whether the bars count tokens instead of money.
     in_tokens: bool,
-    /// The amount of the budget that the user has selected in the list, drawn as a dashed line. `None` unless that budget is
-    /// daily, has the same unit as the bars, and covers the same projects.
+    /// The limit of the budget that the user has selected in the list. It is drawn as a dashed line. `None` unless that budget is
+    /// daily and matches the bars in both unit and projects.
     daily_budget: Option<u64>,
     /// Today's date, in days since 1970.
     today: i64,

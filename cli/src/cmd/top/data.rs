@@ -1,6 +1,6 @@
 //! The copy of the cluster's data that the `top` dashboard displays.
 //!
-//! The dashboard lists runners and sessions. A *runner* is a command that the cluster runs on a host. A *session* is one
+//! The dashboard lists runners and sessions. A *runner* is a program that the cluster runs on a host. A *session* is one
 //! conversation of a coding agent, such as Claude Code. A session has a runner while its coding agent runs, and gets a new runner
 //! when it is resumed.
 

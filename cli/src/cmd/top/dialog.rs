@@ -15,7 +15,8 @@ use super::message::Effect;
 use super::text::wrap;
 use crate::term::visible::escape_invisible;
 
-/// When the text of a pager that follows a log exceeds this size, the oldest text is dropped until half of this size is left.
+/// The size limit for the text of a pager that follows a log. Once the text exceeds the limit, its oldest part is dropped, and
+/// half of this many bytes are kept.
 const PAGER_BYTES_MAX: usize = 256 * 1024;
 
 /// A question dialog accepts no answer until it has been on the screen for this long. Keys that arrive earlier were meant for
@@ -258,7 +259,8 @@ impl QuestionDialog {
         let (is_ready, choice_count) = (self.is_ready(now_ms), self.question.choices.len());
         match (&mut self.typed_answer, key) {
             (Some(_), Key::Esc) if is_ready => self.typed_answer = None,
-            // Only Esc closes the dialog. If a letter did, the rest of a sentence that is being typed would act on the list.
+            // Only Esc closes the dialog. The user might be typing a sentence. If one of its letters closed the dialog, the list
+            // would take the remaining letters as commands.
             (_, Key::Esc) => return KeyResult::Close(None),
             (Some(typed), Key::Enter) if is_ready && !typed.trim().is_empty() => {
                 let text = typed.clone();

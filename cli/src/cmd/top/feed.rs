@@ -1,4 +1,4 @@
-//! Fetches the data of the `top` dashboard and keeps it current. A *runner* is one command that the cluster runs, and a *session*
+//! Fetches the data of the `top` dashboard and keeps it current. A *runner* is one program that the cluster runs, and a *session*
 //! is one conversation of a coding agent. The runners arrive as a stream, and so do the questions that coding agents ask people.
 //! Everything else is polled.
 //!
@@ -39,8 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The audit tab lists this many of the newest entries.
 const AUDIT_ENTRIES: u32 = 500;
 
-/// One poll of the audit log asks for at most this many pages. It can need several, because a node returns fewer entries than
-/// requested when finding them takes too long.
+/// One poll of the audit log asks for at most this many pages. A poll can need several pages, because a node cuts a page short if
+/// its search for entries takes too long.
 const AUDIT_PAGES_MAX: usize = 5;
 
 /// The session states to list. The state `found` is left out. The cluster has no record of a session in that state, only files on
@@ -206,7 +206,8 @@ impl Feed<'_> {
         Ok(self.app.client()?.read("read the bill", call).await?.lines)
     }
 
-    /// Returns the newest audit entries, oldest first, and the node's warning for the user if some might be missing.
+    /// Returns the newest audit entries, oldest first, and a note from the node. The note warns the user if entries might be
+    /// missing.
     async fn fetch_audit(self) -> Result<(Vec<AuditEntry>, String)> {
         let (project, page_size) = (self.project.into(), AUDIT_ENTRIES);
         // `last` asks for the newest page. The loop then pages backwards.

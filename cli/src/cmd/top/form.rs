@@ -148,8 +148,8 @@ impl Form {
     pub(super) fn workspace(&self) -> Option<Workspace> {
         match self.workspace_index {
             Some(index) => WORKSPACES[index],
-            // If the project's path is a home directory, the default is an empty directory. The cluster shows a session's changes
-            // by saving copies of its files, but it never copies a home directory.
+            // The cluster shows a session's changes by saving copies of the session's files, but it never copies a home
+            // directory. A project whose path is a home directory therefore defaults to `Scratch`, an empty directory.
             None => {
                 self.project().filter(|project| is_home_or_root(&project.path)).map(|_| Workspace::Scratch)
             }
@@ -260,8 +260,8 @@ impl Form {
         let project = self.project()?;
         let (program, line) = (self.program(), self.command());
         let command = match (program, line.trim()) {
-            // An empty line means that the user wants a shell. The cluster runs a shell for an empty command only if the project
-            // has no command configured. Otherwise the shell must be named explicitly.
+            // An empty line means that the user wants a shell. For an empty command, the cluster runs the project's command, or a
+            // shell if the project has none. So if the project has a command, the request must name the shell explicitly.
             (Kind::Command, "") if project.command.is_empty() => Some(Vec::new()),
             (Kind::Command, "") => Some(shell_command(r#"exec "${SHELL:-sh}""#)),
             (Kind::Command, line) => Some(shell_command(line)),

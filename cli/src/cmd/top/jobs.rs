@@ -1,7 +1,7 @@
 //! Makes the API calls that the user triggers by pressing keys in the `top` dashboard. Each call runs concurrently with the
 //! dashboard, and sends its result back as a `Message`.
 //!
-//! A *runner* is a command that the cluster runs. A *session* is one conversation of a coding agent, which runs as a runner. A
+//! A *runner* is a program that the cluster runs. A *session* is one conversation of a coding agent, which runs as a runner. A
 //! *pager* is a scrollable text view in the dashboard, and is identified by a number.
 
 use std::cell::RefCell;
@@ -34,8 +34,8 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
                 PagerContent::Conversation => Box::pin(fetch_conversation(feed, &id)).await,
                 PagerContent::Logs => Box::pin(stream_logs(feed, pager, &id)).await,
             };
-            // Normally `text` replaces the pager's content, and so does an error. But `stream_logs` fills the pager itself and
-            // returns only a closing line, which is appended.
+            // The fetched text or the error message normally replaces the pager's content. But `stream_logs` fills the pager
+            // itself, and on success returns only a closing line, which is appended.
             let replaces = content != PagerContent::Logs || text.is_err();
             Message::Text { pager, replaces, text: text.unwrap_or_else(|failure| failure.render()) }
         }
@@ -169,8 +169,8 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
 /// settings for the coding agent.
 async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<LaunchRunnersRequest> {
     let mut args = chat::launch_args(&form.project, &[])?;
-    // These are the arguments of `stratavore chat`, whose sessions exchange plain lines of text. Change them so that the session
-    // gets a terminal with the coding agent's own interface, to which the user can attach.
+    // `args` now describes a chat session, which exchanges plain lines of text. Change `args` so that the session gets a terminal
+    // instead. The user can attach to that terminal and see the coding agent's own interface.
     (args.session.chat, args.no_tty) = (false, false);
     (args.session.agent, args.session.workspace) = (Some(form.program), form.workspace);
     args.command = form.command;
@@ -181,7 +181,7 @@ async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<Laun
     Ok(request)
 }
 
-/// Sends a launch request. If `request` already has a request id, it was sent before and the cluster did not confirm it.
+/// Sends a launch request. If `request` already has a request id, this call repeats a launch that the cluster did not confirm.
 async fn send_launch(
     feed: Feed<'_>,
     request: LaunchRunnersRequest,

@@ -1,7 +1,7 @@
 //! The tables of the `top` dashboard. For each tab, this file defines the columns, which rows appear in which order, and the text
 //! of their cells.
 //!
-//! A *runner* is one command that the cluster runs on a host. A *session* is a conversation with a coding agent, such as Claude
+//! A *runner* is one program that the cluster runs on a host. A *session* is a conversation with a coding agent, such as Claude
 //! Code. A session runs in a runner, and continues to exist after that runner has ended. A runner that has not ended is *live*,
 //! and so is its session.
 
@@ -50,7 +50,7 @@ impl Tab {
         }
     }
 
-    /// The column headers. A narrow window always keeps the last column, and drops the ones before it from right to left.
+    /// The column headers. In a narrow window, columns are dropped from right to left, except that the last column always stays.
     pub(super) const fn headers(self) -> &'static [&'static str] {
         match self {
             Self::Sessions => &["NAME", "STATE", "AGE", "HOST", "PROJECT", "WHAT"],
@@ -165,7 +165,7 @@ impl Row {
             Self::Budget(budget) if budget.exhausted => Tone::Bad,
             // Three quarters or more are spent.
             Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Warning,
-            // A node is quarantined while its state differs from the majority's. The field holds the reason, or is empty.
+            // A node is quarantined while its state differs from the majority's. `quarantined` holds the reason, or is empty.
             Self::Node(node) if !node.reachable || !node.quarantined.is_empty() => Tone::Bad,
             // An abandoned request is one that a restore from a backup has undone.
             Self::Audit(entry) if entry.abandoned => Tone::Dim,
@@ -255,9 +255,9 @@ impl Row {
         }
     }
 
-    /// Whether the row contains all `words` of the filter. The words must be in lower case. In the rows of runners, sessions,
-    /// questions and audit entries, a word such as `host:NAME`, `project:NAME` or `state:NAME` instead requires that field to
-    /// equal NAME.
+    /// Whether the row matches all `words` of the filter, which must be in lower case. Normally, a word matches if the row
+    /// contains it. For runners, sessions, questions and audit entries, the word `host:NAME` matches only if the row's host is
+    /// NAME. `project:NAME` and `state:NAME` work in the same way.
     fn matches(&self, words: &[&str], tab: Tab) -> bool {
         let contains = |text: &str, word: &str| text.to_lowercase().contains(word);
         let (project, host, state) = match self {
@@ -345,8 +345,8 @@ fn usage_bar(used: u64, total: u64) -> String {
 /// - all others: the newest first.
 pub(super) fn build_items(data: &Data, now_ms: i64) -> Vec<ListItem> {
     // A session and its runners have the same key, and one entry is chosen to represent them all. A live runner is preferred.
-    // Without one, the session's own entry is chosen. However, sessions are fetched separately from runners, so that entry can be
-    // out of date and still be marked as live. In that case, the newest runner is chosen.
+    // Without one, the session's own entry is chosen. However, sessions are fetched separately from runners. The session's entry
+    // can therefore be out of date and still be marked as live. In that case, the newest runner is chosen.
     let mut chosen_by_key: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
     for runner in data.runners.values() {
         let chosen = chosen_by_key.entry(runner.key()).or_insert(runner);

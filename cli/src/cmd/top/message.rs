@@ -1,7 +1,7 @@
 //! The inputs and outputs of the state machine behind the `stratavore top` dashboard. A `Message` is an input: data from the
 //! cluster or the result of a call. An `Effect` is an output: it asks the event loop to do something.
 //!
-//! A *runner* is a command that the cluster runs, and a *session* is one conversation with a coding agent.
+//! A *runner* is a program that the cluster runs, and a *session* is one conversation with a coding agent.
 //!
 //! A *pager* is a view that scrolls through a long text. Each pager has a number, so that a fetched text reaches the pager that
 //! asked for it.
@@ -37,7 +37,7 @@ pub(super) enum Message {
     Budgets(Vec<Budget>),
     /// The cost of model usage in recent days, grouped by day and project.
     Bill(Result<Vec<BillLine>, String>),
-    /// The newest entries of the audit log, oldest first, and a note for the user that the node sent with them.
+    /// The newest entries of the audit log, oldest first, and the node's note about them, which is meant for the user.
     Audit(Result<(Vec<AuditEntry>, String), String>),
     /// The projects that the launch form offers.
     Projects(Result<Vec<Project>, String>),
@@ -74,8 +74,8 @@ pub(super) enum PagerContent {
     Conversation,
 }
 
-/// An action for the event loop. Effects identify runners, sessions and questions by id, because a name could pass to something
-/// else before the call is made.
+/// An action for the event loop. Effects identify runners, sessions and questions by id, not by name. A name could be
+/// reused, for example by a new runner, before the event loop sends the request.
 #[derive(Debug, PartialEq)]
 pub(super) enum Effect {
     Quit,

@@ -1,6 +1,6 @@
 //! `stratavore top`: a full-screen dashboard of the cluster. This file is its event loop. The loop passes key presses and the
-//! cluster's updates to `State`, draws the result, and makes the API calls that `State` requests. It waits for all of these
-//! concurrently, so a slow call never delays a key press.
+//! cluster's updates to `State`, draws the result, and makes the API calls that `State` requests. The loop waits for keys,
+//! updates and calls concurrently, so a slow call never delays a key press.
 
 mod chart;
 mod data;
@@ -46,8 +46,8 @@ use crate::{command_line, complete, session};
 /// Updates from the cluster cause a redraw at most this often. A key causes one immediately.
 const FRAME_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The screen is also redrawn this often without updates, because parts of it depend on the time. One such part is the elapsed
-/// times. Another is the dialog for answering a coding agent's question, which accepts input only after a short delay.
+/// The screen is also redrawn this often without updates, because parts of it depend on the time. It shows elapsed times, for
+/// example. And the dialog for a coding agent's question accepts input only after a short delay.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An ESC byte counts as the Esc key, and not as the start of a sequence, if no byte follows within this time.
@@ -74,12 +74,12 @@ pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
     if !has_terminal || session::env_variable("TERM").as_deref() == Some("dumb") {
         return Err(Failure::usage("top needs a terminal")
             .cause("its input or output is a file, a pipe, or a terminal that cannot move the cursor")
-            .next("run `stratavore watch`, which prints the same changes line by line"));
+            .advise("run `stratavore watch`, which prints the same changes line by line"));
     }
     if app.output() != Output::Table {
         let failure =
             Failure::usage("top does not support this output format").cause("it draws on the terminal");
-        return Err(failure.next("run `stratavore watch -o json` or `stratavore top -o table`"));
+        return Err(failure.advise("run `stratavore watch -o json` or `stratavore top -o table`"));
     }
     // Report an unreachable cluster as an ordinary error, before the dashboard takes over the terminal. Any node's reply
     // will do, even an outdated one.
@@ -132,8 +132,8 @@ impl EventLoop<'_> {
             .map(|invocation| invocation.action) else {
                 continue;
             };
-            // Keep reading the dashboard's updates while the command runs. Both use the same connection, so unread updates would
-            // block the command.
+            // Keep reading the dashboard's updates while the command runs. The dashboard and the command share one connection, so
+            // unread updates would block the command.
             let mut command = super::dispatch(self.feed.app, command).boxed_local();
             let outcome = loop {
                 tokio::select! {
@@ -168,8 +168,8 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Shows the dashboard. Returns `None` when the user quits, or the arguments of a `stratavore` command, such as `attach`,
-    /// that needs the terminal next.
+    /// Shows the dashboard. Returns `None` when the user quits. If a key requests a `stratavore` command that needs the terminal,
+    /// such as `attach`, returns that command's arguments.
     async fn show_dashboard(&mut self) -> Result<Option<Vec<String>>> {
         let mut resize_signal = signal(SignalKind::window_change())?;
         let mut continue_signal = signal(SignalKind::from_raw(Signal::CONT.as_raw()))?;

@@ -2,7 +2,7 @@
 //! also return an `Effect`: an API call or CLI command for the event loop to run. This file uses no clock, terminal or
 //! connection, so tests can drive it directly.
 //!
-//! A *runner* is one command that the cluster runs. A *session* is one conversation of a coding agent such as Claude Code, and
+//! A *runner* is one program that the cluster runs. A *session* is one conversation of a coding agent such as Claude Code, and
 //! has a runner only while it is live. A coding agent can ask the user *questions*, which the inbox tab lists.
 
 use std::rc::Rc;
@@ -18,8 +18,8 @@ use super::keys::Key;
 use super::list::{self, ListItem, Row, Tab};
 use super::message::{Effect, LaunchFailure, Launched, Message, Outcome, PagerContent};
 
-/// The smallest usable window, as columns and rows. A smaller window cannot show what the user is asked to confirm, so it accepts
-/// only the keys that quit or redraw.
+/// The smallest usable window, as columns and rows. A smaller window cannot show what the user is asked to confirm, so the
+/// dashboard then accepts only the keys that quit or redraw.
 const SIZE_MIN: (usize, usize) = (30, 8);
 
 /// The rows that the summary, the tabs, the column headers and the key hints take.
@@ -88,7 +88,8 @@ pub(super) struct State {
     pub(super) notice: Option<Outcome>,
     /// The form for a new session. It keeps its content while its dialog is closed.
     pub(super) form: Form,
-    /// The budgets tab charts spending in the selected budget's unit, dollars or tokens. If this is set, it uses the other unit.
+    /// Whether the chart on the budgets tab shows dollars for a budget in tokens, and tokens for a budget in dollars. Normally
+    /// the chart uses the unit of the selected budget.
     pub(super) is_chart_unit_switched: bool,
     /// The index in `rows` of the selected row, or of the place where that row was.
     cursor: usize,
@@ -156,7 +157,8 @@ impl State {
 
     fn update_status(&mut self, mut status: GetStatusResponse) {
         self.node_id = status.answered_by;
-        // The data is still current if the node has a Raft quorum, and the stream of runners is working and past its snapshot.
+        // The data is still current if the node has a Raft quorum, and the stream of runners works and has delivered its whole
+        // snapshot.
         if status.quorum
             && self.connection_error.is_none()
             && self.last_confirmation.is_some()
@@ -189,7 +191,8 @@ impl State {
         let is_open = self.data.questions.iter().any(|open| open.id == id);
         match (self.question_dialog(id), outcome) {
             (Some(dialog), Err(problem)) => {
-                // If the question is still open, `Loaded` lets the user answer again.
+                // Sending the answer has failed. If the question is still open, go back to the phase before the answer, so that
+                // the user can try again.
                 dialog.phase = if is_open { Phase::Loaded } else { Phase::Closed };
                 (dialog.problem, dialog.selected_choice) = (problem, None);
             }
@@ -312,7 +315,8 @@ impl State {
             return None;
         }
         if let Some(at) = index_after_key(self.cursor, key, page_rows, self.rows.len()) {
-            // If the selected row has disappeared, its successor is already under the cursor, so "down" selects that row.
+            // When the selected row disappears, the next row moves up under the cursor, but is not selected. "Down" then selects
+            // this row instead of skipping it.
             let is_step_onto_successor = self.selection().is_none() && at == self.cursor + 1;
             self.select(if is_step_onto_successor { self.cursor } else { at });
             return None;

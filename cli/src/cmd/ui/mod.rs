@@ -56,8 +56,9 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     if args.phone {
         return phone::run(app, args.name.as_deref().unwrap_or("phone")).await;
     }
-    // Make a test call first, because an unreachable or outdated cluster is easier to explain here than in a browser. If a node
-    // itself answers `Unavailable`, it has no quorum. That counts as success, since the page is useful even without a quorum.
+    // Make a test call first, because it is easier to tell the user here than in a browser that the cluster is unreachable or
+    // outdated. An `Unavailable` that comes from a node, not from a failed connection, means that the node has no quorum. That
+    // counts as success, since the page is useful even without a quorum.
     let client = app.client()?;
     let test_call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
         Err(status) if client::is_from_node(&status) && status.code() == tonic::Code::Unavailable => {
@@ -70,7 +71,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
         TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0))).await.map_err(|error| {
             Failure::new(Exit::Conflict, "cannot listen on this machine")
                 .cause(error.to_string())
-                .next("choose another --port")
+                .advise("choose another --port")
         })?;
     let websocket_dialer = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
     // The gate is the proxy's access control. It remembers the valid login links and the browsers that have logged in.

@@ -1,5 +1,5 @@
-//! `stratavore ui --phone`: creates a one-time link that logs a phone's browser in to the cluster's web page, and prints it as a
-//! QR code.
+//! `stratavore ui --phone`: creates a one-time login link to the cluster's web page, and prints the link as a QR code for a phone
+//! to scan.
 
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ const QR_STYLE: anstyle::Style = anstyle::AnsiColor::BrightWhite
 
 /// Creates and prints the link. `device_name` is what the phone will be called in the list of the user's devices.
 pub(super) async fn run(app: &App, device_name: &str) -> Result<ExitCode> {
-    // The secret goes into the link. The request that creates the link carries only its hash.
+    // The secret goes into the link. The request that creates the link carries only the secret's hash.
     let (client, secret) = (app.client()?, new_secret());
     let create_link = async |channel, request_id| {
         let secret_sha256 = sha256(&secret).to_vec().into();
@@ -56,7 +56,7 @@ pub(super) async fn run(app: &App, device_name: &str) -> Result<ExitCode> {
     let code = QrCode::with_error_correction_level(&url, EcLevel::L).map_err(|error| {
         Failure::new(Exit::Generic, "cannot draw the link as a QR code")
             .cause(error.to_string())
-            .next("run the command with `-o json` to get the link as text")
+            .advise("run the command with `-o json` to get the link as text")
     })?;
     // By default the renderer prints a block character for each dark square of the QR code. `QR_STYLE` makes those characters
     // white, so swap dark and light.

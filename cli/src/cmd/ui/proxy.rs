@@ -34,7 +34,7 @@ const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// The request headers that are forwarded. Cookies and origins are checked by this proxy, and never reach a node.
+/// The request headers that are forwarded. `Cookie` and `Origin` are left out, because this proxy checks them itself.
 const FORWARDED_HEADERS: [&str; 6] =
     ["accept", "accept-encoding", "content-type", "idempotency-key", "if-none-match", "last-event-id"];
 const WEBSOCKET_HEADERS: [&str; 4] = ["connection", "upgrade", "sec-websocket-key", "sec-websocket-version"];
@@ -178,8 +178,8 @@ impl Proxy<'_> {
                 .await;
             answer.map(tonic::Response::new).map_err(|error| Status::from_error(error.into()))
         };
-        // The timeout counts from the first failure, because a long-polling request may have been open for a long time before
-        // that.
+        // The timeout counts from the first failure, not from the start of the request, because a long-polling request can be
+        // open for a long time before it fails.
         let mut failed_at = None;
         loop {
             match self.client.attempt_once(&send).await {
@@ -222,8 +222,8 @@ impl Proxy<'_> {
     }
 }
 
-/// Whether the path certainly names a static file of the web UI. Such files are served without a login, so the result is false
-/// for any unusual path.
+/// Whether the path certainly names a static file of the web UI. Such files are served without a login. To be safe, the result is
+/// therefore false for any unusual path, such as one with `..`, `//` or a percent escape.
 fn is_static_file(path: &str) -> bool {
     let is_plain = |name: &str| {
         !name.starts_with('.')

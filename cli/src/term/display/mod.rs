@@ -140,8 +140,9 @@ impl Display {
     /// Draws a snapshot. If a snapshot arrives in several pieces, `data` is the first piece, and the caller passes the others to
     /// [`Self::feed_output`].
     ///
-    /// `scrollback` holds the lines that have scrolled off the runner's screen, and is used only with the first snapshot. The
-    /// terminal's current content, followed by these lines, is then moved into the terminal's own scrollback.
+    /// `scrollback` holds the lines that have scrolled off the runner's screen. Before the first snapshot is drawn, the
+    /// terminal's current content and then these lines are moved into the terminal's own scrollback. For later snapshots,
+    /// `scrollback` is ignored.
     pub(crate) fn apply_snapshot(&mut self, data: &[u8], size: Size, scrollback: &[u8]) {
         if !std::mem::replace(&mut self.has_snapshot, true) {
             self.push_into_scrollback(scrollback);
@@ -292,7 +293,8 @@ impl Display {
     fn flush_scrolled_lines(&mut self) {
         let lines = self.viewport.as_mut().map(|viewport| std::mem::take(&mut viewport.scrolled_lines));
         if let Some(lines) = lines.filter(|lines| !lines.is_empty()) {
-            // Begin synchronized output to avoid flicker. The bytes of the next painted viewport or snapshot end it.
+            // Begin synchronized output to avoid flicker. The next painted viewport or snapshot includes the sequence that ends
+            // this mode.
             self.out.extend_from_slice(b"\x1b[?2026h");
             self.out.extend_from_slice(ERASE);
             self.push_into_scrollback(&lines);

@@ -1,4 +1,4 @@
-//! Formats all details of one runner, for the `describe` command. A *runner* is one command that the cluster runs on a host. Some
+//! Formats all details of one runner, for the `describe` command. A *runner* is one program that the cluster runs on a host. Some
 //! rows need an explanation:
 //!
 //! - "epoch" identifies the current start of the runner. A runner gets a new epoch each time it is restarted.
@@ -147,9 +147,11 @@ pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     format!("{exit_text}; it was {epoch}{host} (logs --previous)")
 }
 
-/// Describes what happens to the runner when its host loses contact with the cluster: the runner keeps running (`keep`), or it is
-/// stopped after a delay (`stop`). `json`, the runner's JSON view, has the policy that is in effect. That policy is `keep`, even
-/// if `stop` was requested, on a host that "cannot fence": one that cannot guarantee that the runner is killed in time.
+/// Describes what happens to the runner when its host loses contact with the cluster. With the policy `keep`, the runner keeps
+/// running. With `stop`, it is stopped after a delay.
+///
+/// A host that "cannot fence" cannot guarantee that the runner is killed in time, so there a requested `stop` becomes `keep`.
+/// `runner.spec` has the requested policy, and `json` has the policy in effect.
 pub(super) fn on_disconnect_text(runner: &v1::Runner, json: &RunnerJson) -> String {
     let requested = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
     if json.on_disconnect == "keep" && requested == Some(v1::OnDisconnect::Stop) {

@@ -1,4 +1,4 @@
-//! A host that connects sends the list of its runners (the commands that it runs for the cluster). This file handles runners that
+//! A host that connects sends the list of its runners (the programs that it runs for the cluster). This file handles runners that
 //! are absent from that list, and reboots of the host (rule P8 in docs/protocol.md).
 //!
 //! The host also sends its *boot id*, which the kernel generates at each boot. A new boot id suggests a reboot, which would have
@@ -8,7 +8,7 @@
 //! The hold is how long a runner is allowed to keep running while its host has no contact with the leader.
 //!
 //! An *epoch* is one start of a runner. A *host epoch* begins when the cluster accepts a host's connection, and ends when the
-//! cluster declares that host's runners dead. Both are identified by the position in the Raft log at which they began.
+//! host reboots or the cluster declares its runners dead. Both kinds of epoch are identified by the Raft log position where they began.
 //! `tx.epoch()` is the position of the entry that is being applied.
 
 use std::collections::BTreeMap;
@@ -18,23 +18,23 @@ use crate::end::Requested;
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
-use crate::runner::{EarlierBoot, Exit, LostReason, Marks, RunnerRecord, RunnerState};
+use crate::runner::{EarlierBoot, Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Marks the host's runners as belonging to its earlier boot, by setting their `marks.boot`. It is called when the host connects
+/// Marks the host's runners as belonging to its earlier boot, by setting their `run_details.boot`. It is called when the host connects
 /// with a new boot id. `old_host` is the host's record from the earlier boot. A runner that is already marked keeps its mark,
 /// because the mark must name the boot under which the runner ran.
 pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, old_host: &HostRecord) {
-    // The mark identifies the earlier boot by its host epoch. If that epoch has already ended, it is found in `fenced`.
-    let host_epoch = old_host.host_epoch.or(old_host.fenced).unwrap_or_else(|| tx.epoch());
-    // Holds are extended while the cluster is under maintenance. `widened_ms` is the longest extension that the earlier boot
-    // might have received.
-    let boot = EarlierBoot { host_epoch, widened_ms: old_host.lease.widened_ms };
-    let unmarked = tx.state().runners_on(old_host.id).filter(|runner| runner.marks.boot.is_none());
+    // The mark identifies the earlier boot by its host epoch, which might have ended already.
+    let host_epoch = old_host.host_epoch.or(old_host.ended_host_epoch).unwrap_or_else(|| tx.epoch());
+    // Holds are extended during maintenance (a planned outage of the nodes). The runners of the earlier boot might have received
+    // such an extension, so the mark records it too.
+    let boot = EarlierBoot { host_epoch, max_extension_ms: old_host.lease.max_extension_ms };
+    let unmarked = tx.state().runners_on(old_host.id).filter(|runner| runner.run_details.boot.is_none());
     let unmarked: Vec<_> = unmarked.cloned().collect();
     for runner in unmarked {
-        let marks = Marks { boot: Some(boot), ..runner.marks };
-        tx.put_runner(RunnerRecord { marks, ..runner });
+        let run_details = RunDetails { boot: Some(boot), ..runner.run_details };
+        tx.put_runner(RunnerRecord { run_details, ..runner });
     }
 }
 
@@ -71,8 +71,8 @@ impl HostConnect {
             let if_absent =
                 if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::NotYetReceived };
             let starting = runner.state == RunnerState::Starting;
-            // `marks.boot` is `Some` if the runner belongs to an earlier boot.
-            match (runner.marks.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(if_absent)) {
+            // `run_details.boot` is `Some` if the runner belongs to an earlier boot.
+            match (runner.run_details.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(if_absent)) {
                 // The host builds its list from records on its disk, which survive a reboot. They show that the earlier boot
                 // never started this runner, so the current boot can start it.
                 (Some(_), ListedState::NotStarted) if starting => clear_boot_mark(tx, runner),
@@ -100,13 +100,15 @@ fn is_lost_on_reachable_host(runner: &RunnerRecord) -> bool {
 
 /// Records that the runner belongs to the current boot and is not lost.
 fn clear_boot_mark(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let marks = Marks { boot: None, ..runner.marks };
+    let run_details = RunDetails { boot: None, ..runner.run_details };
     clear_lost(tx, runner.clone());
-    tx.put_runner(RunnerRecord { marks, lost: None, ..runner });
+    tx.put_runner(RunnerRecord { run_details, lost: None, ..runner });
 }
 
-/// Moves a runner whose start request the host has not received to the new boot, under which it will run. This takes two steps:
-/// - Its `marks.boot` is cleared. Otherwise it would count as ended once the earlier boot is confirmed to be over (rule P8).
+/// Moves a runner to the new boot. The host has not received the runner's start request yet, so the runner will start under that boot.
+/// This takes two steps:
+/// - The runner's `run_details.boot` is cleared. Otherwise it would count as ended once the earlier boot is confirmed to be
+///   over (rule P8).
 /// - It gets a new epoch. Its old epoch is a position in the Raft log before the reboot, but this start comes after the reboot.
 fn renew_epoch_for_new_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let id = runner.id;
@@ -117,8 +119,8 @@ fn renew_epoch_for_new_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     tx.put_runner(runner);
 }
 
-/// Marks a runner of the earlier boot as lost. A runner that was being killed is recorded as ended instead. It will not be
-/// restarted, so no second copy can run even if it is in fact still alive on the original machine.
+/// Marks a runner of the earlier boot as lost. A runner that was being killed is recorded as ended instead. That runner might
+/// still be alive on the original machine, but it will not be restarted, so no second copy can run.
 fn mark_lost_after_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     if Requested::from_runner(&runner) == Requested::Kill {
         let exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });

@@ -12,7 +12,7 @@
 use super::*;
 use crate::command::RaiseIncarnation;
 use crate::lab::{HOLD_EXPIRED_MS, Lab};
-use crate::{Command, RunnerId, ShownState, query};
+use crate::{Command, Epoch, RunnerId, ShownState, query};
 
 /// A cluster with one host, on which one runner is running.
 fn running() -> (Lab, HostId, RunnerId, Epoch) {
@@ -169,18 +169,18 @@ fn p3_a_fenced_host_is_admitted_only_when_no_covered_runner_is_alive() {
     let alive = vec![lab.build_observation(runner, epoch, 1, RunnerState::Running)];
     let connect = Command::HostConnect(lab.connect_command(a, "boot-a", 2, None, alive));
     let refused = lab.as_host(a, connect.clone()).unwrap_err();
-    assert_eq!(refused.code, Code::CoveredAlive);
+    assert_eq!(refused.code, Code::FencedRunnerAlive);
     let covered: Vec<_> =
         query::covered_epochs(&lab.state, a).map(|start| (start.runner, start.epoch)).collect();
     assert_eq!(covered, [(runner, epoch)]);
     // The host is refused even if the runner has started elsewhere by now.
     lab.assign(runner, b).unwrap();
-    assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
-    let fenced_epoch = lab.state.host(a).unwrap().fenced;
+    assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::FencedRunnerAlive);
+    let fenced_epoch = lab.state.host(a).unwrap().ended_host_epoch;
     let dead = vec![lab.build_observation(runner, epoch, 2, RunnerState::Failed)];
     lab.connect(a, "boot-a", 3, dead);
     let host = lab.state.host(a).unwrap();
-    assert!(host.host_epoch > fenced_epoch && host.fenced.is_none() && host.covered.is_empty());
+    assert!(host.host_epoch > fenced_epoch && host.ended_host_epoch.is_none() && host.covered.is_empty());
     assert_eq!(shown(&lab, runner), ShownState::Starting, "the new start on host b is unaffected");
 }
 

@@ -1,9 +1,9 @@
-//! When a host connects, it sends a list of its runners (the commands that it runs for the cluster). This file handles the
-//! runners that are absent from that list, in the way of cluster version 5. The cluster version selects the behaviour that all
-//! nodes share. Until an operator raises it to 6, this behaviour must stay exactly as it is (rule P22 in docs/protocol.md).
+//! When a host connects, it sends a list of its runners (the programs that it runs for the cluster). This file handles the
+//! runners that are absent from that list. The *cluster version* selects the behaviour that all nodes share, and this file is used
+//! until an operator raises that version from 5 to 6. The file's behaviour must not change (rule P22 in docs/protocol.md).
 //!
 //! - A *placement* is the Raft log entry that assigns a runner to a host.
-//! - An *epoch* is one start of a runner. It is identified by the log position of the placement.
+//! - An *epoch* is one run of a runner. It is identified by the log position of the placement.
 //! - A runner is *lost* while the cluster cannot tell whether it runs.
 //! - `self.observations` is the host's list. The host has received all placements up to the log position `self.seen`.
 
@@ -36,7 +36,7 @@ impl HostConnect {
     /// Handles the runners that the list lacks. A runner counts as absent if the host had received its placement (rule P14), or
     /// if it died in a reboot. An absent runner that has not ended yet is marked as lost. If the host has rebooted,
     /// `end_by_reboot` decides instead: a runner that is to be restarted becomes lost, and any other is marked as failed.
-    pub(super) fn reconcile_absent_version_5(&self, tx: &mut Tx<'_>, rebooted: bool) {
+    pub(super) fn reconcile_list_version_5(&self, tx: &mut Tx<'_>, rebooted: bool) {
         let listed: BTreeSet<_> =
             self.observations.iter().map(|observation| (observation.runner, observation.epoch)).collect();
         let died = |runner: &RunnerRecord| rebooted && self.died_in_reboot(runner);
@@ -68,9 +68,9 @@ impl HostConnect {
         }
     }
 
-    /// Gives a new epoch to each runner whose placement the rebooted host has not received. So far the reboot is only the host's
-    /// claim. A later command, `ConfirmReboot`, confirms it and ends the epochs that began before the reboot (rule P8). These
-    /// runners will start only after the reboot, so they must not keep their old epochs.
+    /// Gives a new epoch to each runner whose placement the rebooted host has not received. Such a runner will start only after
+    /// the reboot, but its epoch dates from before. A later command, `ConfirmReboot`, confirms that the host really rebooted, and
+    /// ends all epochs from before the reboot (rule P8). Without a new epoch, the runner would be affected too.
     fn renew_epoch_for_new_boot(&self, tx: &mut Tx<'_>, listed: &BTreeSet<(RunnerId, Epoch)>) {
         let not_received = tx.state().runners_on(self.host).filter(|runner| {
             let is_unlisted = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));

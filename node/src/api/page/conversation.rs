@@ -41,8 +41,8 @@ impl Cursor {
 
     /// Returns the index of the part that contains the cursor. `part_ends` has the end position of each part.
     ///
-    /// Returns `None` if the cursor is no longer in the conversation, and the client must start again. That happens when the
-    /// session was resumed from a position before the cursor, for example because the machine that ran it had failed.
+    /// A session can be resumed from a position before the cursor, for example after its host has failed. The cursor is then no
+    /// longer in the conversation. In that case the result is `None`, and the client must read again from the beginning.
     fn part_index(self, part_ends: &[Point]) -> Option<usize> {
         part_ends
             .iter()

@@ -83,9 +83,9 @@ impl Api {
         let session = self.get_session_checked(&caller, request.session).await?;
         let summary = session.summary.clone().unwrap_or_default();
         let mut response = GetDiffResponse::default();
-        // A running (`live`) session might have newer files on its host. The same is true of an ended session until the host has
-        // stored everything and reports it as `closed`. The state "found" means that only the session store knows the session, so
-        // there is no host to ask.
+        // The host of a running (`live`) session might have files that are newer than the last checkpoint. So might the host of an
+        // ended session, until that host has stored everything and reported the session as `closed`. The state "found" means that
+        // only the session store knows the session, so there is no host to ask.
         let might_have_newer_files = session.live || (!summary.closed && session.state != "found");
         // With `fresh`, the caller asks that the host first stores the current files.
         if request.fresh && might_have_newer_files && !session.host.is_empty() {
@@ -178,7 +178,7 @@ impl Api {
             return Err(Rejected::new(Code::TooMany, message, advice).into());
         }
         // `Trees` says where the checkpoints' git packs are in the session store. Packs that the project's sessions share are
-        // stored under the project. The others are stored under the session's id.
+        // stored under `project`. The other packs are stored under `scope`, which is the session's id.
         let (trees, dir) =
             (Trees { scope: &session.id, project: &session.project }, self.diff_dir.lock().await?);
         let difference = Box::pin(comparison.run(&self.sessions, trees, dir, PATCH_BYTES_MAX)).await?;

@@ -23,7 +23,7 @@ use crate::convert;
 pub(crate) use diff::DiffDir;
 pub(crate) use overview::OverviewCache;
 
-/// The usage (model tokens and their cost) that one line of a session's bill adds up.
+/// The sums for one line of a session's bill. A `Usage` holds model tokens and their cost.
 #[derive(Default)]
 struct UsageSums {
     total: Usage,
@@ -52,7 +52,7 @@ impl Api {
         request: GetSessionCostsRequest,
     ) -> Result<GetSessionCostsResponse, ApiError> {
         let session = self.get_session_checked(&caller, request.session).await?;
-        // The map's key is the language model's name, and whether a subscription covers the usage.
+        // The key is a pair: the language model's name, and whether a subscription pays for the usage.
         let mut sums = BTreeMap::<(String, bool), UsageSums>::new();
         self.raft.read(|state| {
             // A *meter* records the usage of one run of the session, as a list of *readings*. Each reading has an amount

@@ -1,7 +1,7 @@
 //! The `GetOverview` call, which the web page long-polls to keep its list up to date. The list has a row for each session (a
-//! conversation with a coding agent) and each other runner (a command that the cluster runs). All clients of a node share one
+//! conversation with a coding agent) and each other runner (a program that the cluster runs). All clients of a node share one
 //! [`Table`] of these rows, which a background task updates as long as clients keep asking. A client holds only a cursor into
-//! that table. Each reply is an ordinary response and not a stream, so a buffering proxy cannot delay it.
+//! that table. The call uses long polling because an HTTP proxy that buffers responses could delay a stream.
 //!
 //! A *topic*, such as `host`, is a kind of data that the page shows outside the list. A reply also names the topics that have
 //! changed, so that the client can fetch that data again.
@@ -37,8 +37,8 @@ const WAIT_MAX: Duration = Duration::from_secs(25);
 const PASS_PERIOD: Duration = Duration::from_secs(60);
 /// The maximum number of rows that are built in one read of the replicated state. Raft entries cannot be applied during a read.
 const ROWS_PER_READ: usize = 256;
-/// How long a waiting request pauses after it has found nothing new for its client. Without the pause, every change in a busy
-/// project would wake the requests of all clients, even of those that are not allowed to see that project.
+/// How long a waiting request pauses after it has found nothing new for its client. Any change to the table wakes all waiting
+/// requests, even those whose clients are not allowed to see the changed row. The pause limits how often a request is woken.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -86,8 +86,7 @@ impl OverviewCache {
                 let mut keys: BTreeSet<Key> = table.borrow().keys().collect();
                 keys.extend(raft.read(all_keys));
                 rebuild_rows(&raft, &table, keys).await;
-                // `is_filled` says that the first pass has finished. Set it, and if it was not set before, wake the requests
-                // that wait for it.
+                // New requests wait for `is_filled`, which says that the first pass has finished. Wake them when it becomes true.
                 table.send_if_modified(|table| !std::mem::replace(&mut table.is_filled, true));
             }
             let next_pass = Instant::now() + PASS_PERIOD;
@@ -129,7 +128,7 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
         });
     }
     rebuild_rows(raft, table, keys).await;
-    // An event changes the topic that is named by the part of the event's kind before the dot.
+    // An event's kind begins with its topic: an event of kind `host.joined` changes the topic `host`.
     let topics: BTreeSet<_> =
         batch.events.iter().filter_map(|event| event.kind.as_str().split('.').next()).collect();
     if !topics.is_empty() {
@@ -137,8 +136,8 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
     }
 }
 
-/// Rebuilds the rows with these keys from the replicated state. An entry of the table is a row together with the data that
-/// decides who can see it.
+/// Rebuilds the rows with these keys from the replicated state. In this function, an *entry* is not a Raft entry. It is a row
+/// together with the data that decides who can see the row.
 async fn rebuild_rows(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>) {
     for chunk in Vec::from_iter(keys).chunks(ROWS_PER_READ) {
         let entries: Vec<_> =

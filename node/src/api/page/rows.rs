@@ -1,5 +1,5 @@
 //! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session. A *runner* is a
-//! command that the cluster runs. A *session* is a conversation of a coding agent, and has at most one live runner at a time.
+//! program that the cluster runs. A *session* is a conversation of a coding agent, and has at most one live runner at a time.
 
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
@@ -41,7 +41,7 @@ impl Key {
 
 fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     let (live_runner, summary) = (record.owning_runner(state), &record.summary);
-    // If the session has no live runner, show the host on which it last ran. Its `resume_point` records that host.
+    // If the session has no live runner, show the host on which it last ran. The session's `resume_point` records that host.
     let host = live_runner.map_or_else(|| record.resume_point.map(|point| point.host), |runner| runner.host);
     // `record.runner` is the session's most recent runner, even if that runner has ended.
     let exit_detail =
@@ -69,8 +69,8 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         files_changed: summary.files_changed,
         tokens: summary.tokens(),
     };
-    // People with only the viewer role are not allowed to read the conversation, and the summary's title comes from it. They see
-    // the command as the title instead.
+    // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
+    // see the command as the title instead.
     Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
 }
 

@@ -82,7 +82,8 @@ impl Table {
         position: Option<Position>,
         roles: &Roles,
     ) -> (GetOverviewResponse, Position) {
-        // A client must load all rows again if it has missed a forgotten removal, or if it is ahead of this table.
+        // A client must load all rows again if it has missed a removal that is no longer in `self.removed`, or if its position is
+        // beyond this table's latest revision.
         let resumable = position.filter(|client| {
             client.removals_revision >= self.last_forgotten_removal
                 && client.rows_revision.max(client.removals_revision) <= self.revision
@@ -111,15 +112,15 @@ impl Table {
         let removed =
             self.removed.range(from.removals_revision + 1..).filter(|(_, (project, _))| may_view(project));
         response.removed = removed.map(|(_, (_, id))| id.clone()).collect();
-        // Like removals, topics are always sent in full, so `removals_revision` tracks both.
+        // Neither removals nor changed topics are split into pages, so `removals_revision` tracks both.
         let topics = self.topics.iter().filter(|(_, revision)| **revision > from.removals_revision);
         response.topics = topics.map(|(topic, _)| (*topic).to_owned()).collect();
         (response, to)
     }
 }
 
-/// The revisions up to which a client has received updates. Rows are sent in pages, while removals and topics are always sent in
-/// full, so `removals_revision` can be ahead of `rows_revision`.
+/// The revisions up to which a client has received updates. Rows are sent in pages, while new removals and changed topics are
+/// sent all at once, so `removals_revision` can be ahead of `rows_revision`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) rows_revision: u64,

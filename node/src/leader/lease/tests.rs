@@ -74,7 +74,7 @@ fn terms(bound: LeaseBound, shorten: bool) -> GrantTerms {
         host_epoch: EPOCH,
         ttl_ms: TTL_MS,
         bound,
-        widen_ms: 0,
+        extension_ms: 0,
         must_shorten_deadlines: shorten,
         maintenance_index: 0,
     }
@@ -112,7 +112,7 @@ fn fences(due: &[(u64, Command)]) -> Vec<(u64, FenceHost)> {
     due.iter().filter_map(fence).collect()
 }
 
-const GRANT: RenewalAnswer = RenewalAnswer::Grant { unbounded: false, phase: 0, widen_ms: 0 };
+const GRANT: RenewalAnswer = RenewalAnswer::Grant { unbounded: false, phase: 0, extension_ms: 0 };
 
 #[test]
 fn p7_a_host_is_unreachable_after_101_percent_of_its_lease() {
@@ -194,7 +194,7 @@ fn p13_a_stalled_leader_restarts_all_timers() {
 }
 
 /// Sends a renewal that confirms `phase` (0 for none), at the log index `index`. `bound` and `shorten` are as in
-/// [`terms`]. Returns the phase of the grant, and whether the leader proposes `LeaseBounded`.
+/// [`terms`]. Returns the phase of the grant, and whether the leader proposes `MarkLeaseBounded`.
 fn bounding(leases: &mut Leases, phase: u64, index: u64, bound: LeaseBound, shorten: bool) -> (u64, bool) {
     let request = Renewal {
         bounded_phase: phase,
@@ -203,7 +203,9 @@ fn bounding(leases: &mut Leases, phase: u64, index: u64, bound: LeaseBound, shor
         ..renewal(10)
     };
     match leases.on_renewal(&request) {
-        (RenewalAnswer::Grant { phase, .. }, due) => (phase, matches!(due, Some(Command::LeaseBounded(_)))),
+        (RenewalAnswer::Grant { phase, .. }, due) => {
+            (phase, matches!(due, Some(Command::MarkLeaseBounded(_))))
+        }
         (other, _) => panic!("{other:?}"),
     }
 }
@@ -240,9 +242,9 @@ fn p13_a_renewal_of_an_earlier_phase_proves_nothing_in_the_next() {
 #[test]
 fn p13_a_grant_carries_the_maintenance_extension() {
     let mut leases = Leases::new(at(0));
-    let extended = GrantTerms { widen_ms: 1_200_000, ..terms(LeaseBound::Bounded, false) };
+    let extended = GrantTerms { extension_ms: 1_200_000, ..terms(LeaseBound::Bounded, false) };
     let (answer, _) = leases.on_renewal(&Renewal { terms: Some(extended), ..renewal(10) });
-    assert_eq!(answer, RenewalAnswer::Grant { unbounded: false, phase: 0, widen_ms: 1_200_000 });
+    assert_eq!(answer, RenewalAnswer::Grant { unbounded: false, phase: 0, extension_ms: 1_200_000 });
 }
 
 #[test]

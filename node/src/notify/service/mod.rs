@@ -35,8 +35,8 @@ impl Notifier {
     }
 }
 
-/// The maximum number of cluster events that one message reports. Each event takes one line, and thirty lines stay within the
-/// 4,096 bytes that ntfy and Telegram allow.
+/// The maximum number of cluster events that one message reports. Each event takes one line. The services ntfy and Telegram
+/// allow only 4,096 bytes per message, which is enough for thirty lines.
 pub(super) const fn events_per_message_max(service: Service) -> usize {
     match service {
         Service::Webhook | Service::Email => 500,

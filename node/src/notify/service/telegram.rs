@@ -105,8 +105,8 @@ pub(in crate::notify) async fn listen(
     let Some(first) = channels.first() else { return Ok(()) };
     let bot =
         Bot { listener, client: listener.notifier.client()?, destination: &first.destination, channels };
-    // Telegram keeps an update until a poll passes an offset greater than the update's id. A new leader therefore receives the
-    // updates that the old leader had not finished handling.
+    // Telegram keeps an update until it receives a poll whose `offset` is greater than the update's id. A new leader therefore
+    // receives the updates that the old leader had not finished handling.
     let mut offset = 0;
     // The first poll does not wait for updates, so that the channels are recorded as working without delay.
     let mut timeout = 0;
@@ -114,7 +114,8 @@ pub(in crate::notify) async fn listen(
         let updates = bot.poll(offset, timeout).await?;
         if timeout == 0 {
             for channel in channels {
-                // Record in the replicated state that receiving works. The empty `failure` clears any earlier one.
+                // Record in the replicated state that this channel can receive answers. An empty `failure` clears any recorded
+                // failure.
                 let (handled_answer_id, failure) = (None, "");
                 listener.record_status(&channel.id, handled_answer_id, failure).await;
             }
@@ -158,8 +159,8 @@ impl Bot<'_> {
         }
     }
 
-    /// Calls a method and ignores a failure. Such calls only give feedback to the user, whose answer takes effect even if they
-    /// fail.
+    /// Calls a Bot API method and ignores a failure. These calls only give feedback to the user. The user's answer takes effect
+    /// even without that feedback.
     async fn call_best_effort(&self, method: &str, body: Value) {
         if let Ok(request) = build_request(self.client, self.destination, method, &body) {
             http::send(request).await.ok();
@@ -180,7 +181,7 @@ impl Bot<'_> {
         let verified =
             self.listener.term.raft.read(|state| VerifiedTicket::verify(state, ticket.as_str()?))?;
         let is_in_original_chat = self.channels_in(message).any(|channel| channel.id == verified.channel.id);
-        // Links in notifications carry tickets too, but those name no choice.
+        // The link in a notification carries a ticket too. Such a ticket names no choice, and `is_button` is false for it.
         (is_in_original_chat && verified.is_button()).then_some(verified)
     }
 

@@ -55,8 +55,9 @@ pub(super) async fn run(
     notifier: StreamLossNotifier,
 ) {
     let mut batch = Vec::new();
-    // A failure to connect is reported only if an earlier attempt succeeded. Until then, the failure might only mean that the
-    // address is outdated: a leader whose address has changed can send heartbeats before this node learns the new address.
+    // A leader whose address has changed can send heartbeats before this node learns the new address. Connecting then fails
+    // although the leader is alive. So a failure to connect is reported to the failure detector only if an earlier attempt
+    // succeeded.
     let mut was_connected = false;
     while fill_batch(&mut queue, &mut batch).await {
         match ForwardStream::open(&mut client, me).await {

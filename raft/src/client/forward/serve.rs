@@ -173,7 +173,7 @@ fn not_leader_outcome(leader: Option<NodeId>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use model::Command;
-    use model::command::{NodeNote, NoteNode, Report, SetMaintenance, SetNodeAddress};
+    use model::command::{NodeNote, RecordNodeEvent, Report, SetMaintenance, SetNodeAddress};
 
     use super::*;
     use crate::tests::three_nodes::{create_project_entry, entry};
@@ -181,8 +181,8 @@ mod tests {
     const FROM: NodeId = NodeId(2);
 
     fn entry_about_node(node: u64) -> Entry {
-        let note = NoteNode { node: NodeId(node), kind: NodeNote::Quarantined, text: String::new() };
-        entry(Actor::Node(NodeId(node)), Command::NoteNode(note))
+        let note = RecordNodeEvent { node: NodeId(node), kind: NodeNote::Quarantined, text: String::new() };
+        entry(Actor::Node(NodeId(node)), Command::RecordNodeEvent(note))
     }
 
     fn host_report() -> Entry {

@@ -1,4 +1,4 @@
-//! Sample runner rows for the tests that encode a value and decode it again. A *runner* is a command that the cluster runs on a
+//! Sample runner rows for the tests that encode a value and decode it again. A *runner* is a program that the cluster runs on a
 //! host, and its *row* is its record in the replicated state. The field values are arbitrary.
 
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::{EPOCH, host_id, runner_id, runner_spec, sample_exit};
 
 /// A sample record of one past run of a runner: where it ran and how it ended.
-fn past_run() -> model::LastStart {
-    model::LastStart { epoch: EPOCH, host: host_id(), exit: Arc::new(sample_exit()) }
+fn past_run() -> model::PastStart {
+    model::PastStart { epoch: EPOCH, host: host_id(), exit: Arc::new(sample_exit()) }
 }
 
 /// A row with every optional field set.
@@ -31,8 +31,7 @@ pub(super) fn full_row() -> model::RunnerRecord {
         pinned: Some(host_id()),
         rev: 3,
         pid: 4,
-        // How the runner's processes are killed.
-        fence: model::KillMechanism::Cgroup,
+        kill_mechanism: model::KillMechanism::Cgroup,
         exit: Some(Arc::new(sample_exit())),
         reason: "r".into(),
         created_at: Millis(5),
@@ -53,18 +52,17 @@ pub(super) fn full_row() -> model::RunnerRecord {
             last: Some(past_run()),
             involuntary_restarts: 17,
         }),
-        // `launched_in` and `killed_in` are *incarnations* of the cluster. Each restore or forced recovery raises that number.
-        launched_in: Some(16),
+        // The cluster's *incarnation* is a number that each restore or forced recovery raises.
+        placed_in_incarnation: Some(16),
         earlier: vec![past_run(), past_run()],
         // Facts about the runner's current run. Most of them affect what happens when that run ends.
-        marks: model::Marks {
-            // The runner was asked to stop in order to continue on another host.
-            moves: true,
-            killed_in: Some(18),
-            // The host has reported a reboot since the runner started. The report might come from a clone of the machine, while
-            // the original still runs the runner. So the cluster first waits for the runner's *hold*, the time that it may live
-            // without contact. `widened_ms` is the most by which cluster maintenance might have extended that hold.
-            boot: Some(model::EarlierBoot { host_epoch: EPOCH, widened_ms: 19 }),
+        run_details: model::RunDetails {
+            is_moving: true,
+            killed_in_incarnation: Some(18),
+            // Set if the host has reported a reboot since the runner started. The report might come from a clone of the machine,
+            // while the original still runs the runner. So the runner counts as ended only after its *hold*, the time that it may
+            // live without contact. `max_extension_ms` is the most that cluster maintenance might have added to the hold.
+            boot: Some(model::EarlierBoot { host_epoch: EPOCH, max_extension_ms: 19 }),
             deadline: Some(Millis(21)),
             overdue: true,
             share: model::quota::Share { cpu_milli: 22, memory_bytes: 23 },
@@ -85,9 +83,9 @@ pub(super) fn sparse_row() -> model::RunnerRecord {
         lost: None,
         exit: None,
         retry: None,
-        launched_in: None,
+        placed_in_incarnation: None,
         earlier: Vec::new(),
-        marks: model::Marks::default(),
+        run_details: model::RunDetails::default(),
         ..full_row()
     }
 }

@@ -1,9 +1,9 @@
-//! Sample sessions and secrets, and a test that the Raft commands about them are unchanged after encoding and decoding. A
-//! *session* is one conversation of a coding agent. The field values are arbitrary, and their meaning does not matter here.
+//! Defines samples of sessions and secrets. Also tests that the Raft commands about them are unchanged after encoding and decoding.
+//! A *session* is one conversation of a coding agent. The field values are arbitrary, and their meaning does not matter here.
 
 use model::command::{
-    AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
-    NoteSessions, OpenStore, Preempt, SessionNote, SetSecret,
+    AdoptSession, DeleteSession, DropSessions, InitStore, JoinSession, MoveSession, Preempt,
+    RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote, SetSecret,
 };
 use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
@@ -67,15 +67,15 @@ fn every_session_command_round_trips() {
             name: "N".into(),
             value: Some(SecretBytes::new(Vec::new())),
         }),
-        Command::OpenStore(OpenStore {}),
+        Command::InitStore(InitStore {}),
         Command::JoinSession(JoinSession { session: SESSION_ID, epoch: EPOCH, after: Some(POINT) }),
-        Command::NoteSessions(NoteSessions { host: host_id(), notes }),
-        Command::NotePrograms(NotePrograms { host: host_id(), features: vec!["f".into()] }),
+        Command::RecordSessionSummaries(RecordSessionSummaries { host: host_id(), notes }),
+        Command::RecordPrograms(RecordPrograms { host: host_id(), features: vec!["f".into()] }),
         Command::MoveSession(MoveSession { session: SESSION_ID, host: "h".into() }),
         Command::Preempt(Preempt { runner: runner_id(), host: host_id(), victims: vec![runner_id()] }),
-        Command::NotePressure(NotePressure { host: host_id(), memory_pressure: true }),
+        Command::RecordMemoryPressure(RecordMemoryPressure { host: host_id(), memory_pressure: true }),
         Command::DeleteSession(DeleteSession { session: SESSION_ID }),
-        Command::DropSessions(DropSessions { deleted: vec![SESSION_ID], rested: vec![Uuid::max()] }),
+        Command::DropSessions(DropSessions { deleted: vec![SESSION_ID], long_unused: vec![Uuid::max()] }),
         Command::AdoptSession(Box::new(AdoptSession { session: session_record() })),
     ] {
         let entry = entry_for_command(command);

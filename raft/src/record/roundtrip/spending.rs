@@ -31,7 +31,8 @@ pub(super) fn sample_rows() -> [Row; 5] {
         action: Action::Stop,
         time_zone: "UTC".into(),
         window: WINDOW,
-        // An epoch is a position in the Raft log, not a time. This one is the entry that began the budget's window.
+        // `opened` identifies the Raft log entry that began `window`, the budget's current period. `EPOCH` is a sample position in
+        // that log, not a time.
         opened: EPOCH,
         spent: 1,
         granted: 2,

@@ -58,10 +58,10 @@ impl StateStore {
         let Some((applied, digest)) = last_applied else { return Ok(()) };
         Counters::add(&self.inner.counters.applied_entries, responses.len() as u64);
         Counters::add(&self.inner.counters.apply_batches, 1);
-        // A response wraps a command's reply; an entry without a command has no reply. A caller gets its reply in one of two
-        // ways. If this node was the leader when the caller proposed, `send_responses` delivers the reply. Otherwise the proposal
-        // was forwarded to the leader, which returns only the log position. The caller then waits for the reply to appear in
-        // `self.inner.replies`. Such a caller is a *watcher*. The replies are copied only if there is a watcher.
+        // Every entry has a response. If the entry is a command, the response holds the command's reply. The task that proposed the
+        // command gets the reply in one of two ways. If this node was the leader at the time, `send_responses` delivers the reply.
+        // Otherwise the proposal was forwarded to the leader, which returns only the log position. The task then waits for the reply
+        // to appear in `self.inner.replies`. Such a task is a *watcher*. The replies are copied there only if a watcher exists.
         let indexed_responses =
             indexes.into_iter().zip(&responses).filter(|_| self.inner.replies.has_watchers());
         let watched_replies: Vec<_> = indexed_responses
@@ -69,8 +69,8 @@ impl StateStore {
             .collect();
         send_responses(responses);
         self.inner.replies.record_applied(applied.index(), watched_replies);
-        // Yield before the blocking write. Sending the responses has woken other tasks, and Tokio schedules such a task on this
-        // same thread. Without the yield, that task would have to wait for the write.
+        // Sending the responses has woken other tasks, and Tokio schedules them on this thread. `persist` blocks the thread, so
+        // yield first to let those tasks run.
         tokio::task::yield_now().await;
         persist(&self.db(), &applied, &digest, membership.as_ref(), &changes)
             .inspect_err(|error| self.inner.fatal.report_storage_failure("writing applied state", error))?;
@@ -127,7 +127,7 @@ impl StateStore {
         id: &LogId,
         command: &Command,
     ) -> io::Result<Response> {
-        // The node that proposed the command might still have it in decoded form. Otherwise it is decoded from its bytes.
+        // If this node proposed the command, the decoded form might still be attached. If it is not attached, decode the bytes.
         let decoded;
         let entry = match &command.decoded {
             Some(entry) => entry.as_ref(),

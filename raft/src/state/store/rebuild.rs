@@ -14,9 +14,9 @@ use crate::types::SnapshotMeta;
 const REPLAY_CHUNK_ENTRIES: u64 = 1024;
 
 impl StateStore {
-    /// Replaces the current state with a peer's snapshot. If this node has applied entries that are newer than the snapshot, it
-    /// replays them from its own Raft log, so that its applied index does not move back. No new entries are applied meanwhile.
-    /// Returns the applied index.
+    /// Replaces the current state with a peer's snapshot. This node might already have applied entries that are newer than the
+    /// snapshot. They are replayed from its own Raft log, so that its applied index does not move back. No new entries are
+    /// applied meanwhile. Returns the applied index.
     ///
     /// # Errors
     /// Fails if the snapshot is ahead of this node's applied index. The caller avoids this by waiting for the node to catch up.

@@ -160,7 +160,7 @@ impl Protocol {
             host_epoch: epoch(agent_epoch),
             ttl_ms: LEASE_MS,
             bound: LeaseBound::Bounded,
-            widen_ms: 0,
+            extension_ms: 0,
             must_shorten_deadlines: false,
             maintenance_index: 0,
         };

@@ -1,4 +1,4 @@
-//! The event loop of `stratavore attach`, which connects the user's terminal to a runner (a command that the cluster runs on a
+//! The event loop of `stratavore attach`, which connects the user's terminal to a runner (a program that the cluster runs on a
 //! host). The loop forwards typed input, shows the runner's output, handles the detach keys and window changes, and shows notices
 //! over the last line. The loop talks to a cluster node, which relays to the runner's host. If the runner is restarted, the
 //! loop ends.
@@ -31,8 +31,8 @@ use crate::term::query_answers::PendingQueries;
 use crate::term::raw;
 use crate::view;
 
-/// Stdin is no longer read while this much input is undelivered, so a user who types or pastes has to wait. The limit is
-/// large because the detach keys cannot be seen while stdin is not read.
+/// The loop stops reading stdin while this much input is undelivered, so a user who types or pastes has to wait. The loop then
+/// cannot see the detach keys either, which is why the limit is large.
 const UNDELIVERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// How long an ordinary notice covers the last line.
@@ -50,8 +50,9 @@ const DETACH_KEY_TIMEOUT: Duration = Duration::from_secs(1);
 /// On detach, how long to wait for earlier input to be delivered. Typing the detach keys again ends the wait.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Hosts and nodes of older releases do not acknowledge input. Input sent to them might have been lost if the connection is found
-/// to be dead within this time after the sending. The time is long because it takes a while to notice a dead connection.
+/// Hosts and nodes of older releases do not acknowledge input, so a dead connection can lose input unnoticed. Input counts as
+/// possibly lost if it was sent less than this long before the connection was found dead. Noticing a dead connection takes a
+/// while, so the window is long.
 const INPUT_LOSS_WINDOW: Duration = Duration::from_secs(15);
 
 /// How an attachment ends.
@@ -89,7 +90,8 @@ pub(crate) struct Attachment<'a> {
     /// The text of the greeting. It is kept here until the first snapshot has been drawn.
     greeting: Option<String>,
     notice: Option<Notice>,
-    /// The question that the runner's coding agent is asking, if any. The user can answer it with a digit key.
+    /// The coding agent's open question, if the runner's screen does not show it. To answer, the user types the first detach key
+    /// and then a digit.
     questions: Questions,
     /// Set while there is undelivered input and its delivery makes no progress.
     stalled_input: Option<StalledInput>,
@@ -192,7 +194,8 @@ impl<'a> Attachment<'a> {
                 || self.query_replies.last_answered.is_some()
                 || self.progress.has_input());
         let should_read_stdin = !self.is_input_closed && self.undelivered_bytes() < UNDELIVERED_BYTES_MAX;
-        // While stdin is not read, the next detach key might already be waiting there, so cancel the timeout.
+        // Cancel the key timeout while stdin is not read: the user might have typed the next detach key in time, unseen by the
+        // parser.
         self.key_timeout_at.take_if(|_| !should_read_stdin);
         let next_timer_at = self.next_timer_at();
         tokio::select! {
@@ -391,8 +394,9 @@ impl<'a> Attachment<'a> {
             self.queue_input(bytes);
             return None;
         };
-        // After each query from the runner's program, this process asks the terminal for its device attributes. That answer only
-        // shows that the terminal has finished with the query, so it is removed from the input.
+        // After each query from the runner's program, this process asks the terminal for its device attributes. Their arrival
+        // only marks the end of the terminal's reply to the query. The program did not ask for them, so they are removed from the
+        // input.
         let typed = parser.push(&self.query_replies.strip_attribute_answers(bytes));
         parser.take_selected_answer().into_iter().for_each(|choice| self.questions.answer(choice));
         self.key_timeout_at = parser.needs_timeout().then(|| Instant::now() + DETACH_KEY_TIMEOUT);

@@ -1,9 +1,9 @@
 //! The timers of `stratavore attach`, which connects the user's terminal to a program that runs on a host of the cluster.
 //!
 //! Two timers show a *notice* on the terminal's last line: one for a lost connection, and one for input that has not been
-//! delivered. Other timers remove notices and repaint the screen. Two more limit how long to wait: for the next key of the
-//! *detach sequence* (the keys that disconnect and leave the program running), and for the remaining input to be delivered before
-//! detaching.
+//! delivered. Other timers remove notices and repaint the screen. To *detach* is to disconnect and leave the program running. One
+//! timer limits the wait for the next key of the key sequence that detaches. Another limits how long detaching waits for the
+//! remaining input to be delivered.
 
 use std::time::Duration;
 

@@ -25,7 +25,7 @@ use crate::term::visible::escape_invisible;
 use crate::view::time;
 
 /// The cluster's nodes confirm from time to time that the dashboard's data is current. `State::last_confirmation` holds the time
-/// and the node of the newest confirmation. If it is older than this, the data is marked stale.
+/// and the node of the newest confirmation. The data is marked stale once that confirmation is older than `STALE_MS`.
 const STALE_MS: i64 = 10_000;
 
 /// The width that a table tries to leave for its last column. Other columns are dropped to make room.
@@ -33,7 +33,8 @@ const LAST_COLUMN_WIDTH_MIN: usize = 20;
 /// The maximum width of every column but the last.
 const COLUMN_WIDTH_MAX: usize = 32;
 
-/// The chart of spending takes half of the free rows, up to the maximum. If that is less than the minimum, the chart is left out.
+/// The chart of spending takes half of the free rows, but at most `CHART_ROWS_MAX`. It is left out if it would get fewer than
+/// `CHART_ROWS_MIN` rows.
 const CHART_ROWS_MIN: usize = 4;
 const CHART_ROWS_MAX: usize = 10;
 
@@ -78,7 +79,8 @@ fn too_small_lines(state: &State) -> Lines {
     wrap(&text, state.size.0).into_iter().map(Line::from).collect()
 }
 
-/// All lines of the window: the summary, the open dialog or else the list, any notice about the last action, and the key hints.
+/// All lines of the window: the summary, the body, any notice about the last action, and the key hints. The body is the open
+/// dialog, or the list if no dialog is open.
 fn screen_lines(state: &mut State) -> Lines {
     let (width, height) = state.size;
     let mut lines = vec![summary_line(state)];
@@ -208,8 +210,8 @@ fn tabs_line(state: &State) -> Line<'static> {
     line
 }
 
-/// The line of tabs, followed by the visible part of the current tab's table. Above its table, the cluster tab shows the alarms.
-/// The audit tab, which lists users' requests, shows any note that the server sent with that list.
+/// The line of tabs, followed by the visible part of the current tab's table. Two tabs show text above the table. The cluster tab
+/// shows the alarms. The audit tab, which lists users' requests, shows any note that the server sent with the list.
 fn list_lines(state: &mut State, free_rows: usize) -> Lines {
     let width = state.size.0;
     let mut lines = vec![tabs_line(state)];
@@ -319,7 +321,7 @@ fn list_key_hints(state: &State) -> String {
     if state.is_filtering {
         return format!("/{filter}▏  Enter keeps it  Esc clears it");
     }
-    // An item is a session or a plain command. Its `entry` holds the displayed fields, and `is_live` means that it has not ended.
+    // An item is a session or a plain command. `item.entry` holds the displayed fields. A *live* item has not ended.
     let row_hints = match state.selected_row() {
         Some(Row::Item(item)) if item.question.is_some() => "a answer  Enter attach  l logs  K kill  ",
         Some(Row::Item(item)) if item.group == Group::Queued => "e explain  K kill  ",

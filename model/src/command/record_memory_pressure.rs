@@ -1,5 +1,5 @@
-//! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. While a host is
-//! short of memory, the cluster starts no new runners (users' commands) on it.
+//! The replicated command `RecordMemoryPressure`, with which a host reports that it is short of memory, or no longer is. While a
+//! host is short of memory, the cluster starts no new runners (users' commands) on it.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -11,13 +11,13 @@ use crate::tx::Tx;
 
 /// Records whether a host is short of memory. The report stays in force until the host sends a new one or reconnects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotePressure {
+pub struct RecordMemoryPressure {
     pub host: HostId,
     /// Whether the host is short of memory.
     pub memory_pressure: bool,
 }
 
-impl CommandHandler for NotePressure {
+impl CommandHandler for RecordMemoryPressure {
     const NAME: &'static str = "note_pressure";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;

@@ -1,4 +1,4 @@
-//! The replicated command `NoteDelivery` records the progress of a notification channel. A *channel* is one person's way of being
+//! The replicated command `RecordDelivery` records the progress of a notification channel. A *channel* is one person's way of being
 //! notified, such as a webhook or an e-mail address. The Raft leader reads the cluster's event log in order, and sends each
 //! channel messages about the events that concern it. A [`Cursor`] is a position in the event log.
 
@@ -10,12 +10,12 @@ use crate::tx::Tx;
 /// Records a channel's progress. The command emits no event, because such an event would itself have to be delivered. Applying
 /// the command twice is harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoteDelivery {
+pub struct RecordDelivery {
     /// The channel's id.
     pub channel: String,
     /// The position up to which all events have been delivered or skipped.
     pub done: Cursor,
-    /// If a message is being sent, the position up to which that message covers the events.
+    /// The message that is being sent covers the events up to this position. `None` if no message is being sent.
     pub sending: Option<Cursor>,
     /// True if the channel advanced because a message was delivered, and false if events were only skipped.
     pub delivered: bool,
@@ -23,7 +23,7 @@ pub struct NoteDelivery {
     pub failure: String,
 }
 
-impl CommandHandler for NoteDelivery {
+impl CommandHandler for RecordDelivery {
     const NAME: &'static str = "note_delivery";
     const ALLOWED_SENDERS: Senders = Senders::System;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
@@ -37,7 +37,7 @@ impl CommandHandler for NoteDelivery {
         {
             let progress = &mut row.progress;
             if self.delivered && progress.done < self.done {
-                // Unlike the flag `self.delivered`, this field counts the delivered messages.
+                // `self.delivered` is a flag, but `progress.delivered` is the number of delivered messages.
                 progress.delivered = progress.delivered.saturating_add(1);
                 progress.delivered_at = Some(tx.now());
             }

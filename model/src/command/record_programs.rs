@@ -1,4 +1,4 @@
-//! The replicated command `NotePrograms`, which records the programs that are installed on a host. Here a *program* is a coding
+//! The replicated command `RecordPrograms`, which records the programs that are installed on a host. Here a *program* is a coding
 //! agent, such as Claude Code. A connected host sends this command when a program was installed or removed.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -14,16 +14,16 @@ const PROGRAMS_MAX: usize = 128;
 /// A host's *features* are strings that describe its abilities, and each program is a feature such as `program:claude`. This
 /// command replaces all of the host's `program:` features with those in `features`, and keeps the host's other features.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotePrograms {
+pub struct RecordPrograms {
     pub host: HostId,
     pub features: Vec<String>,
 }
 
-impl CommandHandler for NotePrograms {
+impl CommandHandler for RecordPrograms {
     const NAME: &'static str = "note_programs";
     // `is_allowed_for` decides who can send this command.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    // The cluster version selects the features that are enabled. This command is refused until that version is at least 6.
+    // The cluster version is raised after all nodes have been upgraded. This command is refused until that version is at least 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {

@@ -1,4 +1,4 @@
-//! The replicated command `NoteNode` lets a node record an event about itself. The event says that the node's copy of the
+//! The replicated command `RecordNodeEvent` lets a node record an event about itself. The event says that the node's copy of the
 //! replicated state is wrong or has been replaced (rule P24 in docs/protocol.md), or that the node's clock is wrong (rule P4).
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
@@ -11,7 +11,7 @@ use crate::tx::Tx;
 
 /// Writes an event and changes nothing else.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoteNode {
+pub struct RecordNodeEvent {
     pub node: NodeId,
     /// Determines the kind of the event.
     pub kind: NodeNote,
@@ -30,7 +30,7 @@ pub enum NodeNote {
     ClockOff,
 }
 
-impl CommandHandler for NoteNode {
+impl CommandHandler for RecordNodeEvent {
     const NAME: &'static str = "note_node";
     // `is_allowed_for` decides: a node is allowed to report only about itself.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
@@ -62,7 +62,11 @@ mod tests {
         let mut lab = Lab::new();
         let note = |node| {
             let text = "its digest differs".into();
-            Command::NoteNode(NoteNode { node: NodeId(node), kind: NodeNote::Quarantined, text })
+            Command::RecordNodeEvent(RecordNodeEvent {
+                node: NodeId(node),
+                kind: NodeNote::Quarantined,
+                text,
+            })
         };
         assert_eq!(lab.as_node(note(2)).unwrap_err().code, Code::NotAllowed);
         assert_eq!(lab.apply_as_admin(note(1)).unwrap_err().code, Code::NotAllowed);

@@ -1,12 +1,12 @@
-//! The *shell* is one task in the host agent, the daemon on this host. It owns the *core*, which is the agent's I/O-free
-//! decision logic in `crate::supervisor`. The shell feeds inputs to the core and executes the effects that the core returns, but
+//! The event loop is one task in the host agent, the daemon on this host. It owns the *core*, which is the agent's I/O-free
+//! decision logic in `crate::supervisor`. The event loop feeds inputs to the core and executes the effects that the core returns, but
 //! makes no decisions itself.
 //!
-//! A *runner* is a command that the cluster runs on this host. One task per runner talks to the runner's *shim*, the process that
+//! A *runner* is a program that the cluster runs on this host. One task per runner talks to the runner's *shim*, the process that
 //! owns the runner's terminal. The [`Ledger`] writes the agent's files in batches on a blocking thread.
 //!
 //! The *link* is the connection to a *node*, one of the cluster's servers. The agent opens it with a *hello* message, and the
-//! node accepts it with a *welcome*. The shell sees the link as a bounded channel, and sends reports about the runners only when
+//! node accepts it with a *welcome*. The event loop sees the link as a bounded channel, and sends reports about the runners only when
 //! that channel has capacity.
 
 pub(crate) mod connection_numbers;
@@ -41,14 +41,14 @@ use pause_detector::PauseDetector;
 
 use crate::supervisor::{self, Core, Effect, FailoverRequest, HaltCause, LinkEvent, RunnerEvent};
 
-/// The capacity of the shell's input queue. Senders wait when it is full; each runner has at most one event in flight.
+/// The capacity of the event loop's input queue. Senders wait when it is full; each runner has at most one event in flight.
 pub(crate) const INPUTS_MAX: usize = 1024;
 
 /// The most inputs that are handled before their effects are executed, so that many inputs share one message to the node and one
 /// fdatasync.
 const INPUTS_PER_TURN: usize = 256;
 
-/// How often the shell checks whether the disk is full, and retries failed writes.
+/// How often the event loop checks whether the disk is full, and retries failed writes.
 const DISK_PERIOD: Duration = Duration::from_secs(5);
 
 /// How many shims are told to exit (*dismissed*) concurrently when the agent ends.
@@ -56,14 +56,14 @@ const DISMISSALS_MAX: usize = 32;
 /// The time limit for all dismissals together. Each shim answers within milliseconds, or its request times out.
 const DISMISS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Each runner needs a directory, and the ledger keeps a pool of spare ones ready. This is the delay between a batch of writes
-/// and refilling that pool. It keeps the refill from competing for the disk with a shim that is starting its command.
+/// The delay between a batch of writes and refilling the ledger's pool of spare runner directories. The delay keeps the refill
+/// from competing for the disk with a shim that is starting its command.
 const REFILL_DELAY: Duration = Duration::from_millis(4);
 
 /// The longest sleep; it only keeps the timer's arithmetic from overflowing.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
-/// An input to the shell. Each link has a serial number within this process, so that late inputs from an earlier link are
+/// An input to the event loop. Each link has a serial number within this process, so that late inputs from an earlier link are
 /// recognised.
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -72,11 +72,12 @@ pub(crate) enum Input {
     Hello(oneshot::Sender<v1::Hello>),
     /// Check whether the agent is allowed to use the node that sent this welcome.
     CheckWelcome(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
-    /// Build a request to renew the host's *lease*, the time for which the cluster counts the host as present. Before the agent
-    /// switches to a new link, it sends this request there, to check that the node is able to renew the lease.
+    /// Build a request to renew the host's *lease*, the time for which the cluster counts the host as present. Before switching
+    /// to a new link, the agent sends the request on the new link, to check that the node at its other end can renew the lease.
     ///
-    /// A lease belongs to a *host epoch*, which lasts until the host reboots or the cluster declares its runners dead. The first
-    /// field is the host epoch from the new link's welcome. The reply is `None` unless the current lease belongs to that epoch.
+    /// A lease belongs to a *host epoch*, which lasts until the host reboots or the cluster declares the host's runners dead. The
+    /// first field is the host epoch from the new link's welcome. The reply is `None` unless the current lease belongs to that
+    /// epoch.
     Renewal(Option<v1::Epoch>, oneshot::Sender<Option<v1::Renewal>>),
     LinkUp {
         serial: u64,
@@ -97,9 +98,9 @@ pub(crate) enum Input {
     DirectoryRemoved(RunnerKey),
 }
 
-/// The arguments of [`Shell::new`].
+/// The arguments of [`EventLoop::new`].
 #[derive(Debug)]
-pub(crate) struct ShellParts {
+pub(crate) struct EventLoopParts {
     pub(crate) core: Core,
     /// The runners that were found on disk at startup, but whose state is still unknown or whose shim is unreachable.
     pub(crate) unresolved: Vec<RunnerKey>,
@@ -110,11 +111,11 @@ pub(crate) struct ShellParts {
     pub(crate) registry: Arc<Registry>,
     /// The coding-agent sessions that run in this host's runners.
     pub(crate) sessions: Arc<Sessions>,
-    /// The channel on which the shell asks for the link to be moved to another node.
+    /// The channel on which the event loop asks for the link to be moved to another node.
     pub(crate) failover_requests: mpsc::Sender<FailoverRequest>,
 }
 
-/// How the shell ended.
+/// How the event loop ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
     /// The agent was told to exit; its runners keep running.
@@ -123,7 +124,7 @@ pub(crate) enum Ending {
     RunnersStopped(HaltCause),
 }
 
-/// The link as the shell sees it.
+/// The link as the event loop sees it.
 #[derive(Debug)]
 struct Link {
     serial: u64,
@@ -132,9 +133,9 @@ struct Link {
 
 /// Owner of the core.
 #[derive(Debug)]
-pub(crate) struct Shell {
+pub(crate) struct EventLoop {
     core: Core,
-    /// See [`ShellParts::unresolved`]. It is emptied when the shell starts to run.
+    /// See [`EventLoopParts::unresolved`]. It is emptied when the event loop starts to run.
     unresolved: Vec<RunnerKey>,
     /// The effects that the core has returned and that are yet to be executed.
     pending_effects: Vec<Effect>,
@@ -146,8 +147,8 @@ pub(crate) struct Shell {
     pending_writes: Vec<Op>,
     /// Failed writes, which are retried at the next disk check.
     retries: Vec<Op>,
-    /// The reply channels of requests for a hello. Each hello carries a new *connection number*, which must never repeat, even
-    /// after a restart. So the replies wait until that number is on disk.
+    /// The reply channels of [`Input::Hello`] requests that are not answered yet. Each hello carries a new *connection number*,
+    /// which must never repeat, even after a restart. So the replies wait until that number is on disk.
     pending_hellos: Vec<oneshot::Sender<v1::Hello>>,
     /// What the tasks of all runners share.
     context: Arc<runner::Context>,
@@ -157,18 +158,19 @@ pub(crate) struct Shell {
     disk_full: bool,
     /// When the next spare runner directory is created.
     refill_at: Option<Instant>,
-    /// Set when a halt ([`Input::Halt`]) has stopped every runner. The shell then ends.
+    /// Set when a halt ([`Input::Halt`]) has stopped every runner. The event loop then ends.
     exit_cause: Option<HaltCause>,
-    /// If this host is a virtual machine, detects from a jump of the wall clock that it was paused. The cluster might have
+    /// Detects from a jump of the wall clock that this host, if it is a virtual machine, was paused. The cluster might have
     /// replaced the runners during the pause, so the detector freezes them until a node answers a new lease renewal.
     pause_detector: PauseDetector,
-    /// The highest connection number that the cluster has refused as already used.
-    highest_refused_connection: u64,
+    /// A node refuses a hello whose connection number is too low, and reports the highest number that the cluster has seen from
+    /// this host. This field holds the highest number reported so far. The next hello uses a higher one.
+    highest_seen_connection: u64,
 }
 
-impl Shell {
-    /// Creates a shell and both ends of its input queue.
-    pub(crate) fn new(parts: ShellParts) -> (Self, mpsc::Sender<Input>, mpsc::Receiver<Input>) {
+impl EventLoop {
+    /// Creates an event loop and both ends of its input queue.
+    pub(crate) fn new(parts: EventLoopParts) -> (Self, mpsc::Sender<Input>, mpsc::Receiver<Input>) {
         let (sender, inputs) = mpsc::channel(INPUTS_MAX);
         let context = runner::Context {
             launcher: parts.launcher,
@@ -181,9 +183,9 @@ impl Shell {
             // The requests to stop runners whose shim is unreachable.
             stops: runner::PendingStops::default(),
         };
-        let shell = Self {
+        let event_loop = Self {
             pause_detector: PauseDetector::new(&context.registry),
-            highest_refused_connection: 0,
+            highest_seen_connection: 0,
             core: parts.core,
             unresolved: parts.unresolved,
             pending_effects: Vec::new(),
@@ -200,7 +202,7 @@ impl Shell {
             refill_at: None,
             exit_cause: None,
         };
-        (shell, sender, inputs)
+        (event_loop, sender, inputs)
     }
 
     /// Runs until `exit` is cancelled, or until a halt has stopped every runner. It is safe to drop the future at any point,
@@ -264,7 +266,7 @@ impl Shell {
             }
             Input::Hello(reply) => {
                 self.pending_hellos.push(reply);
-                self.pending_writes.push(Op::NextConnection { above: self.highest_refused_connection });
+                self.pending_writes.push(Op::NextConnection { above: self.highest_seen_connection });
             }
             Input::CheckWelcome(welcome, reply) => {
                 let _ignored = reply.send(self.core.check_welcome(&welcome));
@@ -298,8 +300,8 @@ impl Shell {
             // refusal must still be handled.
             Input::Message(_, refused @ FromNode::Refused(_)) => {
                 if let FromNode::Refused(refused) = &refused {
-                    self.highest_refused_connection =
-                        self.highest_refused_connection.max(highest_used_connection(refused));
+                    self.highest_seen_connection =
+                        self.highest_seen_connection.max(highest_used_connection(refused));
                 }
                 supervisor::on_message(&mut self.core, refused, now_ns, &mut self.pending_effects);
             }
@@ -364,8 +366,8 @@ impl Shell {
                 }
             }
             Some(Err(error)) => {
-                // Dropping the reply channels makes the link try again later.
                 error!(%error, "cannot write the connection number to disk; the agent will try to connect again later");
+                // Dropping the reply channels fails this attempt to connect. The agent tries again later.
                 self.pending_hellos.clear();
             }
             None => {}

@@ -1,4 +1,4 @@
-//! The replicated command `NoteForgotten` records a *forgotten host*. When a cluster is restored from a backup, it no longer
+//! The replicated command `RecordForgottenHost` records a *forgotten host*. When a cluster is restored from a backup, it no longer
 //! knows the hosts that joined after the backup was made (rule P30 in docs/protocol.md). A node proposes the command when an
 //! unknown host presents a certificate of this cluster.
 
@@ -12,17 +12,17 @@ use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
 /// Records the host, but does not allow it to connect. The host might still be running *runners* (commands that the cluster has
-/// started), and those must not be started a second time. So the cluster assigns no runner from before the restore to any host
-/// until this host has joined again and sent its list of runners.
+/// started), and those must not be started a second time. So the cluster waits until this host has joined again and has
+/// reported which runners it has. Until then, runners that were launched before the restore are not assigned to any host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoteForgotten {
+pub struct RecordForgottenHost {
     /// The host's id, from its certificate.
     pub host: HostId,
     /// The hash of the public key (SubjectPublicKeyInfo) in the host's certificate.
     pub spki: SpkiHash,
 }
 
-impl CommandHandler for NoteForgotten {
+impl CommandHandler for RecordForgottenHost {
     const NAME: &'static str = "note_forgotten";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
     // Nodes of the previous release do not know this command, so it is refused until the cluster's upgrade is complete.
@@ -38,13 +38,13 @@ impl CommandHandler for NoteForgotten {
         // A host's *lease* is how long it counts as present after the cluster last heard from it.
         let lease_ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
         let host = HostRecord::new(self.host, name, self.spki, lease_ttl_ms, tx.now());
-        // The alert means that the host joined after the backup was made, so the restore has lost the record of the join.
+        // In the alert, "history that is lost" means the changes after the backup, which the restore has undone.
         tx.emit_host_event(EventKind::SystemAlert, &host, "this host joined in history that is lost");
-        // `unlisted` means that the cluster waits for the host's list of runners.
-        tx.put_host(HostRecord { unlisted: true, ..host });
-        // A cluster's only host has an unlimited lease. With two or more hosts, leases are limited, and runners get deadlines
-        // after which they stop if their host has lost contact with the leader. If the forgotten host is the second host, this
-        // call therefore limits the lease of the first (rule P13).
+        // The cluster now waits for the host's list of runners.
+        tx.put_host(HostRecord { is_runner_list_missing: true, ..host });
+        // If a host loses contact with the leader, its runners stop at a deadline, so that they can be started on another host.
+        // The host of a single-host cluster needs no deadlines, so its lease is unlimited. If the forgotten host is the cluster's second
+        // host, this call limits the first host's lease, which makes that host set deadlines (rule P13).
         update_sole_host_lease(tx);
         Ok(Success::done(Reply::Host(self.host)))
     }
@@ -65,7 +65,7 @@ fn unused_name(tx: &Tx<'_>, host: HostId) -> Result<HostName, IdError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{CutKeys, DeclareHostDead, Joiner, RaiseIncarnation, RedeemToken, RemoveHost};
+    use crate::command::{DeclareHostDead, Joiner, RaiseIncarnation, RedeemToken, RemoveHost, RevokeKeys};
     use crate::host::HostState;
     use crate::lab::{HOLD_EXPIRED_MS, Lab, lab_at_cluster_version};
     use crate::limits::FORGOTTEN_HOSTS_MAX;
@@ -81,8 +81,8 @@ mod tests {
         lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     }
 
-    fn note_forgotten(lab: &mut Lab, host: HostId, spki: SpkiHash) -> Result<Reply, Rejected> {
-        lab.as_node(Command::NoteForgotten(NoteForgotten { host, spki }))
+    fn record_forgotten(lab: &mut Lab, host: HostId, spki: SpkiHash) -> Result<Reply, Rejected> {
+        lab.as_node(Command::RecordForgottenHost(RecordForgottenHost { host, spki }))
     }
 
     /// Returns a restored cluster, a known host that has sent its list of runners, a forgotten host, and a runner that has no
@@ -99,7 +99,7 @@ mod tests {
         // The arguments are the host, its boot id, the number of this connection, and its list of runners.
         lab.connect(known, "boot-a", 2, vec![]);
         let forgotten = lab.fresh_host_id();
-        note_forgotten(&mut lab, forgotten, KEY).unwrap();
+        record_forgotten(&mut lab, forgotten, KEY).unwrap();
         (lab, known, forgotten, runner)
     }
 
@@ -132,10 +132,10 @@ mod tests {
             (record.host, record.epoch, record.state),
             (Some(host), Some(epoch), RunnerState::Running)
         );
-        // A runner's *hold* is how long it may live without contact with the leader. To *fence* a host is to declare its runners
-        // dead after the host has been silent for longer than the hold (`HOLD_EXPIRED_MS`). That is safe only if the runners
-        // have deadlines, and the runners of a cluster's only host have no deadlines. This host might have become the only one
-        // between the backup and the restore. So it must first confirm that it now enforces deadlines (rule P13).
+        // To *fence* a silent host is to declare its runners dead. Fencing relies on the host stopping its runners at a deadline.
+        // The *hold* is how long they may run without contact, and `HOLD_EXPIRED_MS` is a silence long enough to exceed it.
+        // But the host of a single-host cluster sets no deadlines. This host might have been the only one, because host "a" could have been
+        // removed after the backup. So it cannot be fenced until it has confirmed that its runners have deadlines (rule P13).
         assert_eq!(lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         lab.confirm_normal_deadlines(host).unwrap();
         lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap();
@@ -148,7 +148,7 @@ mod tests {
         let name = format!("forgotten-{host}");
         lab.apply_as_admin(Command::DeclareHostDead(DeclareHostDead { host: name, seen: None })).unwrap();
         lab.assign(runner, known).unwrap();
-        note_forgotten(&mut lab, host, KEY).unwrap();
+        record_forgotten(&mut lab, host, KEY).unwrap();
         assert_eq!(
             lab.state.hosts_without_runner_list().len(),
             0,
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(lab.apply_as_admin(remove(false)).unwrap_err().code, Code::HostHasRunners);
         lab.apply_as_admin(remove(true)).unwrap();
         assert_eq!(check_admission(&lab.state, &KEY, &Actor::Host(host)), Admission::Removed);
-        note_forgotten(&mut lab, host, KEY).unwrap();
+        record_forgotten(&mut lab, host, KEY).unwrap();
         assert_eq!(lab.state.host(host).unwrap().state, HostState::Removed);
     }
 
@@ -174,21 +174,20 @@ mod tests {
         let known = lab.add_connected_host("a", 4);
         let spki = lab.state.host(known).unwrap().spki;
         let (unknown_host, removed) = (lab.fresh_host_id(), lab.fresh_host_id());
-        note_forgotten(&mut lab, unknown_host, KEY).unwrap();
+        record_forgotten(&mut lab, unknown_host, KEY).unwrap();
         assert_eq!(lab.state.hosts().len(), 1, "without a restore, no host is recorded as forgotten");
         simulate_restore(&mut lab);
-        // `CutKeys` revokes keys.
-        lab.apply_as_system(Command::CutKeys(CutKeys { keys: vec![([92; 32], Actor::Host(removed))] }))
+        lab.apply_as_system(Command::RevokeKeys(RevokeKeys { keys: vec![([92; 32], Actor::Host(removed))] }))
             .unwrap();
         for (host, spki) in [(known, spki), (known, KEY), (unknown_host, spki), (removed, [92; 32])] {
-            note_forgotten(&mut lab, host, spki).unwrap();
+            record_forgotten(&mut lab, host, spki).unwrap();
         }
         assert_eq!(lab.state.hosts().len(), 1, "a known id, a known key or a revoked key is not recorded");
         for number in 0..=FORGOTTEN_HOSTS_MAX {
             let host = lab.fresh_host_id();
             let mut spki = KEY;
             spki[..8].copy_from_slice(&number.to_le_bytes());
-            note_forgotten(&mut lab, host, spki).unwrap();
+            record_forgotten(&mut lab, host, spki).unwrap();
         }
         assert_eq!(lab.state.hosts().len(), 1 + FORGOTTEN_HOSTS_MAX);
     }
@@ -198,7 +197,7 @@ mod tests {
         let mut lab = lab_at_cluster_version(VERSION_6 - 1);
         simulate_restore(&mut lab);
         let host = lab.fresh_host_id();
-        assert_eq!(note_forgotten(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);
+        assert_eq!(record_forgotten(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);
         assert!(!lab.state.should_record_as_forgotten(host, &KEY));
     }
 }

@@ -1,17 +1,17 @@
-//! The replicated command `OpenStore` records that the session store is in use. The session store holds the conversations and
-//! files of coding agents, and each node keeps a copy of it. Until it is in use, the nodes skip its background tasks.
+//! The replicated command `InitStore` records that the session store is in use. The session store holds the conversations and
+//! files of coding agents, and each node keeps a copy of the store. The nodes skip the store's background tasks until it is in use.
 
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// This command succeeds only once in a cluster. The node that proposed it successfully therefore knows that the nodes' copies
-/// are empty because the store is new, not because they have lost data (rule S4 in docs/protocol.md).
+/// A copy of the store can be empty because the store is new, or because the node has lost its data (rule S4 in docs/protocol.md).
+/// This command succeeds only once in a cluster, so the node whose proposal succeeds knows that the store is new.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenStore {}
+pub struct InitStore {}
 
-impl CommandHandler for OpenStore {
+impl CommandHandler for InitStore {
     const NAME: &'static str = "open_store";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;

@@ -1,4 +1,4 @@
-//! The host agent's tasks that talk to one runner's shim. A *runner* is a command that the cluster runs. Its *shim* is the
+//! The host agent's tasks that talk to one runner's shim. A *runner* is a program that the cluster runs. Its *shim* is the
 //! process that owns the runner's terminal and outlives the host agent. The tasks start the shim or reconnect to it, relay its
 //! reports to the supervisor, pass stop requests to it, and let it exit. The [`Registry`] holds the connections to all reachable
 //! shims.
@@ -6,9 +6,10 @@
 //! The *supervisor* is the part of the host agent that decides which runners to start and stop. The *exit record* is the file in
 //! a runner's directory that says how the runner ended.
 //!
-//! A shim's *lease* holds a deadline and a policy. The shim kills its runner at the deadline, and only stores the policy. The
-//! supervisor computes the deadline from the policy, which says what happens without contact with the cluster: the runner either
-//! stops after `hold_ms`, or keeps running (`keep`). A `keep` runner has no deadline once the cluster knows that it is running.
+//! A runner's *policy* says what happens when the host loses contact with the cluster: the runner either stops after `hold_ms`,
+//! or keeps running (`keep`). From the policy, the supervisor computes a *deadline*, at which the shim kills the runner. A `keep`
+//! runner has no deadline once the cluster knows that the runner is running. A shim's *lease* holds both the deadline and the
+//! policy. The shim stores the policy only so that a restarted host agent can read it back.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,8 +42,8 @@ const KILL_GRACE: Duration = Duration::from_secs(3);
 /// be slow on a loaded host, and killing it loses the runner's final output.
 const STOP_TIMEOUT: Duration = Duration::from_secs(16);
 
-/// The stop requests for runners whose shim is unreachable: the `force` flag, and when the shim was first signalled. `force` asks
-/// for SIGKILL instead of SIGTERM.
+/// The stop requests for runners whose shim is unreachable. Each value holds the request's `force` flag and the time at which
+/// the shim was first signalled. `force` asks for SIGKILL instead of SIGTERM.
 #[derive(Debug, Default)]
 pub(super) struct PendingStops(Mutex<BTreeMap<RunnerKey, (bool, Option<Instant>)>>);
 
@@ -103,7 +104,7 @@ pub(super) async fn start(
     let uid = match Box::pin(context.sessions.prepare_start(&key, &mut request)).await {
         Ok(uid) => uid,
         Err(error) => {
-            return context.send_event(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
+            return context.send_event(&key, RunnerEvent::ShimStartFailed { cause: error.to_string() }).await;
         }
     };
     let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: request.keep, hold_ms: request.hold_ms };
@@ -137,7 +138,9 @@ pub(super) async fn start(
             reconnect(context, key).await
         }
         Err(error) => {
-            context.send_event(&key, RunnerEvent::StartDeferred { cause: describe_start_error(&error) }).await
+            context
+                .send_event(&key, RunnerEvent::ShimStartFailed { cause: describe_start_error(&error) })
+                .await
         }
     }
 }
@@ -228,7 +231,7 @@ pub(super) async fn reconnect(context: Arc<Context>, key: RunnerKey) {
             }
             Ok(DirectoryState::NotStarted) => {
                 let cause = "the shim left no trace".to_owned();
-                return context.send_event(&key, RunnerEvent::StartDeferred { cause }).await;
+                return context.send_event(&key, RunnerEvent::ShimStartFailed { cause }).await;
             }
             Err(error) => {
                 warn!(runner = %key, error, "the runner's directory cannot be read yet");
@@ -265,8 +268,8 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
 }
 
 /// Lets the shim exit after the cluster has acknowledged the runner's end. Then sends `Input::ShimExited`, which causes the
-/// runner's directory to be marked as acknowledged. The shim must have exited by then, because a marked directory is never
-/// checked for a shim again.
+/// runner's directory to be marked as acknowledged. The order matters, because the host agent never again looks for a running
+/// shim in a marked directory.
 pub(super) async fn dismiss_shim(context: Arc<Context>, key: RunnerKey) {
     let client = match context.registry.remove(&key) {
         Some(client) => Some(client),
@@ -291,11 +294,12 @@ pub(super) async fn dismiss_shim(context: Arc<Context>, key: RunnerKey) {
     let _ignored = context.inputs.send(Input::ShimExited(key)).await;
 }
 
-/// Reads the exit record of a runner again, because the cluster asks about a runner whose end it has already acknowledged.
+/// Reads a runner's exit record from disk and passes it to the supervisor. This is needed when the cluster asks about a runner
+/// that the supervisor no longer has in memory, usually because the cluster has already acknowledged the runner's end.
 ///
-/// If the runner's directory is missing, or no shim has run in it, the host agent has lost its record of the runner, for example
-/// because the data directory was restored from an older backup. In that case the runner's remaining processes are killed and an
-/// exit record is written.
+/// The host agent might also have lost its files about the runner, for example because the data directory was restored from an
+/// older backup. The runner's directory is then missing, or no shim has run in it. In that case this function kills the runner's
+/// remaining processes and writes an exit record.
 pub(super) async fn reread_exit(context: Arc<Context>, key: RunnerKey) {
     let dir = context.registry.data_dir().epoch_dir(&key);
     let found = if dir.exists() {

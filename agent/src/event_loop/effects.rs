@@ -1,8 +1,8 @@
 //! Executes the effects of the host agent, the daemon on a host. The host agent has two parts. The *core* makes decisions without
-//! I/O and returns them as *effects*, and the *shell* does the I/O. Disk writes are queued and later done in a batch. Each
+//! I/O and returns them as *effects*, and the event loop does the I/O. Disk writes are queued and later done in a batch. Each
 //! request to a shim is sent by a separate task.
 //!
-//! A *runner* is a command that the cluster runs on this host. A *shim* is the process that owns one runner's terminal; it
+//! A *runner* is a program that the cluster runs on this host. A *shim* is the process that owns one runner's terminal; it
 //! survives a restart of the host agent. The *link* is the host agent's connection to a node.
 
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message;
 use tracing::debug;
 
-use super::{Shell, deadlines, runner};
+use super::{EventLoop, deadlines, runner};
 use crate::epoch::RunnerKey;
 use crate::host;
 use crate::ledger::Op;
 use crate::supervisor::Effect;
 
-impl Shell {
+impl EventLoop {
     /// Starts to watch the runners that the host agent found at startup. For each reachable shim, a task relays the shim's
     /// reports to the core. For each runner in `unresolved`, whose state is not known yet, a task rereads the runner's directory
     /// until the state is clear.
@@ -49,8 +49,9 @@ impl Shell {
                     self.tasks.spawn(runner::start(context(), key, *start, deadline));
                 }
                 Effect::SetDeadline { key, deadline, lower } => {
-                    // The shim kills its runner at the deadline, unless it gets a later one first. `lower` allows the deadline to
-                    // move to an earlier time. `enqueue` returns true if no task is delivering deadlines to this shim yet.
+                    // The shim kills its runner at the deadline, unless a later deadline arrives first. `lower` allows the
+                    // deadline to move to an earlier time. `enqueue` returns true if no task is delivering deadlines to this shim
+                    // yet.
                     if self.context.deadlines.enqueue(&key, deadline, lower) {
                         self.tasks.spawn(deadlines::deliver(context(), key));
                     }
@@ -77,8 +78,8 @@ impl Shell {
         }
     }
 
-    /// Sends a message of a kind that is repeated periodically. The message is dropped if there is no link or the link's queue is
-    /// full, because a newer message will follow.
+    /// Sends a periodic message, such as a load report. If there is no link or the link's queue is full, the message is dropped.
+    /// That is harmless, because a newer message will follow.
     fn send_periodic(&mut self, message: Message) {
         let Some(link) = &self.link else { return };
         if link.sender.try_send(v1::AgentMessage { message: Some(message) }).is_err() {

@@ -1,6 +1,6 @@
-//! The replicated command `NoteListening`. When a coding agent asks a question, a person can answer it through a notification
-//! channel, such as the push service ntfy. The Raft leader listens to the service for such answers, and records with this command
-//! how far it has got.
+//! The replicated command `RecordListenerProgress`. When a coding agent asks a question, a person can answer it through a
+//! notification channel, such as the push service ntfy. The Raft leader fetches these answers from the service, and uses this
+//! command to record the last answer that it has handled.
 
 use crate::channel::Failure;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -10,7 +10,7 @@ use crate::tx::Tx;
 
 /// Updates a channel's progress in fetching answers. Applying the command twice is safe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoteListening {
+pub struct RecordListenerProgress {
     /// The channel's id.
     pub channel: String,
     /// The id that the notification service gave to the last answer that the leader acted on. `None` keeps the stored id.
@@ -19,7 +19,7 @@ pub struct NoteListening {
     pub failure: String,
 }
 
-impl CommandHandler for NoteListening {
+impl CommandHandler for RecordListenerProgress {
     const NAME: &'static str = "note_listening";
     const ALLOWED_SENDERS: Senders = Senders::System;
     // The cluster version selects the features that are in force. Versions before 6 do not have this command.

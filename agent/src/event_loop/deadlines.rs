@@ -1,10 +1,13 @@
-//! Delivers deadlines from the host agent (the daemon on each host) to shims. A *runner* is a command that the cluster runs. Its
+//! Delivers deadlines from the host agent (the daemon on each host) to shims. A *runner* is a program that the cluster runs. Its
 //! *shim* is the process that owns the runner's terminal and outlives the agent. The shim kills the runner at the deadline. The
 //! agent keeps moving the deadline later for as long as it has contact with the cluster.
 //!
-//! The agent computes the deadline from the runner's *policy*. With the policy `keep`, the runner has no deadline once the
-//! cluster knows that it runs. Otherwise the deadline is about `hold_ms` after the last contact. A shim's *lease* consists of the
-//! deadline and the policy. The shim acts only on the deadline. It stores the policy so that a restarted agent can read it back.
+//! The runner's *policy* says what it does when contact is lost: keep running (`keep`, no deadline), or stop about `hold_ms`
+//! after the last contact. The policy applies only once the cluster knows that the runner is running. Until then, the deadline is
+//! about when the host's own lease from the cluster expires.
+//!
+//! A shim's *lease* consists of the deadline and the policy. The shim acts only on the deadline. It stores the policy so that a
+//! restarted agent can read it back.
 //!
 //! Only the newest deadline of each runner is kept, and each runner has at most one request in flight, so an older request can
 //! never arrive after a newer one.

@@ -1,10 +1,10 @@
-//! The replicated command `NoteSessions` records a host's *summaries* (status reports) of its sessions, and emits events for what
-//! has changed. A *session* is one conversation of a coding agent, with its files. A *runner* is the process that runs a session
-//! on a host. An *epoch* is one start of a runner, so a session gets a new epoch each time it is resumed or moved.
+//! The replicated command `RecordSessionSummaries` records a host's *summaries* (status reports) of its sessions, and emits
+//! events for what has changed. A *session* is one conversation of a coding agent, with its files. A *runner* is the process that
+//! runs a session on a host. An *epoch* is one run of a runner, so a session gets a new epoch each time it is resumed or moved.
 //!
 //! Only a summary of the session's newest epoch is stored. A summary of an earlier epoch comes from a host that went on working
-//! after the session had moved elsewhere. Such a summary only marks the session as having *side data*: work that was saved, but
-//! that the session did not continue from.
+//! after the session had moved elsewhere. Such a summary only marks the session as having *side data*: saved work that was left
+//! behind when the session continued elsewhere.
 
 use uuid::Uuid;
 
@@ -26,12 +26,12 @@ pub struct SessionNote {
 
 /// A host sends this command only after it has saved the data that the summaries refer to (rule S6 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoteSessions {
+pub struct RecordSessionSummaries {
     pub host: HostId,
     pub notes: Vec<SessionNote>,
 }
 
-impl CommandHandler for NoteSessions {
+impl CommandHandler for RecordSessionSummaries {
     const NAME: &'static str = "note_sessions";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
@@ -46,7 +46,7 @@ impl CommandHandler for NoteSessions {
     }
 }
 
-impl NoteSessions {
+impl RecordSessionSummaries {
     fn apply_note(&self, tx: &mut Tx<'_>, note: &SessionNote) {
         let Ok(mut session) = require_session(tx.state(), note.session).cloned() else { return };
         // `resume_point` holds the session's newest epoch, and the host of that epoch.

@@ -1,14 +1,14 @@
 //! Detects that this host, a virtual machine, was paused. The pause becomes visible only afterwards, when the wall clock is
 //! corrected: the wall clock then jumps forward, while the time since boot does not.
 //!
-//! *Runners* are the commands that the cluster runs on this host. The host regularly renews a *lease* with one of the cluster's
+//! *Runners* are the programs that the cluster runs on this host. The host regularly renews a *lease* with one of the cluster's
 //! servers, the *nodes*. If the renewals stop, the host kills its runners at a deadline, so that the cluster can start
 //! replacements on other hosts. But the clock that measures the deadline stops during a pause. After a pause, a runner can
 //! therefore still be alive although it has been replaced (rule P12 in docs/protocol.md).
 //!
 //! When the wall clock jumps forward, this module freezes the runners that might have been replaced. They stay frozen until a
-//! node answers a new lease renewal, or until they are killed at their deadline. The jump alone does not kill them, because it
-//! looks the same as any other change of the clock.
+//! node answers a new lease renewal, or until they are killed at their deadline. They are not killed at once, because the jump
+//! does not prove a pause: someone might just have set the clock.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -28,8 +28,8 @@ use crate::runner::Launcher;
 /// every lease lasts longer than this.
 const JUMP_MS_MIN: i64 = 5000;
 
-/// The name of a file in the data directory that exists while runners are frozen. If the host agent (this daemon) restarts, the
-/// file tells it that it has runners to thaw.
+/// The name of a file in the data directory that exists while runners are frozen. After a restart, the host agent (this daemon)
+/// learns from the file that there are runners to thaw.
 const MARKER_FILE: &str = "held-still";
 
 /// Whether runners are frozen, and since when.
@@ -149,7 +149,8 @@ fn wall_clock_offset_ms() -> i64 {
     clock::unix_ms() - i64::try_from(clock::boottime_ns() / 1_000_000).unwrap_or(i64::MAX)
 }
 
-/// Creates a timer that never fires. The kernel cancels it when the wall clock is set, which makes it readable.
+/// Creates a timer that never fires. When the wall clock is set, the kernel cancels the timer, and the timer's file descriptor
+/// becomes readable.
 fn create_clock_set_timer() -> io::Result<AsyncFd<OwnedFd>> {
     let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
     let timer = rustix::time::timerfd_create(TimerfdClockId::Realtime, flags)?;

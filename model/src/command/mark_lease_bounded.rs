@@ -1,7 +1,7 @@
-//! The replicated command `LeaseBounded` records that the deadlines of a host's runners are *normal*: none is missing and none is
-//! extended (rule P13 in docs/protocol.md). A *runner* is a command that the cluster runs. Its *deadline* is the time at which it
-//! is stopped if its host has lost contact with the cluster. A host keeps in contact by renewing its *lease*, and the leader
-//! answers each renewal with a *grant*. The lease is *bounded* if the host's runners have deadlines.
+//! The replicated command `MarkLeaseBounded` records that the deadlines of a host's runners are *normal*: none is missing and
+//! none is extended (rule P13 in docs/protocol.md). A *runner* is a program that the cluster runs. Its *deadline* is the time at
+//! which it is stopped if its host has lost contact with the cluster. A host keeps in contact by renewing its *lease*, and the
+//! leader answers each renewal with a *grant*. The lease is *bounded* if the host's runners have deadlines.
 //!
 //! The leader proposes the command when a renewal confirms that the deadlines are normal again. That is needed in two cases:
 //!
@@ -23,15 +23,15 @@ use crate::tx::Tx;
 /// Marks the host's lease as bounded, which allows the host to be fenced. Outside maintenance it also clears the recorded
 /// extension of the host's deadlines, so that a fence no longer has to wait out that extra time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaseBounded {
+pub struct MarkLeaseBounded {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// Identifies the latest maintenance that the host knew of when it confirmed its deadlines. It is the Raft index at which
-    /// that maintenance was set, or 0 for none, and is copied from the grant ([`crate::query::GrantTerms::maintenance_index`]).
+    /// The Raft log index at which the latest maintenance began, or 0 if there was none. The leader reads it from its state when
+    /// it handles the renewal that confirms the deadlines. The command is refused if another maintenance has begun since.
     pub maintenance: u64,
 }
 
-impl CommandHandler for LeaseBounded {
+impl CommandHandler for MarkLeaseBounded {
     const NAME: &'static str = "lease_bounded";
     const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
@@ -44,7 +44,7 @@ impl CommandHandler for LeaseBounded {
         }
         // A confirmation from before the latest maintenance is void, since the deadlines might have been extended again.
         let maintenance_index =
-            tx.state().cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
+            tx.state().cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.begun_at_index);
         if maintenance_index != self.maintenance {
             let message = format!(
                 "maintenance was set (index {maintenance_index}) after host {} confirmed its deadlines",
@@ -56,9 +56,9 @@ impl CommandHandler for LeaseBounded {
         // While maintenance lasts the host keeps getting extended leases, so the extension stays.
         let extension_ms =
             tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
-        // `widened_ms` is the longest extension that the host might still be using.
-        let widened_ms = if extension_ms > 0 { host.lease.widened_ms.max(extension_ms) } else { 0 };
-        let lease = HostLease { bound: LeaseBound::Bounded, widened_ms, ..host.lease };
+        let max_extension_ms =
+            if extension_ms > 0 { host.lease.max_extension_ms.max(extension_ms) } else { 0 };
+        let lease = HostLease { bound: LeaseBound::Bounded, max_extension_ms, ..host.lease };
         if lease != host.lease {
             tx.emit_host_event(EventKind::HostLeaseBounded, &host, "");
             tx.put_host(HostRecord { lease, ..host });
@@ -76,7 +76,7 @@ mod tests {
     use crate::query::grant_terms;
     use crate::{Command, OnDisconnect};
 
-    /// For `Lab::place_runner`: the runner is also reported as running.
+    /// An argument that makes `Lab::place_runner` also report the runner as running.
     const RUNNING: bool = true;
 
     fn lease_bound(lab: &Lab, host: HostId) -> LeaseBound {
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!((lease_bound(&lab, first), policy(&lab, runner)), (LeaseBound::Unbounded, Keep));
         // The fence is refused however long the host has been silent. The second argument is that time, in ms.
         assert_eq!(lab.fence(first, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
-        // `confirm_normal_deadlines` applies `LeaseBounded`.
+        // `confirm_normal_deadlines` applies `MarkLeaseBounded`.
         assert_eq!(lab.confirm_normal_deadlines(first).unwrap_err().code, Code::LeaseUnbounded);
         let second = lab.add_connected_host("b", 4);
         // `Bounding` means that the host has yet to confirm its deadlines.
@@ -105,7 +105,7 @@ mod tests {
             (lease_bound(&lab, first), lease_bound(&lab, second)),
             (LeaseBound::Bounding, LeaseBound::Bounded)
         );
-        // Until then, its grants tell it to give its runners normal deadlines.
+        // Until the first host confirms, each grant tells it to give its runners normal deadlines.
         assert!(grant_terms(&lab.state, first).unwrap().must_shorten_deadlines);
         assert_eq!(lab.fence(first, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         // Reconnecting does not confirm the deadlines.
@@ -160,7 +160,7 @@ mod tests {
         let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
         // Connecting with a new boot id begins a new host epoch.
         lab.connect(a, "boot-a2", 2, vec![]);
-        let old = Command::LeaseBounded(LeaseBounded { host: a, host_epoch, maintenance: 0 });
+        let old = Command::MarkLeaseBounded(MarkLeaseBounded { host: a, host_epoch, maintenance: 0 });
         assert_eq!(lab.apply_as_system(old).unwrap_err().code, Code::Fenced);
     }
 }

@@ -1,6 +1,6 @@
-//! The replicated command `CutKeys`, which implements `stratavored restore --removed-keys FILE`. Nodes, hosts and users
+//! The replicated command `RevokeKeys`, which implements `stratavored restore --removed-keys FILE`. Nodes, hosts and users
 //! authenticate with public keys. If a key was revoked after a backup was taken, restoring that backup would make the key valid
-//! again. This command prevents that by revoking ("cutting") such keys in the restored state (rule P30 in docs/protocol.md).
+//! again. This command prevents that by revoking such keys in the restored state (rule P30 in docs/protocol.md).
 //!
 //! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). The row of a revoked key stays in the replicated state,
 //! marked as `removed`.
@@ -17,22 +17,22 @@ use crate::row::Row;
 use crate::tx::Tx;
 
 /// The most keys in one command. It limits the size of the Raft entry, in which each key takes about 60 bytes.
-pub const CUT_KEYS_MAX: usize = 8192;
+pub const REVOKE_KEYS_MAX: usize = 8192;
 
 /// Revokes the keys. A host that has no valid key left is removed from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CutKeys {
+pub struct RevokeKeys {
     /// Each key's hash, with the node, host or user that the key belongs to.
     pub keys: Vec<(SpkiHash, Actor)>,
 }
 
-impl CommandHandler for CutKeys {
+impl CommandHandler for RevokeKeys {
     const NAME: &'static str = "cut_keys";
     const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        if self.keys.len() > CUT_KEYS_MAX {
-            let message = format!("{} keys exceed the limit of {CUT_KEYS_MAX}", self.keys.len());
+        if self.keys.len() > REVOKE_KEYS_MAX {
+            let message = format!("{} keys exceed the limit of {REVOKE_KEYS_MAX}", self.keys.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
         let (mut revoked_count, mut revoked_a_node_key) = (0, false);
@@ -64,9 +64,10 @@ impl CommandHandler for CutKeys {
 /// Builds the row for a key that was both added and revoked after the backup, so that the key is never accepted again. Returns
 /// `None` for the key of an unknown node or user, which is refused even without a row.
 ///
-/// Hosts are treated differently once the cluster version (the set of enabled features) is 6 or higher. When an unknown host then
-/// tries to connect, the restored cluster waits for it to report which commands it runs, so that none starts twice (rule P30).
-/// A revoked host must not cause that wait. Its key therefore always gets a row, and the host is told that it was removed.
+/// The key of an unknown host does get a row if the cluster version (the set of enabled features) is 6 or higher. Without the row,
+/// a restored cluster of that version would take the host for one that joined after the backup and is still a member. The cluster
+/// would wait for the host to report its running commands, to avoid starting any of them twice (rule P30). With the row, the host
+/// is told that it was removed.
 fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     let state = tx.state();
     let needs_row = match identity {
@@ -89,7 +90,8 @@ const fn host_of(identity: &Actor) -> Option<HostId> {
     }
 }
 
-/// Removes the host if all its keys are revoked. That happens only if the host was removed after the backup (rule P18).
+/// Removes the host if all its keys are revoked. Such a host was removed after the backup (rule P18), and the restore has brought
+/// it back.
 fn remove_if_keyless(tx: &mut Tx<'_>, host: HostId) -> Result<(), Rejected> {
     let is_member = tx.state().host(host).is_some_and(|host| host.state != HostState::Removed);
     if is_member && tx.state().keys_of(&Actor::Host(host)).all(|key| key.removed) {
@@ -106,19 +108,19 @@ mod tests {
     use crate::query::{Admission, check_admission};
     use crate::{Command, OnDisconnect, RunnerState};
 
-    /// Applies `CutKeys` in `lab`, an in-memory cluster state for tests.
+    /// Applies `RevokeKeys` in `lab`, an in-memory cluster state for tests.
     fn revoke(lab: &mut Lab, keys: Vec<(SpkiHash, Actor)>) -> Result<Reply, Rejected> {
-        lab.apply_as_system(Command::CutKeys(CutKeys { keys }))
+        lab.apply_as_system(Command::RevokeKeys(RevokeKeys { keys }))
     }
 
     #[test]
     fn p30_a_host_whose_keys_were_removed_after_the_backup_is_removed_again() {
         let mut lab = Lab::new();
-        // A runner is a command that the cluster runs on a host.
         let runners_max = 3;
         lab.create_project("web", runners_max).unwrap();
         let slots = 4;
         let (a, b) = lab.two_hosts(slots);
+        // Start a runner (a program that the cluster runs) on host `a`.
         let is_running = true;
         let (runner, _) = lab.place_runner(a, OnDisconnect::Keep, is_running);
         let spki = lab.state.host(a).unwrap().spki;
@@ -155,9 +157,9 @@ mod tests {
         let nobody = Actor::User("nobody".parse().unwrap());
         revoke(&mut lab, vec![([79; 32], nobody)]).unwrap();
         assert!(lab.state.key(&[79; 32]).is_none());
-        let refused = lab.apply_as_admin(Command::CutKeys(CutKeys { keys: vec![] })).unwrap_err();
+        let refused = lab.apply_as_admin(Command::RevokeKeys(RevokeKeys { keys: vec![] })).unwrap_err();
         assert_eq!(refused.code, Code::NotAllowed);
-        let many = vec![([79; 32], Actor::System); CUT_KEYS_MAX + 1];
+        let many = vec![([79; 32], Actor::System); REVOKE_KEYS_MAX + 1];
         assert_eq!(revoke(&mut lab, many).unwrap_err().code, Code::TooMany);
     }
 }

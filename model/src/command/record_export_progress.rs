@@ -1,6 +1,6 @@
-//! The replicated command `NoteHistory` records how far the leader has exported the event log to Postgres or RabbitMQ (rules P26,
-//! P28 in docs/protocol.md). The events that are not exported yet are the *backlog*. This command emits an alert event when the
-//! backlog reaches half of its limit.
+//! The replicated command `RecordExportProgress` records how far the leader has exported the event log to Postgres or RabbitMQ
+//! (rules P26, P28 in docs/protocol.md). The events that are not exported yet are the *backlog*. This command emits an alert
+//! event when the backlog reaches half of its limit.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -13,7 +13,7 @@ use crate::tx::Tx;
 /// A report of the export's progress. The leader proposes one from time to time while the export advances, and at once if the
 /// backlog is large. It proposes none while nothing changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoteHistory {
+pub struct RecordExportProgress {
     /// This event and all before it have been exported. The id can be lower than in the previous report, for example if Postgres
     /// was restored from a backup.
     pub upto: EventId,
@@ -26,15 +26,15 @@ pub struct NoteHistory {
     pub relay: Option<RelayCursor>,
 }
 
-impl CommandHandler for NoteHistory {
+impl CommandHandler for RecordExportProgress {
     const NAME: &'static str = "note_history";
     const ALLOWED_SENDERS: Senders = Senders::System;
     // The command is valid only in the Raft term in which the leader proposed it.
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // Events with the same key, such as their host or project, must reach RabbitMQ in order. If RabbitMQ refuses an event,
-        // the later events with its key are held back. `held` lists these keys.
+        // Each event has a key, such as its host or project. Events with the same key must reach RabbitMQ in order. So if
+        // RabbitMQ refuses an event, the later events with the same key are held back. `held` lists the keys that are held back.
         if self.relay.as_ref().is_some_and(|relay| relay.held.len() > HELD_MAX) {
             let message = format!("the position for RabbitMQ can list at most {HELD_MAX} held keys");
             return Err(Rejected::new(Code::TooMany, message, ""));
@@ -58,8 +58,8 @@ impl CommandHandler for NoteHistory {
         if backlog.is_half_full() != was_alert_emitted {
             tx.put(ExportRecord { alarmed: !was_alert_emitted, ..progress }.into());
             if !was_alert_emitted {
-                // This text is part of the replicated state, so all releases must word it identically. "Not yet where they
-                // are wanted" means not yet exported.
+                // The text below is part of the replicated state, so all releases must word it identically. In it, "not yet
+                // where they are wanted" means not yet exported.
                 let reason = format!(
                     "history_backlog: {} % of the event log is filled with events that are not yet where they are wanted; launches are refused from 75 % on",
                     backlog.percent()
@@ -81,10 +81,10 @@ mod tests {
     /// about half of this limit.
     const BYTES_MAX: u64 = 400_000;
 
-    /// Applies a `NoteHistory` to `lab`, the replicated state of a simulated cluster.
+    /// Applies a `RecordExportProgress` to `lab`, the replicated state of a simulated cluster.
     fn report_exported(lab: &mut Lab, upto: EventId) {
-        let note = NoteHistory { upto, at: lab.now, bytes_max: BYTES_MAX, relay: None };
-        lab.apply_as_system(Command::NoteHistory(note)).unwrap();
+        let note = RecordExportProgress { upto, at: lab.now, bytes_max: BYTES_MAX, relay: None };
+        lab.apply_as_system(Command::RecordExportProgress(note)).unwrap();
     }
 
     /// The id of the newest event.
@@ -125,7 +125,7 @@ mod tests {
         let mut lab = Lab::new();
         let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 5).unwrap();
-        // A runner is one command that the cluster runs, and an epoch identifies one start of a runner.
+        // A runner is one program that the cluster runs, and an epoch identifies one start of a runner.
         let runner = lab.launch("web", 1)[0];
         let epoch = lab.assign(runner, host).unwrap();
         let queued_runner = lab.launch("web", 1)[0];
