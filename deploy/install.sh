@@ -56,11 +56,18 @@ case "$verb" in
     for program in "$@"; do rm -f "$prefix/bin/$program"; done
     rm -f "$manual"/stratavore.1 "$manual"/stratavore-*.1
     if has_systemd; then
-      for unit in deploy/systemd/*.service deploy/systemd/*.socket; do rm -f "$units/$(basename "$unit")"; done
+      for unit in deploy/systemd/*.service deploy/systemd/*.socket; do
+        rm -f "$units/$(basename "$unit")" "$units"/*.wants/"$(basename "$unit")"
+      done
       rm -f "$users/stratavore-agent.conf" "$buffers"
       isolate process
       reload
     fi
-    say "removed: $* from $prefix/bin; data directories and the user stratavore-agent are left alone" ;;
+    say "removed: $* from $prefix/bin; data directories and the user stratavore-agent are left alone"
+    # Stopping them would end the work of runners, so that is the operator's decision.
+    if has_systemd && [ -d /run/systemd/system ]; then
+      running=$(systemctl list-units --plain --no-legend --state=active --type=service,socket 'stratavore*' | cut -d ' ' -f 1 | paste -sd ' ')
+      if [ -n "$running" ]; then say "still running: $running"; say "next: sudo systemctl stop 'stratavore*'"; fi
+    fi ;;
   *) say "usage: $0 install|uninstall PREFIX PROGRAM..."; exit 2 ;;
 esac

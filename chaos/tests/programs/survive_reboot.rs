@@ -362,6 +362,17 @@ fn commands_run_as_root_leave_the_services_working() {
         "stratavored recover --accept-loss --data-dir /var/lib/stratavore && systemctl start stratavored",
     );
     machine.runner("first", "the node serves again", running);
+
+    // A node that root runs by hand makes hard links for a backup, and is killed before it could tidy up.
+    machine.ok("systemctl stop stratavored");
+    machine
+        .ok("umask 077; stratavored run --data-dir /var/lib/stratavore >/run/log 2>&1 & echo $! >/run/pid");
+    machine.runner("first", "the node serves by hand", running);
+    machine.cli("cluster snapshot /run/by-hand.backup").expect("a backup");
+    machine.ok("kill -KILL $(cat /run/pid) && systemctl start stratavored");
+    machine.runner("first", "the service serves again", running);
+    machine.cli("cluster snapshot /run/service.backup").expect("a backup");
+
     machine.ok("stratavore-agent stop --data-dir /var/lib/stratavore-agent --runners");
     assert_eq!(machine.ok("find /var/lib/stratavore/ /var/lib/stratavore-agent -user root"), "");
     machine.ok(&format!("! test -e /proc/{pid} && systemctl restart stratavore-agent stratavored"));

@@ -16,6 +16,7 @@ pub mod run;
 pub(crate) mod storage;
 
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -36,15 +37,10 @@ pub fn main() -> ExitCode {
     // These are the arguments of the process, with `~` in paths expanded.
     let args = Args::parse_from(tilde::expanded_arguments());
     let runs_node = matches!(args.command, Some(Command::Run { .. }));
-    let result = match &args.command {
-        Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) => {
-            // If root runs the command, the new files belong to root, and the node's usual Unix user might be unable to use them.
-            // So they are afterwards given to the owner of `node.json`, a file that every node has in its data directory.
-            owner::with_ownership_preserved(&data_dir.clone(), "node.json", || execute(args))
-        }
-        _ => execute(args),
-    };
-    match result {
+    if let Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) = &args.command {
+        keep_file_owner(data_dir);
+    }
+    match execute(args) {
         Ok(()) => {
             // Flush the log. The argument is a final message to print, and there is none on success.
             log::finish("");
@@ -58,6 +54,16 @@ pub fn main() -> ExitCode {
             log::finish(&format!("{failure}\n"));
             ExitCode::from(failure.code as u8)
         }
+    }
+}
+
+/// Root may run a command in the data directory of the node's service. The service's Unix user must be able to use the new files.
+fn keep_file_owner(data_dir: &Path) {
+    // Every node has `node.json` in its data directory.
+    if let Err(error) = owner::create_files_as_owner_of(&data_dir.join("node.json")) {
+        let dir = data_dir.display();
+        let warning = format!("new files in {dir} will belong to root ({error}); change them with chown -R");
+        writeln!(std::io::stderr(), "warning: {warning}").ok();
     }
 }
 
@@ -164,7 +170,7 @@ fn check_thread_limit() -> Result<(), Failure> {
 /// returning a message to its sender. When these libraries really fail, they return an error, and this program logs it.
 const LIBRARY_LOG_LEVELS: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
 
-fn read_join_token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {
+fn read_join_token(file: &Path) -> Result<stratavore_certs::JoinToken, Failure> {
     stratavore_certs::JoinToken::read(file).map_err(|error| {
         Failure::from_message(
             Code::Usage,
