@@ -366,7 +366,7 @@ fn commands_run_as_root_leave_the_services_working() {
     // A node that root runs by hand makes hard links for a backup, and is killed before it could tidy up.
     machine.ok("systemctl stop stratavored");
     machine
-        .ok("umask 077; stratavored run --data-dir /var/lib/stratavore >/run/log 2>&1 & echo $! >/run/pid");
+        .ok("umask 077; stratavored run --data-dir /var/lib/stratavore >/run/out 2>&1 & echo $! >/run/pid");
     machine.runner("first", "the node serves by hand", running);
     machine.cli("cluster snapshot /run/by-hand.backup").expect("a backup");
     machine.ok("kill -KILL $(cat /run/pid) && systemctl start stratavored");

@@ -88,7 +88,7 @@ pub(crate) fn removal_failure(node: NodeId, source: &RemovalReason, dir: &DataDi
         RemovalReason::LeftBehind(reporting_nodes) => Failure::from_message(
             Code::Removed,
             format!(
-                "node {node} has no quorum: according to {}, the cluster was recovered without it, and no other member answers",
+                "node {node} has no quorum: according to {}, it was removed when the cluster was recovered, and no other member answers",
                 format_nodes(reporting_nodes)
             ),
             format!(
