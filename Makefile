@@ -39,7 +39,7 @@ cargo:
 	  echo "next: install Rust 1.95 or newer from https://rustup.rs, then make again" >&2; exit 2; }
 
 build: packages cargo ## build the release programs into target/release
-	@echo "building (the first time takes up to an hour on two cores)" >&2
+	@echo "building (the first time takes 20 minutes or more on two cores)" >&2
 	@$(RELEASE_BUILD) $(addprefix --bin ,$(PROGRAMS))
 	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
 
