@@ -69,7 +69,7 @@ pub use changes::{Change, Changes, Rows};
 pub use cluster::{
     ClockRecord, ClusterRecord, FormerCa, LeaseSettings, Maintenance, NodeAddresses, NodeRecord, SecretBytes,
 };
-pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6};
+pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7};
 pub use dedup::{DedupRecord, StoredReply};
 pub use entry::{Entry, LogPosition};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};
