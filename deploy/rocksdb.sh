@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# Prints a directory for ROCKSDB_LIB_DIR with conda-forge's build of the RocksDB version that Cargo.lock bundles, which saves tests
+# its compilation. Prints nothing where that is not at hand; the bundled one is compiled then. Releases always use the bundled one.
+set -euo pipefail
+version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' "$(dirname "$0")/../Cargo.lock")
+prefix=$HOME/.cache/stratavore/rocksdb-$version
+link=$prefix/link
+
+# Everything is linked statically: tests run the programs as other users and in containers, which cannot read this directory.
+install() {
+  rm -rf "$prefix"
+  micromamba create -y -q -p "$prefix" --override-channels -c conda-forge --no-deps \
+    "rocksdb=$version=*default" zstd-static libstdcxx-devel_linux-64 || return
+  mkdir "$prefix/new"
+  # The library needs a newer C++ runtime than most systems have.
+  ln -s "$prefix"/lib/gcc/*/*/libstdc++.a "$prefix/new/" || return
+  # Found in place of a shared library, a linker script names the archives.
+  echo "GROUP($prefix/lib/librocksdb.a $prefix/lib/libzstd.a -l:libsnappy.a -l:libz.a -l:liblz4.a -lstdc++)" >"$prefix/new/librocksdb.so"
+  # Links and runs, or is not used.
+  printf '#include <rocksdb/c.h>\nint main(void) { return !rocksdb_options_create(); }\n' |
+    gcc -x c - -I"$prefix/include" -L"$prefix/new" -lrocksdb -lm -o "$prefix/probe" && "$prefix/probe" && mv "$prefix/new" "$link"
+}
+
+if [ ! -d "$link" ] && [ "$(uname -sm)" = "Linux x86_64" ] && command -v micromamba >/dev/null; then
+  echo "installing RocksDB $version into $prefix" >&2
+  install >&2 || echo "no prebuilt RocksDB: the bundled one will be compiled" >&2
+fi
+if [ -d "$link" ]; then echo "$link"; fi
