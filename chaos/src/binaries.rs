@@ -76,6 +76,15 @@ impl Binaries {
         self.existing("stratavore-sim", "-p stratavore-sim")
     }
 
+    /// The scripted agent of the current build, which hosts get under the name `claude`.
+    ///
+    /// # Panics
+    /// As [`Self::locate`].
+    #[must_use]
+    pub fn scripted() -> PathBuf {
+        Self { directory: Self::directory() }.existing("stratavore-scripted", "-p stratavore-stub")
+    }
+
     /// The small helper program that tests launch as a runner's command.
     #[must_use]
     pub fn probe(&self) -> PathBuf {

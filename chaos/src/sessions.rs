@@ -1,4 +1,4 @@
-//! A test cluster (a "farm") for agent sessions. Its hosts share no files and run the real coding agents against a stub
+//! A test cluster (a "farm") for agent sessions. Its hosts share no files and run coding agents against a stub
 //! of the model APIs. The farm's work directory stands for the user's laptop, and no host can see it.
 
 use std::fs;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 use stratavore_stub::Stub;
 
+use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually, eventually_true};
 use crate::farm::{LocalFarm, Plan, text};
 use crate::processes;
@@ -30,6 +31,7 @@ const MACHINE: &str = include_str!("../machine.sh");
 pub struct SessionFarm {
     farm: LocalFarm,
     pub stub: Stub,
+    has_real_agents: bool,
 }
 
 impl Deref for SessionFarm {
@@ -47,10 +49,22 @@ impl DerefMut for SessionFarm {
 }
 
 impl SessionFarm {
-    /// Starts the cluster. The stub's address is stored as a secret, so every runner gets it in its environment.
+    /// Starts a cluster on whose hosts `claude` is the scripted agent. It plays tasks and chats, and has no terminal interface.
     #[must_use]
     pub fn start(plan: Plan, hosts: usize) -> Self {
-        let mut farm = Self { farm: plan.agents(0).start(), stub: Stub::start().expect("start the stub") };
+        Self::start_with(plan, hosts, false)
+    }
+
+    /// Starts a cluster whose hosts have the real Claude Code, Codex and OpenCode. Each start of one costs seconds.
+    #[must_use]
+    pub fn with_real_agents(plan: Plan, hosts: usize) -> Self {
+        Self::start_with(plan, hosts, true)
+    }
+
+    /// The stub's address is stored as a secret, so every runner gets it in its environment.
+    fn start_with(plan: Plan, hosts: usize, has_real_agents: bool) -> Self {
+        let stub = Stub::start().expect("start the stub");
+        let mut farm = Self { farm: plan.agents(0).start(), stub, has_real_agents };
         for (name, value) in farm.login() {
             farm.secret(&name, &value);
         }
@@ -92,11 +106,18 @@ impl SessionFarm {
     pub fn add_host(&mut self) {
         let at = self.agents.len();
         let (disk, name) = (self.disk(at), format!("host-{at}"));
-        ["home", "tmp"]
+        ["home", "tmp", "bin"]
             .iter()
             .for_each(|dir| fs::create_dir_all(disk.join(dir)).expect("make a host's directories"));
-        std::os::unix::fs::symlink(stratavore_stub::programs(), disk.join("bin"))
-            .expect("install the programs");
+        let programs = match self.has_real_agents {
+            true => {
+                ["claude", "codex", "opencode"].map(|it| (it, stratavore_stub::programs().join(it))).into()
+            }
+            false => vec![("claude", Binaries::scripted())],
+        };
+        for (name, program) in programs {
+            std::os::unix::fs::symlink(program, disk.join("bin").join(name)).expect("install a coding agent");
+        }
         self.join_agent(&name, &disk.join(&name));
         // A host that is cut off from the cluster still reaches its provider.
         if let Some(network) = &self.network {

@@ -7,6 +7,7 @@ mod claude;
 mod codex;
 mod host;
 mod plain;
+mod scripted;
 
 use std::process::ExitCode;
 
