@@ -119,7 +119,10 @@ impl Host {
 
 fn read_until(mut stream: impl Read, end: &str) -> String {
     let (mut text, mut byte) = (String::new(), [0]);
+    let began = Instant::now();
     while !text.ends_with(end) && stream.read_exact(&mut byte).is_ok() {
+        // The stream's own timeout never strikes while the proxy sends pings.
+        assert!(began.elapsed() < TIMEOUT, "no {end:?} after {text:?}");
         text.push(byte[0].into());
     }
     text

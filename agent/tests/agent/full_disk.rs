@@ -35,7 +35,7 @@ impl Drop for SmallDisk {
 #[tokio::test]
 async fn a_full_disk_delays_starts_and_loses_nothing() {
     let Some(disk) = SmallDisk::mount() else {
-        eprintln!("skipped: this user cannot mount a tmpfs");
+        eprintln!("not tested: this user cannot mount a tmpfs");
         return;
     };
     let farm = Farm::joined_in(tempfile::tempdir_in(disk.dir.path()).unwrap()).await;

@@ -128,7 +128,7 @@ async fn on_a_read_only_file_system_sessions_can_be_stopped() {
     if output.status.code() == Some(77)
         || !output.status.success() && rustix::process::geteuid().as_raw() != 0
     {
-        eprintln!("skipped: this user cannot mount");
+        eprintln!("not tested: this user cannot mount");
         return;
     }
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -154,7 +154,7 @@ async fn on_shutdown_the_agent_reports_its_stopped_runners_before_it_exits() {
 #[tokio::test]
 async fn old_output_is_deleted_when_the_disk_is_nearly_full() {
     let Some(disk) = SmallDisk::mount() else {
-        eprintln!("skipped: this user cannot mount a tmpfs");
+        eprintln!("not tested: this user cannot mount a tmpfs");
         return;
     };
     let farm = Farm::joined_in(tempfile::tempdir_in(disk.path()).unwrap()).await;

@@ -109,7 +109,7 @@ async fn p11_a_frozen_tree_is_thawed_and_ended() {
     until("the shell has set its signal trap", || ready.exists()).await;
     let freeze = fixture.identity().cgroup.join("cgroup.freeze");
     if std::fs::write(&freeze, "1").is_err() {
-        eprintln!("skipped: {} cannot be written", freeze.display());
+        eprintln!("not tested: {} cannot be written", freeze.display());
         return;
     }
     let exit = end(&client).await.exit.unwrap();

@@ -23,7 +23,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self { dir });
         }
-        eprintln!("skipped: this user cannot mount a small file system to fill");
+        eprintln!("not tested: this user cannot mount a small file system to fill");
         None
     }
 }

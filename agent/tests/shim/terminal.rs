@@ -89,7 +89,7 @@ async fn full_screen_programs_redraw_at_another_size() {
         [(&["vim", "-u", "NONE", "-N", "-n", "/etc/passwd"][..], "root:"), (&["top", "-d", "60"][..], "PID")]
     {
         if !std::path::Path::new("/usr/bin").join(argv[0]).exists() {
-            eprintln!("skipped: no {} here", argv[0]);
+            eprintln!("not tested: no {} here", argv[0]);
             continue;
         }
         let fixture = Fixture::new();

@@ -52,7 +52,7 @@ pub(crate) fn is_available(fence: FencePreference) -> bool {
         _ => true,
     };
     if !is_available {
-        eprintln!("skipped: this host has no {fence:?} for this user (features {features:?})");
+        eprintln!("not tested: this host has no {fence:?} for this user (features {features:?})");
     }
     is_available
 }
@@ -178,7 +178,7 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
     let child = fixture.identity().child;
     until("the daemon runs", || !pids_with_tag(&tag).is_empty()).await;
     if !left.exists() {
-        eprintln!("skipped: this user cannot leave a control group");
+        eprintln!("not tested: this user cannot leave a control group");
         return;
     }
     descendants::signal_all(&[fixture.identity().pid], rustix::process::Signal::KILL);
@@ -194,7 +194,7 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
 async fn memory_limits_are_enforced_where_the_host_supports_them() {
     let features = stratavore_agent::runner::HostCapabilities::prepare(SCOPE).features();
     if !features.iter().any(|feature| feature == "limit-memory") {
-        eprintln!("skipped: this host cannot limit memory for this user");
+        eprintln!("not tested: this host cannot limit memory for this user");
         return;
     }
     let fixture = Fixture::new();

@@ -19,7 +19,7 @@ use super::roles::{person, words};
 /// root, prints a notice and returns `None`.
 pub(super) fn farm() -> Option<SessionFarm> {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: only an agent that is root offers --isolation user");
+        eprintln!("not tested: only an agent that is root offers --isolation user");
         return None;
     }
     let mut farm = SessionFarm::start(Plan::default(), 0);

@@ -44,7 +44,7 @@ fn the_agent_a_shim_and_the_model_proxy_have_a_low_oom_score_where_the_machine_a
     let expected = farm.laptop("echo -900 >/proc/$$/oom_score_adj || true; cat /proc/$$/oom_score_adj");
     if expected != "-900\n" {
         eprintln!(
-            "skipped in part: no process may lower its oom_score_adj here, so only the inherited one is checked"
+            "tested in part: no process may lower its oom_score_adj here, so only the inherited one is checked"
         );
     }
     farm.chat(&words("--isolation user --host host-0"));

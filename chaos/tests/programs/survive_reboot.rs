@@ -53,7 +53,7 @@ impl Machine {
         let Some(v2) =
             v2.filter(|_| root && Command::new("systemd-nspawn").arg("--version").output().is_ok())
         else {
-            eprintln!("skipped: only root boots a container, with systemd-nspawn and cgroup v2");
+            eprintln!("not tested: only root boots a container, with systemd-nspawn and cgroup v2");
             return None;
         };
         let place = tempfile::tempdir().expect("a temporary directory");

@@ -66,7 +66,7 @@ fn p1_a_recovery_is_refused_while_the_others_can_serve() {
 #[test]
 fn p1_recovering_a_cut_off_node_alone_leaves_the_old_cluster_running() {
     if !Network::is_possible() {
-        eprintln!("skipped: needs root and ip");
+        eprintln!("not tested: needs root and ip");
         return;
     }
     let mut farm = Plan::default().nodes(3).agents(1).networked().start();

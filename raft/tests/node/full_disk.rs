@@ -75,7 +75,7 @@ fn fill(path: &Path) {
 async fn p26_the_reserve_is_freed_on_a_full_disk_and_the_node_starts_again() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mount) = Mount::new(&dir.path().join("disk")) else {
-        eprintln!("not allowed to mount: skipped");
+        eprintln!("not tested: this user cannot mount");
         return;
     };
     let node = mount.0.join("node");

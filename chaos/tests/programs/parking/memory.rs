@@ -21,7 +21,7 @@ exec tail /dev/zero
 
 fn small_host(limit_mib: u64, reserve_percent: u32) -> Option<(MemoryGroup, SessionFarm)> {
     let Some(group) = MemoryGroup::create(limit_mib) else {
-        eprintln!("skipped: only root can make a control group");
+        eprintln!("not tested: only root can make a control group");
         return None;
     };
     let mut farm = farm(Plan::default(), 0);

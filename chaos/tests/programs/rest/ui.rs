@@ -27,6 +27,8 @@ fn the_proxy_lets_in_the_one_browser_that_opened_its_link() {
         let mut curl = farm.command("curl".as_ref());
         curl.args(["-s", "-d", &body, &format!("{}/api/v1/login", nobody.base)]).current_dir("/").uid(65534);
         assert!(run(&mut curl).ok().stdout.contains("foreign_user"));
+    } else {
+        eprintln!("not tested: a login by another user of this machine needs root");
     }
     let browser = nobody.admitted(&link);
     assert_eq!(text(&browser.with("origin", &nobody.base).get("whoami").ok(), "name"), "admin");
