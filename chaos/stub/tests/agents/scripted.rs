@@ -52,7 +52,18 @@ fn both_programs_resume_behind_a_gap_in_the_transcript() {
         host.run().keys("apricot\nbanana\ncherry\n").close().exits(0);
         let file = host.start.dir.join(&host.transcripts()[0]);
         let text = fs::read_to_string(&file).unwrap();
-        let kept: String = text.split_inclusive('\n').filter(|line| !line.contains("banana")).collect();
+        // Claude Code bridges a gap of a few seconds, so what lies before this one is made old.
+        let (mut kept, mut is_before) = (String::new(), true);
+        for mut line in text.lines().map(|line| line.parse::<serde_json::Value>().unwrap()) {
+            if line["message"].to_string().contains("banana") {
+                is_before = false;
+                continue;
+            }
+            if is_before && line["timestamp"].is_string() {
+                line["timestamp"] = "2020-01-01T00:00:00.000Z".into();
+            }
+            kept += &format!("{line}\n");
+        }
         fs::write(file, kept).unwrap();
         host.shell(&format!("CLAUDE_CONFIG_DIR=$PWD/../dir claude --resume {SESSION} -p damson </dev/null"));
         let request = host.last_request().body;
