@@ -11,8 +11,13 @@ PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 PROGRAMS := stratavore stratavored stratavore-agent
 # The whole workspace selects the features, so that every target shares one build of the dependencies.
 RELEASE_BUILD := cargo build --release --workspace
+# Debug builds link a prebuilt RocksDB where one is at hand. It is looked for once, by the first recipe that asks.
+ROCKSDB = $(eval ROCKSDB := $(shell deploy/rocksdb.sh))$(ROCKSDB)
+DEBUG_ENV = $(if $(ROCKSDB),ROCKSDB_LIB_DIR="$(ROCKSDB)")
 # The test harness and the child program that it starts.
 CHAOS := --bin stratavore-chaos --bin stratavore-probe
+# Options of `stratavore-chaos trial`, for `make chaos`.
+CHAOS_FLAGS ?=
 UP := --nodes 3 --agents 2
 # For example UP_FLAGS="--with-postgres --with-rabbitmq".
 UP_FLAGS ?=
@@ -25,7 +30,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-long runner record page lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record page lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -79,40 +84,42 @@ down: ## stop the local cluster and its runners
 	@test -x target/release/stratavore || { echo "error: nothing is built here" >&2; echo "next: make up" >&2; exit 2; }
 	@target/release/stratavore down
 
-test: export PATH := $(CACHE)/bin:$(PATH)
-test: cargo runner ## every test; make test ONLY='test(/^survive_/)' for some (a filter of cargo-nextest)
+test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
+
+test-tools: cargo
 	@deploy/packages.sh test
+	@deploy/nextest.sh
 	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh
 	@deploy/schemathesis.sh
 	@deploy/page.sh install
-	cargo build --workspace --bins --tests
-	cargo nextest run --workspace --tests $(if $(ONLY),-E '$(ONLY)')
 
-test-long: export PATH := $(CACHE)/bin:$(PATH)
+test-build: test-tools
+	$(DEBUG_ENV) cargo build --workspace --bins --tests $(BUILD_FLAGS)
+
+test: test-build ## the tests; make test ONLY='test(/^survive_/)' for some (a filter of cargo-nextest)
+	$(DEBUG_ENV) cargo nextest run --workspace --tests $(if $(ONLY),-E '$(ONLY)')
+	@.ci/untested target/nextest/default/junit.xml
+
 test-long: export STRATAVORE_SURVIVAL_ROUNDS ?= 10
 test-long: export PROPTEST_CASES ?= 500
 test-long: export STRATAVORE_LONG := 1
 # openraft looks over its own state, too, which is too slow for every day.
 test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
-test-long: cargo runner ## what only repetition shows; PART=1 to 6 for a sixth of it
-	@deploy/packages.sh test
-	@deploy/agents.sh && deploy/agents.sh --newest && deploy/archives.sh && deploy/clients.sh
-	@deploy/schemathesis.sh
-	cargo build $(LOOKS) --workspace --bins --tests
-	cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS))
-	$(if $(filter-out 1,$(PART)),,STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin cargo nextest run $(LOOKS) --workspace --tests -E 'package(stratavore-stub)')
+test-long: test-tools ## what is slow, and what only repetition shows; PART=1 to 6 for a sixth of it, or ONLY as above
+	@deploy/agents.sh --newest
+	$(DEBUG_ENV) cargo build $(LOOKS) --workspace --bins --tests
+	$(DEBUG_ENV) cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS)) $(if $(ONLY),-E '$(ONLY)')
+	@.ci/untested target/nextest/long/junit.xml
+	$(if $(ONLY)$(filter-out 1,$(PART)),,$(DEBUG_ENV) STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin cargo nextest run $(LOOKS) --workspace --tests -E 'package(stratavore-stub)')
 
-# Built without what updates it, and hardly optimised: it only starts programs.
-runner: packages cargo
-	@command -v cargo-nextest >/dev/null || { \
-	  echo "building cargo-nextest into $(CACHE)/bin (once)" >&2; \
-	  CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-	  CARGO_TARGET_DIR="$(CACHE)/nextest" env -u RUSTC_WORKSPACE_WRAPPER cargo install cargo-nextest --locked --no-default-features \
-	  --features default-no-update --root "$(CACHE)"; }
+chaos: build ## twenty sessions under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS
+	@deploy/packages.sh chaos
+	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-scripted
+	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" trial $(CHAOS_FLAGS)
 
-record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.2.0
+record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.3.0
 	@deploy/packages.sh test
-	cargo build -p stratavore-cli -p stratavore-node -p stratavore-agent -p stratavore-chaos
+	$(DEBUG_ENV) cargo build --workspace --bins
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
 
 page: ## build the web page into node/ui/dist, after a change of its sources
@@ -120,10 +127,10 @@ page: ## build the web page into node/ui/dist, after a change of its sources
 	deploy/page.sh build
 
 lint: packages cargo ## format and lints
-	cargo fmt --all --check
+	deploy/toolchain.sh cargo fmt --all --check
 	@deploy/packages.sh agents
 	deploy/page.sh lint
-	cargo clippy --workspace --all-targets -- -D warnings
+	$(DEBUG_ENV) deploy/toolchain.sh cargo clippy --workspace --all-targets -- -D warnings
 
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Installs what is missing. Usage: packages.sh build|test|history|agents|bench
+# Installs what is missing. Usage: packages.sh build|test|history|agents|bench|chaos|rocksdb
 # build = what compiling needs; test = also the programs that the test suite drives; history = also
-# Postgres and RabbitMQ; bench = also what the benchmarks compare with.
+# Postgres and RabbitMQ; bench = also what the benchmarks compare with; chaos = also what makes hosts and networks;
+# rocksdb = also the compression libraries that a prebuilt RocksDB is linked with.
 set -euo pipefail
 
 # Programs whose presence is enough, and the Debian package of each.
@@ -31,6 +32,7 @@ has() {
   case "$1" in
     initdb) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;
     pam_systemd) compgen -G '/usr/lib/*/security/pam_systemd.so' >/dev/null ;;
+    lib*.a) compgen -G "/usr/lib/*/$1" >/dev/null ;;
     tzdata) [ -e /usr/share/zoneinfo/Europe/Berlin ] ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
     pyyaml) python3 -c 'import yaml' 2>/dev/null ;;
@@ -78,7 +80,9 @@ case "${1:-}" in
   history) wanted=("${build[@]}" "${history[@]}") ;;
   agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux curl:curl) ;;
   bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}") ;;
-  *) say "usage: $0 build|test|history|agents|bench"; exit 2 ;;
+  chaos) wanted=("${build[@]}" git:git unshare:util-linux ip:iproute2) ;;
+  rocksdb) wanted=("${build[@]}" libsnappy.a:libsnappy-dev libz.a:zlib1g-dev liblz4.a:liblz4-dev) ;;
+  *) say "usage: $0 build|test|history|agents|bench|chaos|rocksdb"; exit 2 ;;
 esac
 
 missing=()

@@ -8,6 +8,7 @@ link=$prefix/link
 
 # Everything is linked statically: tests run the programs as other users and in containers, which cannot read this directory.
 install() {
+  echo "installing RocksDB $version into $prefix"
   rm -rf "$prefix"
   micromamba create -y -q -p "$prefix" --override-channels -c conda-forge --no-deps \
     "rocksdb=$version=*default" zstd-static libstdcxx-devel_linux-64 || return
@@ -21,8 +22,10 @@ install() {
     gcc -x c - -I"$prefix/include" -L"$prefix/new" -lrocksdb -lm -o "$prefix/probe" && "$prefix/probe" && mv "$prefix/new" "$link"
 }
 
-if [ ! -d "$link" ] && [ "$(uname -sm)" = "Linux x86_64" ] && command -v micromamba >/dev/null; then
-  echo "installing RocksDB $version into $prefix" >&2
-  install >&2 || echo "no prebuilt RocksDB: the bundled one will be compiled" >&2
+[ -d "$link" ] || { [ "$(uname -sm)" = "Linux x86_64" ] && command -v micromamba >/dev/null; } || exit 0
+# Also when it is installed already: the cache may have come from another machine.
+if "$(dirname "$0")/packages.sh" rocksdb >&2 && { [ -d "$link" ] || install >&2; }; then
+  echo "$link"
+else
+  echo "no prebuilt RocksDB: the bundled one will be compiled" >&2
 fi
-if [ -d "$link" ]; then echo "$link"; fi
