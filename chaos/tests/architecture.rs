@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
+#[path = "architecture/protocol.rs"]
+mod protocol;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -439,6 +442,22 @@ fn every_crate_obeys_the_lints_of_the_workspace() {
             for line in &shared {
                 assert!(own.lines().any(|other| other == line), "{member}/clippy.toml lacks {line:?}");
             }
+        }
+    }
+}
+
+#[test]
+fn where_tests_are_one_binary_no_file_is_left_out_of_it() {
+    let files = files(true);
+    for list in files.iter().filter(|path| path.ends_with("tests/all.rs")) {
+        let text = std::fs::read_to_string(root().join(list)).unwrap();
+        for file in files.iter().filter(|path| path.parent() == list.parent() && *path != list) {
+            let name = file.file_stem().unwrap().display();
+            assert!(
+                text.contains(&format!("mod {name};")),
+                "add {name} to {}, or its tests never run",
+                list.display()
+            );
         }
     }
 }

@@ -1,16 +1,11 @@
 //! Checks that `docs/protocol.md` defines every rule that is cited anywhere, and that the files and tests it names
 //! exist.
 
-#![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+
+use super::root;
 
 const PAGE: &str = "docs/protocol.md";
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
-}
 
 /// The contents of the repository's source and documentation files, keyed by path from the root.
 fn texts() -> BTreeMap<String, String> {

@@ -1,0 +1,15 @@
+//! The files of this directory as one test binary, since each binary costs a link.
+//! With `#[path]`, a file finds its own modules beside itself.
+
+#![allow(clippy::duplicate_mod, reason = "each file names `lab` for itself")]
+
+#[path = "brute_force.rs"]
+mod brute_force;
+#[path = "large.rs"]
+mod large;
+#[path = "preempt.rs"]
+mod preempt;
+#[path = "properties.rs"]
+mod properties;
+#[path = "quotas.rs"]
+mod quotas;
