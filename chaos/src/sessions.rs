@@ -61,10 +61,21 @@ impl SessionFarm {
         Self::start_with(plan, hosts, true)
     }
 
+    /// For a test that holds with either: it gets the scripted agent in `make test`, and the real ones in `make test-long`.
+    #[must_use]
+    pub fn real_when_long(plan: Plan, hosts: usize) -> Self {
+        Self::start_with(plan, hosts, crate::survival::is_long())
+    }
+
+    /// Adds a stub to a cluster that is set up otherwise. It sets no secret.
+    #[must_use]
+    pub fn around(farm: LocalFarm) -> Self {
+        Self { farm, stub: Stub::start().expect("start the stub"), has_real_agents: false }
+    }
+
     /// The stub's address is stored as a secret, so every runner gets it in its environment.
     fn start_with(plan: Plan, hosts: usize, has_real_agents: bool) -> Self {
-        let stub = Stub::start().expect("start the stub");
-        let mut farm = Self { farm: plan.agents(0).start(), stub, has_real_agents };
+        let mut farm = Self { has_real_agents, ..Self::around(plan.agents(0).start()) };
         for (name, value) in farm.login() {
             farm.secret(&name, &value);
         }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
 use serde_json::Value;
+
+pub(super) const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -39,7 +41,11 @@ impl Request {
 
 /// Passes each connection to `serve`; returns the port.
 pub(super) fn accept(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("listen on loopback");
+    accept_at(ANY_PORT, serve)
+}
+
+fn accept_at(address: SocketAddr, serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
+    let listener = TcpListener::bind(address).expect("listen on loopback");
     let (port, serve) = (listener.local_addr().expect("the listener's address").port(), Arc::new(serve));
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -52,12 +58,19 @@ pub(super) fn accept(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
 
 /// Starts a server that passes each request to `serve`, and returns its URL.
 pub(super) fn start(serve: impl Fn(Request, &mut TcpStream) + Send + Sync + 'static) -> String {
-    let port = accept(move |mut stream| {
+    start_at(ANY_PORT, serve)
+}
+
+pub(super) fn start_at(
+    address: SocketAddr,
+    serve: impl Fn(Request, &mut TcpStream) + Send + Sync + 'static,
+) -> String {
+    let port = accept_at(address, move |mut stream| {
         if let Some(request) = Request::read(&stream) {
             serve(request, &mut stream);
         }
     });
-    format!("http://127.0.0.1:{port}")
+    format!("http://{}:{port}", address.ip())
 }
 
 /// Writes a response. Each line in `headers` must end with CRLF. Closing the connection marks the end of the body.

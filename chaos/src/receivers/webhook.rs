@@ -1,6 +1,7 @@
 //! A fake webhook receiver for notification tests. It also stands in for Slack.
 
 use std::io::Read;
+use std::net::SocketAddr;
 
 use data_encoding::BASE64;
 use hmac::{Hmac, Mac};
@@ -42,9 +43,14 @@ impl Webhook {
 
     #[must_use]
     pub fn start() -> Self {
+        Self::start_at(server::ANY_PORT)
+    }
+
+    #[must_use]
+    pub fn start_at(address: SocketAddr) -> Self {
         let state = Shared::<State>::default();
         let shared = state.clone();
-        let url = server::start(move |request, stream| {
+        let url = server::start_at(address, move |request, stream| {
             let behaviour = {
                 let mut state = shared.lock();
                 let behaviour = state.behaviour.clone();

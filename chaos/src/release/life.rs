@@ -1,6 +1,6 @@
 //! A scenario that performs each kind of user action once. Compatibility tests record what a release stores, sends and
-//! prints during it, and check later versions against that record. It uses only commands of the first release, so that
-//! every release can run it.
+//! prints during it, and check later versions against that record. This file has what the first release offered;
+//! [`super::sessions`] has what the second added. A later release adds steps, and takes none away.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,6 +11,7 @@ use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually, eventually_true};
 use crate::farm::{LocalFarm, text};
 use crate::ran::{Ran, run};
+use crate::sessions::SessionFarm;
 
 use super::shapes::Shapes;
 
@@ -30,11 +31,17 @@ pub struct Seen {
     pub shapes: Shapes,
     /// Exit codes, each with the case that produced it.
     pub codes: BTreeSet<String>,
+    /// Fields of what REST and MCP have answered.
+    pub answers: Shapes,
+    /// Fields and headers of what was sent to message services.
+    pub notifications: Shapes,
+    /// The URL of the webhook channel that stays, and its signing secret.
+    pub webhook: [String; 2],
 }
 
 /// Returns a node's address. No other test uses this range, so the recorded data can later be reopened at the same
 /// address.
-fn address(node: u8) -> IpAddr {
+pub(super) fn address(node: u8) -> IpAddr {
     [127, 83, 0, node].into()
 }
 
@@ -49,16 +56,35 @@ fn add_node(farm: &mut LocalFarm, number: u8) -> usize {
     at
 }
 
+/// Returns a farm with nothing started, whose hosts will find the scripted agent.
+pub(super) fn empty(programs: &Binaries) -> SessionFarm {
+    let mut farm = SessionFarm::around(LocalFarm::empty());
+    farm.use_programs(programs);
+    let bin = farm.path("bin");
+    std::fs::create_dir(&bin).expect("make a directory");
+    std::os::unix::fs::symlink(Binaries::scripted(), bin.join("claude")).expect("install the scripted agent");
+    // Hosts store their PATH, so it must say nothing about the machine that records.
+    farm.environment.push(("PATH".into(), format!("{}:/usr/local/bin:/usr/bin:/bin", bin.display()).into()));
+    farm
+}
+
+/// Writes the nodes' configuration: `sections`, and the farm's directory `archive` as the archive of sessions.
+pub fn configure(farm: &LocalFarm, sections: &str) {
+    let archive = farm.path("archive");
+    std::fs::create_dir_all(&archive).expect("make the archive's directory");
+    let text = format!("{sections}sessions:\n  archive: file://{}\n", archive.display());
+    std::fs::write(farm.configuration(), text).expect("write the configuration");
+}
+
 /// Starts a cluster of three nodes and all [`HOSTS`] from `programs`, with `sections` as its configuration.
 ///
 /// # Panics
 /// When it does not come up.
 #[must_use]
 #[track_caller]
-pub fn found(programs: &Binaries, sections: &str) -> LocalFarm {
-    let mut farm = LocalFarm::empty();
-    farm.use_programs(programs);
-    std::fs::write(farm.configuration(), sections).expect("write the configuration");
+pub fn found(programs: &Binaries, sections: &str) -> SessionFarm {
+    let mut farm = empty(programs);
+    configure(&farm, sections);
     farm.nodes[0].address = address(1);
     farm.init_node();
     farm.start_node();
@@ -66,7 +92,8 @@ pub fn found(programs: &Binaries, sections: &str) -> LocalFarm {
     add_node(&mut farm, 3);
     farm.await_voters(3);
     for (at, host) in HOSTS.iter().enumerate() {
-        farm.join_agent(host, &farm.path(&format!("a{at}")));
+        let data = farm.path(&format!("a{at}"));
+        farm.join_agent(host, &data);
         farm.start_agent(at);
     }
     farm
@@ -75,8 +102,8 @@ pub fn found(programs: &Binaries, sections: &str) -> LocalFarm {
 /// A cluster with [`HOSTS`], Postgres and RabbitMQ that runs the scenario.
 #[derive(Debug)]
 pub struct Life<'a> {
-    farm: &'a mut LocalFarm,
-    seen: Seen,
+    pub(super) farm: &'a mut SessionFarm,
+    pub(super) seen: Seen,
 }
 
 impl<'a> Life<'a> {
@@ -85,12 +112,13 @@ impl<'a> Life<'a> {
     /// # Panics
     /// When a command has an unexpected result.
     #[track_caller]
-    pub fn live(farm: &'a mut LocalFarm) -> Seen {
+    pub fn live(farm: &'a mut SessionFarm) -> Seen {
         let mut life = Self { farm, seen: Seen::default() };
         life.projects();
         life.runners_that_end();
         life.runners_that_stay();
         life.people();
+        life.second_release();
         life.hosts();
         life.nodes();
         life.read_only_commands();
@@ -100,10 +128,14 @@ impl<'a> Life<'a> {
 
     /// Runs a command that has to succeed, and records the fields that it prints.
     #[track_caller]
-    fn run_and_record(&mut self, command: &str, arguments: &[&str]) -> Ran {
+    pub(super) fn run_and_record(&mut self, command: &str, arguments: &[&str]) -> Ran {
         let line: Vec<&str> =
             ["-o", "json"].into_iter().chain(command.split(' ')).chain(arguments.iter().copied()).collect();
-        let ran = self.farm.cli(&line).ok();
+        self.record(command, self.farm.cli(&line).ok())
+    }
+
+    #[track_caller]
+    pub(super) fn record(&mut self, command: &str, ran: Ran) -> Ran {
         if let Err(error) = self.seen.shapes.add(command, &ran.stdout) {
             panic!("stdout is not JSON ({error}): {ran}");
         }
@@ -112,7 +144,7 @@ impl<'a> Life<'a> {
 
     /// Checks that a command exited with `code`, and records the code under the description `what`.
     #[track_caller]
-    fn ended(&mut self, ran: Ran, code: u8, what: &str) {
+    pub(super) fn ended(&mut self, ran: Ran, code: u8, what: &str) {
         ran.exits(code.into());
         self.seen.codes.insert(format!("{what}: {code}"));
     }
@@ -251,7 +283,8 @@ impl<'a> Life<'a> {
         let leaving = self.farm.follower();
         let id = self.farm.node_id(leaving);
         add_node(self.farm, 4);
-        self.run_and_record("cluster remove", &[&id]);
+        // Refused until the new node has all sessions.
+        self.record("cluster remove", self.farm.cli_until_ok(&["-o", "json", "cluster", "remove", &id]));
         let mut removed = self.farm.nodes.remove(leaving);
         removed.process.as_mut().expect("a started node").wait();
         self.farm.await_voters(3);

@@ -2,14 +2,17 @@
 //! `stratavore-chaos record` saves a release's interface and data in a directory below `chaos/releases`, and the tests
 //! check all those directories.
 
-pub mod first;
 pub mod life;
+pub mod programs;
 pub mod promises;
 pub mod record;
+pub mod sessions;
 pub mod stored;
 
+mod doors;
 mod grammar;
 mod rpcs;
+mod schemas;
 mod shapes;
 
 use std::path::{Path, PathBuf};
@@ -25,5 +28,13 @@ pub fn all() -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
     assert!(!found.is_empty(), "chaos/releases contains no recorded release");
     found.sort();
+    found
+}
+
+/// The directories of the releases that have sessions, which came with the second.
+#[must_use]
+pub fn with_sessions() -> Vec<PathBuf> {
+    let found = all().split_off(1);
+    assert!(!found.is_empty(), "chaos/releases contains only the first release");
     found
 }

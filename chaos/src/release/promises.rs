@@ -11,14 +11,15 @@ use crate::services::{Postgres, Seen as Message};
 
 use super::life::{HOSTS, Seen};
 use super::shapes::{Shapes, is_kept};
-use super::{grammar, rpcs};
+use super::{doors, grammar, rpcs};
 
 /// The lines, grouped by kind. Each kind is saved as `KIND.txt` in the release's directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Promises(pub BTreeMap<String, BTreeSet<String>>);
 
-/// The kind that lists the fields of JSON output. Only here may lines differ, because `null` matches any type.
 const OUTPUT: &str = "output";
+/// The kinds that list the fields of JSON that was seen. Only here may lines differ, because `null` matches any type.
+const SHAPES: [&str; 3] = [OUTPUT, "answers", "notifications"];
 
 impl Promises {
     /// Collects the promises of a cluster that has run the recording scenario, from its programs, output, metrics,
@@ -38,6 +39,10 @@ impl Promises {
             (OUTPUT, seen.shapes.lines().into_iter().collect()),
             ("exit-codes", seen.codes.into_iter().chain(meanings(farm)).collect()),
             ("rpcs", rpcs),
+            ("rest", doors::rest_operations(farm)),
+            ("mcp", doors::mcp_tools(farm)),
+            ("answers", seen.answers.lines().into_iter().collect()),
+            ("notifications", seen.notifications.lines().into_iter().collect()),
             ("configuration", configuration(farm)),
             ("events", farm.events().iter().map(|event| text(event, "type")).collect()),
             ("messages", messages.iter().flat_map(of_message).collect()),
@@ -82,8 +87,9 @@ impl Promises {
         for (kind, lines) in &self.0 {
             let now = today.0.get(kind).unwrap_or(&none);
             let fields = now.iter().filter_map(|line| line.rsplit_once(": ")).collect();
-            let kept =
-                |line: &String| now.contains(&corrected(line)) || (kind == OUTPUT && is_kept(line, &fields));
+            let kept = |line: &String| {
+                now.contains(&corrected(line)) || (SHAPES.contains(&kind.as_str()) && is_kept(line, &fields))
+            };
             broken.extend(lines.iter().filter(|line| !kept(line)).map(|line| format!("{kind}: {line}")));
         }
         broken

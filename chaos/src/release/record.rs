@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::binaries::Binaries;
-use crate::eventually::{SOON, eventually};
+use crate::eventually::{SOON, eventually, eventually_true};
 use crate::ran::run;
 use crate::services::{Consumer, Postgres, Rabbitmq};
 
@@ -14,9 +14,10 @@ use super::life::{self, Life};
 use super::promises::Promises;
 use super::stored;
 
-/// Files omitted from the record: locks, sockets, the database's diagnostic files, and the file that reserves disk
-/// space.
-const LEFT_OUT: [&str; 6] = ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock"];
+/// Files omitted from the record: locks, sockets, the database's diagnostic files, the file that reserves disk
+/// space, and the examples that git puts into a repository.
+const LEFT_OUT: [&str; 8] =
+    ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock", "*.sample", "exclude"];
 
 /// Runs the scenario with a release's programs, and writes their public interface and stored data to `into`.
 ///
@@ -48,10 +49,14 @@ pub fn record(programs: &Binaries, into: &Path) {
     let effective =
         run(farm.command(&programs.node()).args(["config", "show", "--config"]).arg(&file)).ok().stdout;
     fs::write(into.join("stratavore.means"), effective).expect("write the effective configuration");
-    Promises::of(&farm, seen, &consumer.seen(), &postgres).save(into);
     let kept = farm.path("kept");
     fs::create_dir(&kept).expect("make a directory");
-    for (name, command) in stored::SHOWN {
+    fs::write(kept.join(stored::WEBHOOK), seen.webhook.join("\n")).expect("keep the webhook");
+    Promises::of(&farm, seen, &consumer.seen(), &postgres).save(into);
+    eventually_true("the archive to be complete", 2 * SOON, || {
+        farm.metric(farm.leader(), "stratavore_store_unarchived_bytes") == Ok(0.0)
+    });
+    for (name, command) in stored::SHOWN.into_iter().chain(stored::SHOWN_WITH_SESSIONS) {
         let shown = farm.cli(&[command, &["-o", "json"]].concat()).ok().stdout;
         fs::write(kept.join(name), shown).expect("write the command's output");
     }
@@ -62,6 +67,7 @@ pub fn record(programs: &Binaries, into: &Path) {
         copy(&node.data, &kept.join(format!("node-{at}")));
     }
     copy(&farm.agents[0].data, &kept.join("agent"));
+    copy(&farm.path("archive"), &kept.join("archive"));
     fs::copy(farm.admin_context(), kept.join("admin.yaml")).expect("keep the context");
     stored::pack(&kept, into);
     drop(farm);

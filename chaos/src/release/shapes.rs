@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Objects whose keys are chosen by users.
-const NAMED_BY_USERS: [&str; 1] = ["labels"];
+/// Objects whose keys are chosen by users, or are paths.
+const NAMED_BY_USERS: [&str; 2] = ["labels", "transcripts"];
 
 /// Maps a position in an output to its type: `launch items[].exit.code` to `number`. A field that has only been seen empty is `null`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,9 +19,13 @@ impl Shapes {
     /// When the output is not JSON.
     pub fn add(&mut self, command: &str, printed: &str) -> serde_json::Result<()> {
         for value in serde_json::Deserializer::from_str(printed).into_iter::<Value>() {
-            self.value(&format!("{command} "), &value?);
+            self.add_value(command, &value?);
         }
         Ok(())
+    }
+
+    pub(super) fn add_value(&mut self, source: &str, value: &Value) {
+        self.value(&format!("{source} "), value);
     }
 
     fn value(&mut self, path: &str, value: &Value) {

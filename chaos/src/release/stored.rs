@@ -1,5 +1,5 @@
 //! Unpacks the data recorded from a release, so that tests can open it with the current programs: node directories, an
-//! agent's directory, a backup and a Postgres dump.
+//! agent's directory, the archive of sessions, a backup and a Postgres dump.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -10,11 +10,12 @@ use serde_json::Value;
 
 use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually};
-use crate::farm::{Agent, LocalFarm, Node, text};
+use crate::farm::{Agent, Node, text};
 use crate::ports::Ports;
 use crate::ran::run;
+use crate::sessions::SessionFarm;
 
-use super::life::HOSTS;
+use super::life::{self, HOSTS};
 
 /// The archive of all the data. The database files are many and similar, so they compress well together.
 const ARCHIVE: &str = "stored.tar.xz";
@@ -26,11 +27,30 @@ pub const SHOWN: [(&str, &[&str]); 3] = [
     ("audit.json", &["audit", "list", "--limit", "1000"]),
 ];
 
+/// Like [`SHOWN`], from the second release on.
+pub const SHOWN_WITH_SESSIONS: [(&str, &[&str]); 12] = [
+    ("first.json", &["sessions", "show", "first", "--transcript"]),
+    ("branch.json", &["sessions", "show", "branch", "--transcript"]),
+    ("task.json", &["sessions", "show", "task", "--transcript"]),
+    ("secrets.json", &["secrets"]),
+    ("budgets.json", &["budget", "status"]),
+    ("bill.json", &["tokens", "--by", "project,person,model,host,account", "--since", "2020-01-01"]),
+    ("prices.json", &["prices", "show"]),
+    ("users.json", &["users"]),
+    ("policies.json", &["inbox", "policy", "list"]),
+    ("channels.json", &["notify", "list", "--all"]),
+    ("schedules.json", &["schedules"]),
+    ("salvage.json", &["salvage", "list"]),
+];
+
+/// The file with the URL of the stored webhook channel and its signing secret, one on each line.
+pub const WEBHOOK: &str = "webhook";
+
 /// A test cluster made from a release's recorded data, with no process started yet.
 #[derive(Debug)]
 pub struct Stored {
     /// The cluster. Its nodes keep their recorded addresses, because the agent and the saved logins refer to them.
-    pub farm: LocalFarm,
+    pub farm: SessionFarm,
     /// A lock that allows only one copy at a time, since all copies use the same addresses.
     _alone: File,
 }
@@ -53,8 +73,7 @@ impl Stored {
         let lock = format!("/tmp/stratavore-chaos-stored-{}", rustix::process::getuid().as_raw());
         let alone = File::create(lock).expect("make a lock");
         flock(&alone, FlockOperation::LockExclusive).expect("wait for the lock");
-        let mut farm = LocalFarm::empty();
-        farm.use_programs(programs);
+        let mut farm = life::empty(programs);
         run(Command::new("tar").arg("-xf").arg(release.join(ARCHIVE)).arg("-C").arg(farm.root())).ok();
         farm.nodes = (0..)
             .map(|at| farm.path(&format!("node-{at}")))
@@ -66,9 +85,19 @@ impl Stored {
     }
 
     /// Starts node `at`. Metrics use a shared address, so their port differs from the recorded one.
-    pub fn spawn_node(&mut self, at: usize) {
+    fn spawn_node(&mut self, at: usize) {
         let metrics = self.farm.nodes[at].ports.metrics.to_string();
         self.farm.spawn_node_with(at, &["--metrics-port".to_owned(), metrics]);
+    }
+
+    /// Starts all nodes, with `sections` and the recorded archive as their configuration, and waits until they serve.
+    #[track_caller]
+    pub fn start_nodes(&mut self, sections: &str) {
+        life::configure(&self.farm, sections);
+        let count = self.farm.nodes.len();
+        (0..count).for_each(|at| self.spawn_node(at));
+        (0..count).for_each(|at| self.farm.await_node_at(at));
+        self.farm.await_voters(count);
     }
 
     /// Starts only the first node and exports its state. Without a quorum, the node cannot change that state.

@@ -1,6 +1,8 @@
-//! Tests a rolling upgrade from the first release to the current one, while a user works with the old CLI. No runner
+//! Tests a rolling upgrade from each release to the current one, while a user works with the old CLI. No runner
 //! ends, no command fails, no output is lost, and all nodes have the same state at every step. Each step can be rolled
 //! back until `cluster finalize`.
+
+mod sessions;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +13,7 @@ use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::{Flood, LocalFarm, Plan, Viewer, text};
 use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::ran::{Ran, run};
-use stratavore_chaos::release::first;
+use stratavore_chaos::release::programs;
 use stratavore_chaos::survival;
 
 use crate::survive_typing::{Typist, copying, line, number};
@@ -159,7 +161,13 @@ fn agent_with(farm: &mut LocalFarm, at: usize, programs: &Binaries) {
 
 #[test]
 fn p22_a_live_cluster_of_the_first_release_becomes_todays() {
-    let old = first::programs();
+    let old = programs::first();
+    survival::each_round(|| upgrade(&old));
+}
+
+#[test]
+fn p22_a_live_cluster_of_the_second_release_becomes_todays() {
+    let old = programs::second();
     survival::each_round(|| upgrade(&old));
 }
 
@@ -226,7 +234,7 @@ enum Old {
 
 #[test]
 fn if_an_old_program_does_not_acknowledge_input_the_client_warns_and_nothing_is_duplicated() {
-    let old = first::programs();
+    let old = programs::first();
     [Old::Shim, Old::Node].into_iter().for_each(|part| assert_input_loss_is_reported(&old, part));
 }
 

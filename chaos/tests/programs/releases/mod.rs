@@ -1,4 +1,5 @@
 //! Tests the current programs against the recorded interface and stored data of every release.
 
 mod promises;
+mod sessions;
 mod stored;

@@ -36,7 +36,9 @@ fn everything_that_a_release_has_promised_is_there() {
 
 #[test]
 fn a_configuration_file_of_a_release_is_valid_and_means_the_same() {
-    let farm = LocalFarm::empty();
+    let mut farm = LocalFarm::empty();
+    // It has a setting for debug builds.
+    farm.environment.clear();
     let node = |arguments: &[&str]| run(farm.command(&farm.binaries().node()).args(arguments)).ok().stdout;
     for release in release::all() {
         let file = release.join("stratavore.yaml").to_string_lossy().into_owned();

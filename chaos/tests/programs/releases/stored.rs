@@ -12,12 +12,13 @@ use stratavore_chaos::release;
 use stratavore_chaos::release::life::{HOSTS, LIKE_COMMANDS};
 use stratavore_chaos::release::stored::{SHOWN, Stored};
 use stratavore_chaos::services::Postgres;
+use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::wall_clock;
 
 const YEAR_S: i64 = 365 * 24 * 3600;
 
 /// By then the certificates of nodes, hosts and users have expired.
-const YEARS_LATER_S: i64 = 3 * YEAR_S;
+pub(super) const YEARS_LATER_S: i64 = 3 * YEAR_S;
 
 /// By then the certificate of the cluster's own CA has expired too.
 const AGES_LATER_S: i64 = 30 * YEAR_S;
@@ -48,7 +49,7 @@ fn missing(then: &Value, now: &Value, place: &str, found: &mut Vec<String>) {
 }
 
 #[track_caller]
-fn is_kept(then: &Value, now: &Value, what: &str) {
+pub(super) fn is_kept(then: &Value, now: &Value, what: &str) {
     let mut found = Vec::new();
     missing(then, now, what, &mut found);
     assert!(found.is_empty(), "{}", found.join("\n"));
@@ -63,12 +64,18 @@ fn are_kept<'a>(then: impl IntoIterator<Item = &'a Value>, now: &[Value], what: 
     }
 }
 
-fn open(release: &Path, later_s: i64) -> Stored {
+pub(super) fn open(release: &Path, later_s: i64) -> Stored {
     let mut stored = Stored::open(release, &Binaries::locate());
     if later_s != 0 {
-        stored.farm.environment = wall_clock::ahead_by(later_s, stored.farm.root()).into();
+        let shifted = wall_clock::ahead_by(later_s, stored.farm.root());
+        stored.farm.environment.extend(shifted);
     }
     stored
+}
+
+/// The recorded secret names a stub that is gone. Call this before a host starts.
+pub(super) fn use_stub(farm: &SessionFarm) {
+    farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
 }
 
 #[test]
@@ -93,12 +100,12 @@ fn a_stored_cluster_resumes_after_years() {
 }
 
 /// Returns the recorded output in one file of the release's archive.
-fn shown(farm: &LocalFarm, name: &str) -> Vec<Value> {
+pub(super) fn shown(farm: &LocalFarm, name: &str) -> Vec<Value> {
     items(&fs::read_to_string(farm.path(name)).unwrap())
 }
 
 /// Parses JSON objects, given either one per line or as a list.
-fn items(text: &str) -> Vec<Value> {
+pub(super) fn items(text: &str) -> Vec<Value> {
     let values = serde_json::Deserializer::from_str(text).into_iter::<Value>().map(Result::unwrap);
     values.flat_map(|value| value["items"].as_array().cloned().unwrap_or_else(|| vec![value])).collect()
 }
@@ -108,11 +115,10 @@ fn assert_cluster_resumes(release: &Path, later_s: i64) {
     let mut stored = open(release, later_s);
     let postgres = Postgres::start();
     postgres.load(&stored.farm.path("tables.sql"));
-    fs::write(stored.farm.configuration(), postgres.configuration()).unwrap();
-    (0..stored.farm.nodes.len()).for_each(|at| stored.spawn_node(at));
+    let schema = || postgres.number("SELECT max(version) FROM _sqlx_migrations");
+    let recorded_schema = schema();
+    stored.start_nodes(&postgres.configuration());
     let farm = &mut stored.farm;
-    (0..farm.nodes.len()).for_each(|at| farm.await_node_at(at));
-    farm.await_voters(farm.nodes.len());
 
     // Recorded events are unchanged.
     are_kept(&shown(farm, "events.json"), &farm.events(), "an event");
@@ -131,9 +137,12 @@ fn assert_cluster_resumes(release: &Path, later_s: i64) {
     });
     farm.cli(&["audit", "verify"]).ok();
     farm.cli(&["health", "database"]).ok();
-    let schema = postgres.number("SELECT max(version) FROM _sqlx_migrations");
-    assert_eq!(schema, 3, "the first release may lead again until the cluster is finalized");
-    farm.cli(&["token", "create", "--role", "user"]).ok().says(&["gives all rights"]);
+    assert_eq!(schema(), recorded_schema, "the release may lead again until the cluster is finalized");
+    if release::with_sessions().iter().any(|other| other == release) {
+        use_stub(farm);
+    } else {
+        farm.cli(&["token", "create", "--role", "user"]).ok().says(&["gives all rights"]);
+    }
 
     // The host is back. Its machine was off: work that may start again does, and what was written can be read.
     farm.start_agent(0);

@@ -1,4 +1,4 @@
-//! Finds or builds the programs of the first release, which compatibility tests run together with the current programs.
+//! Finds or builds the programs of earlier releases, which compatibility tests run together with the current programs.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -6,51 +6,55 @@ use std::process::Command;
 
 use crate::binaries::Binaries;
 
-/// The commit of the first release.
-pub const COMMIT: &str = "0d892f3";
-
-/// Names a directory with the first release's three programs, to avoid building them.
-pub const DIRECTORY_VARIABLE: &str = "STRATAVORE_FIRST_RELEASE_DIR";
-
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
 
-/// Returns the programs in [`DIRECTORY_VARIABLE`] if it is set. Otherwise builds them from the Git history and caches
-/// them.
-///
-/// # Panics
-/// When they cannot be built.
+/// Returns the programs of release 0.1.0.
 #[must_use]
-pub fn programs() -> Binaries {
-    if let Some(directory) = std::env::var_os(DIRECTORY_VARIABLE) {
+pub fn first() -> Binaries {
+    of("0d892f3", "STRATAVORE_FIRST_RELEASE_DIR")
+}
+
+/// Returns the programs of release 0.2.0.
+#[must_use]
+pub fn second() -> Binaries {
+    of("4cef1309", "STRATAVORE_SECOND_RELEASE_DIR")
+}
+
+/// Returns the programs in the directory that `variable` names, if it is set. Otherwise builds them from the Git history and
+/// caches them.
+fn of(commit: &str, variable: &str) -> Binaries {
+    if let Some(directory) = std::env::var_os(variable) {
         return Binaries::of(Path::new(&directory));
     }
     let home = std::env::var_os("HOME").expect("HOME is set");
-    let cache = PathBuf::from(home).join(".cache/stratavore/releases").join(COMMIT);
+    let cache = PathBuf::from(home).join(".cache/stratavore/releases").join(commit);
     let built = cache.join("target/debug");
-    std::fs::create_dir_all(&cache).expect("create the first release's cache directory");
+    std::fs::create_dir_all(&cache).expect("create the release's cache directory");
     // Tests run at the same time: one builds, and the others wait for it.
     let lock_file = File::create(cache.join("lock")).expect("make a lock file");
-    lock_file.lock().expect("take the first release's build lock");
+    lock_file.lock().expect("take the release's build lock");
     if !PROGRAMS.iter().all(|program| built.join(program).exists()) {
-        build(&cache);
+        build(commit, &cache);
     }
     Binaries::of(&built)
 }
 
-/// Extracts the first release's sources from Git and compiles them in `cache`.
-fn build(cache: &Path) {
-    eprintln!("building the first release ({COMMIT}) in {}; this is done once", cache.display());
+/// Extracts a commit's sources from Git and compiles them in `cache`.
+fn build(commit: &str, cache: &Path) {
+    eprintln!("building the release at {commit} in {}; this is done once", cache.display());
     let source = cache.join("source");
     std::fs::create_dir_all(&source).expect("create the source directory");
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
     let archive = source.with_extension("tar");
     let mut git = Command::new("git");
-    git.current_dir(repository).args(["-C", ".."]).args(["archive", "--output"]).arg(&archive).arg(COMMIT);
+    git.current_dir(repository).args(["-C", ".."]).args(["archive", "--output"]).arg(&archive).arg(commit);
     succeeds(&mut git, "this clone lacks the history: git fetch --unshallow");
     succeeds(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source), "look at the disk");
     std::fs::remove_file(&archive).ok();
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&source).args(["build", "--locked", "--target-dir"]).arg(cache.join("target"));
+    // A release has the RocksDB that it bundles.
+    cargo.env_remove("ROCKSDB_LIB_DIR");
     succeeds(
         cargo.args(["-p", "stratavore-cli", "-p", "stratavore-node", "-p", "stratavore-agent"]),
         "see above",
