@@ -67,7 +67,7 @@ impl SessionFarm {
         name
     }
 
-    /// Starts a chat with the real Claude Code, and returns its name.
+    /// Starts a chat with [`ASKING_CLAUDE`], and returns its name.
     #[track_caller]
     pub fn asking_claude(&self) -> String {
         self.asking(&["--chat"], &ASKING_CLAUDE)

@@ -204,7 +204,7 @@ fn the_exit_message_is_printed_on_its_own_line() {
 
 #[test]
 fn a_question_over_the_screen_shows_escape_sequences_line_ends_and_invisible_marks_as_text() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("web");
     // Codex does not show its question while the hook waits, so `attach` draws it.
     let script =

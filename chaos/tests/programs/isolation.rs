@@ -18,11 +18,15 @@ use super::roles::{person, words};
 /// Starts a farm with two hosts whose programs every user can run, the project `web`, and a second user `bob`. When not run as
 /// root, prints a notice and returns `None`.
 pub(super) fn farm() -> Option<SessionFarm> {
+    farm_of(SessionFarm::real_when_long)
+}
+
+pub(super) fn farm_of(start: fn(Plan, usize) -> SessionFarm) -> Option<SessionFarm> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("not tested: only an agent that is root offers --isolation user");
         return None;
     }
-    let mut farm = SessionFarm::start(Plan::default(), 0);
+    let mut farm = start(Plan::default(), 0);
     let accounts = farm.path("accounts").into_os_string();
     farm.environment.push(("STRATAVORE_AGENT__ACCOUNTS_DIR".into(), accounts));
     for at in 0..2 {
@@ -30,7 +34,7 @@ pub(super) fn farm() -> Option<SessionFarm> {
         on(
             &farm,
             at,
-            "claude=$(readlink -f bin/claude); rm bin; mkdir bin; ln $claude bin/claude || cp $claude bin/claude",
+            "claude=$(readlink -f bin/claude); rm bin/claude; ln $claude bin/claude || cp $claude bin/claude",
         );
         on(&farm, at, "chmod 755 . bin; chmod 1777 tmp");
     }

@@ -19,7 +19,7 @@ fn the_built_files_match_the_sources() {
 
 #[test]
 fn a_newcomer_starts_claude_code_answers_it_reads_its_diff_and_sees_the_farm() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     let on_host = farm.disk(0).join("repository");
     farm.laptop(&format!(
         "git init -qb main {0}; cd {0}; echo first >README; git add .; git commit -qm first",

@@ -176,7 +176,7 @@ fn the_project_file_on_a_host_is_read_at_each_launch_and_can_only_lower_quotas()
 
 #[test]
 fn the_project_file_in_an_uploaded_tree_limits_tokens_and_sets_the_model() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.repository();
     let write = |tokens: u64| {
         let file = format!(

@@ -48,7 +48,7 @@ fn top_of(farm: &LocalFarm, context: &Path) -> Terminal {
 
 #[test]
 fn claudes_question_comes_first_and_is_answered_in_place_in_tmux() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     let name = farm.asking_claude();
     farm.running("web", &words("--workspace scratch --name newer"), &IDLE);
     let script = format!(
@@ -201,7 +201,7 @@ fn it_survives_a_failover_marks_stale_data_and_restores_the_terminal() {
 
 #[test]
 fn the_form_starts_claude_with_a_first_message_and_the_chart_shows_its_spending() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("api");
     farm.cli(&words("new web -- claude --permission-mode manual")).ok();
     farm.cli(&words("budget set --scope project:web daily 100M")).ok();

@@ -8,7 +8,7 @@ use stratavore_chaos::spending::sum;
 use stratavore_chaos::survival::either;
 use stratavore_stub::Request;
 
-use super::{events, farm, run, set_budget};
+use super::{events, farm, farm_with_real_agents, run, set_budget};
 
 #[test]
 fn a_budget_exhausted_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
@@ -43,7 +43,7 @@ fn a_budget_exhausted_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
 
 #[test]
 fn codex_is_counted_and_understands_the_refusal() {
-    let farm = farm(Plan::default(), 1);
+    let farm = farm_with_real_agents(Plan::default(), 1);
     set_budget(&farm, 100, "--scope user:admin --action stop");
     farm.running("web", &["--from", ".", "--chat"], &["codex"]);
     farm.say("web-1", "say: too much");

@@ -11,7 +11,17 @@ use stratavore_chaos::sessions::SessionFarm;
 
 /// Starts a cluster with the project `web`.
 fn farm(plan: Plan, hosts: usize) -> SessionFarm {
-    let farm = SessionFarm::start(plan, hosts);
+    let farm = with_project(SessionFarm::real_when_long(plan, hosts));
+    // Budgets are measured in requests, which must then be of nearly one size, as those of the real Claude Code are.
+    farm.secret("SCRIPTED_PADDING", "60000");
+    farm
+}
+
+fn farm_with_real_agents(plan: Plan, hosts: usize) -> SessionFarm {
+    with_project(SessionFarm::with_real_agents(plan, hosts))
+}
+
+fn with_project(farm: SessionFarm) -> SessionFarm {
     farm.repository();
     farm.project("web");
     farm

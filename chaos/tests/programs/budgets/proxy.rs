@@ -10,11 +10,11 @@ use stratavore_chaos::spending::sum;
 use stratavore_chaos::survival;
 use stratavore_stub::Fault;
 
-use super::{events, farm, run, set_budget};
+use super::{events, farm, farm_with_real_agents, run, set_budget};
 
 #[test]
 fn s9_the_bill_equals_the_providers_count_whatever_breaks_or_dies() {
-    let mut farm = farm(Plan::default().nodes(3), 1);
+    let mut farm = farm_with_real_agents(Plan::default().nodes(3), 1);
     let name = farm.chat(&[]);
     for round in 0..survival::rounds() {
         farm.stub.set_fault(Some(Fault::Break));
@@ -160,7 +160,7 @@ fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_wit
 
 #[test]
 fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn() {
-    let mut farm = farm(Plan::default(), 1);
+    let mut farm = farm_with_real_agents(Plan::default(), 1);
 
     farm.environment.push(("STRATAVORE_AGENT__MODEL_PROXY".into(), "off".into()));
     farm.add_host();
@@ -194,7 +194,7 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
 
 #[test]
 fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
-    let farm = farm(Plan::default(), 1);
+    let farm = farm_with_real_agents(Plan::default(), 1);
     let ask = r#"env; curl -sS $ANTHROPIC_BASE_URL/v1/messages -H "x-api-key: $ANTHROPIC_API_KEY" -d '{"messages": []}'"#;
     let plain = |flags: &[&str]| {
         let id = text(&farm.launch("web", &[&["--workdir", "/"], flags].concat(), &["sh", "-c", ask]), "id");

@@ -105,7 +105,7 @@ impl Editor {
 
 #[test]
 fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_and_a_move() {
-    let mut farm = SessionFarm::start(Plan::default().nodes(3), 2);
+    let mut farm = SessionFarm::real_when_long(Plan::default().nodes(3), 2);
     farm.repository();
     farm.laptop("echo uncommitted >draft");
     let (mut editor, work) = (Editor::open(&farm, &CLAUDE), farm.work());
@@ -180,7 +180,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
 
 #[test]
 fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_fail() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     let mut editor = Editor::open(&farm, &["claude", "--permission-mode", "manual"]);
     let long = format!("echo {} >allowed", "a".repeat(5000));
@@ -245,7 +245,7 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
 
 #[test]
 fn the_turns_of_codex_and_opencode_can_be_cancelled() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.repository();
     for command in [&["codex"][..], &["opencode", "acp"]] {
         let mut editor = Editor::open(&farm, command);

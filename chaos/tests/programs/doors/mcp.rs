@@ -1,4 +1,4 @@
-//! Tests MCP with the real Claude Code, both in the sessions that a client starts and as the client.
+//! Tests MCP with Claude Code, both in the sessions that a client starts and as the client.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ const WAIT: u64 = 200;
 
 #[test]
 fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     farm.laptop("echo uncommitted >draft");
     farm.cli(&["new", "web", "--max-runners", "1", "--", "claude", "--permission-mode", "manual"]).ok();
@@ -71,7 +71,7 @@ fn step(tool: &str, input: &Value) -> String {
 
 #[test]
 fn claude_in_a_runner_starts_nested_sessions_without_a_login_and_they_use_its_budget() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.repository();
     let servers = json!({"mcpServers": {"farm": {"command": farm.binaries().cli(), "args": ["mcp"]}}});
     fs::write(farm.work().join("servers.json"), servers.to_string()).unwrap();

@@ -28,7 +28,7 @@ fn press(farm: &SessionFarm, name: &str, id: &str, key: &str) {
 
 #[test]
 fn s7_a_terminal_session_gets_answers_from_the_inbox_across_an_agent_restart_and_from_the_terminal() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("web");
     let script = "run: echo one >>went-on ;; run: echo two >>went-on; until [ -e go ]; do sleep 0.2; done ;; \
         run: touch denied ;; ask: Blue? ;; run: touch dismissed";
@@ -77,7 +77,7 @@ fn s7_a_terminal_session_gets_answers_from_the_inbox_across_an_agent_restart_and
 
 #[test]
 fn plans_and_sub_agent_questions_can_be_answered_and_always_is_remembered() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("web");
     let script = "plan: First paint it red. ;; plan: First paint it green. ;; run: touch a ;; run: touch b ;; \
         agent: run: mkfifo of-the-sub-agent";
@@ -102,7 +102,7 @@ fn plans_and_sub_agent_questions_can_be_answered_and_always_is_remembered() {
 
 #[test]
 fn questions_of_a_chat_and_of_tasks_reach_the_inbox() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     let chat = farm.asking_claude();
     let id = farm.ask(&chat, "one");
     answer(&farm, &id, &["Allow"]).ok();
@@ -125,7 +125,7 @@ fn questions_of_a_chat_and_of_tasks_reach_the_inbox() {
 
 #[test]
 fn the_hook_of_an_isolated_session_reaches_the_inbox() {
-    let Some(farm) = crate::isolation::farm() else { return };
+    let Some(farm) = crate::isolation::farm_of(SessionFarm::with_real_agents) else { return };
     let command = [&ASKING_CLAUDE[..], &["run: echo one >>went-on"]].concat();
     farm.running("web", &["--workspace", "scratch", "--isolation", "user"], &command);
     let id = farm.await_question("web-1", "echo one");
@@ -136,7 +136,7 @@ fn the_hook_of_an_isolated_session_reaches_the_inbox() {
 /// The model stub cannot answer auto mode's safety check, so Claude Code opens a dialog, and runs no hook for it.
 #[test]
 fn a_dialog_without_a_hook_is_listed_until_the_terminal_answers_it() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("web");
     farm.running(
         "web",

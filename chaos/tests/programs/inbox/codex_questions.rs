@@ -14,7 +14,7 @@ const SESSION: &str = "web-1";
 
 /// Starts a cluster with one session, named [`SESSION`], that runs Codex with these arguments.
 fn farm_with_codex(flags: &[&str], arguments: &[&str]) -> SessionFarm {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("web");
     // Not every machine that runs tests lets Codex make its sandbox.
     let command = [&["codex", "--sandbox=danger-full-access"], arguments].concat();

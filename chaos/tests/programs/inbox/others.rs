@@ -13,7 +13,7 @@ const SCRATCH: [&str; 2] = ["--workspace", "scratch"];
 
 #[test]
 fn whoever_is_attached_to_codex_sees_its_question_as_text_and_answers_it() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("web");
     let script = r"run: rm -rf a; echo one >>went-on ;; run: rm -rf b; touch denied";
     farm.running("web", &SCRATCH, &[&CODEX[..], &[script]].concat());
@@ -44,7 +44,7 @@ fn whoever_is_attached_to_codex_sees_its_question_as_text_and_answers_it() {
 
 #[test]
 fn permissions_of_a_codex_chat_and_task_reach_the_inbox() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     let chat = farm.asking(&["--chat"], &[&CODEX[..], &["-a", "untrusted"]].concat());
     farm.say(&chat, r#"run: touch 'a b' "it's""#);
     let id = farm.await_question(&chat, "touch");
@@ -67,7 +67,7 @@ fn permissions_of_a_codex_chat_and_task_reach_the_inbox() {
 
 #[test]
 fn a_permission_of_opencode_reaches_the_inbox() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     let name = farm.asking(&["-e", r#"OPENCODE_PERMISSION={"bash": "ask"}"#], &["opencode", "acp"]);
     farm.say(&name, "run: echo one >>went-on");
     let id = farm.await_question(&name, "echo one >>went-on");

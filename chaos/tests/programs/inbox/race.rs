@@ -102,7 +102,7 @@ fn race(
 
 #[test]
 fn s7_one_of_ten_simultaneous_answers_wins_while_the_leader_dies() {
-    let (mut farm, bot) = (SessionFarm::start(Plan::default().nodes(3), 1), Telegram::start());
+    let (mut farm, bot) = (SessionFarm::real_when_long(Plan::default().nodes(3), 1), Telegram::start());
     farm.cli_with_input(&bot.add_arguments(), Telegram::TOKEN).ok();
     let name = farm.asking_claude();
     for (word, uses_terminal) in [("quince", false), ("medlar", true)] {

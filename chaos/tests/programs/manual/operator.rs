@@ -89,7 +89,7 @@ fn backup_and_restore() {
 #[test]
 fn a_lost_host() {
     let (farm, mut page) =
-        (&mut SessionFarm::start(Plan::default(), 1), Reader::open("docs/tasks/lost-host.md"));
+        (&mut SessionFarm::real_when_long(Plan::default(), 1), Reader::open("docs/tasks/lost-host.md"));
     farm.repository();
     let session = farm.chat(&[]);
     farm.turn(&session, "run: echo kept >work");

@@ -13,7 +13,7 @@ use super::reader::Reader;
 
 /// Starts a farm whose simulated laptop has a repository for the project `web`, with uncommitted work.
 pub(super) fn laptop(hosts: usize) -> SessionFarm {
-    let farm = SessionFarm::start(Plan::default(), hosts);
+    let farm = SessionFarm::with_real_agents(Plan::default(), hosts);
     farm.laptop("echo 'project: {name: web}' >.stratavore.yaml");
     farm.repository();
     farm.laptop("echo uncommitted >draft");
@@ -114,7 +114,7 @@ fn answering_from_the_phone() {
     let address = format!("127.0.0.1:{}", Ports::free().grpc);
     let plan =
         Plan::default().configured(&format!("web: {{listen: '{address}', url: 'http://{address}'}}\n"));
-    let (farm, mut page) = (&mut SessionFarm::start(plan, 1), Reader::open("docs/tasks/phone.md"));
+    let (farm, mut page) = (&mut SessionFarm::with_real_agents(plan, 1), Reader::open("docs/tasks/phone.md"));
     let bot = Telegram::start();
     page.means("--chat 123456789", &format!("--chat 42 --url {}", bot.url));
     page.typing(farm, "notify add telegram", Telegram::TOKEN);

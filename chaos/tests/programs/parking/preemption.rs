@@ -1,4 +1,4 @@
-//! Tests of preemption to free capacity for waiting runners, with the real Claude Code.
+//! Tests of preemption to free capacity for waiting runners.
 
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Plan, text};

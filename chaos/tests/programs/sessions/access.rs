@@ -71,7 +71,7 @@ fn exec_cp_and_forward_work_through_any_node() {
 
 #[test]
 fn the_first_session_works_in_the_directory_and_the_next_in_a_worktree_unless_it_asks() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     farm.laptop(&format!("cp -a . {}", farm.disk(0).join("work").display()));
     farm.cli(&["new", "web", "--agent", "claude"]).ok();

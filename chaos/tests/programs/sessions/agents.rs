@@ -5,7 +5,7 @@ use stratavore_chaos::farm::Plan;
 use stratavore_chaos::sessions::{CLAUDE, KEY, SessionFarm, TIMEOUT};
 
 fn assert_resumes_on_another_host(flags: &[&str], command: &[&str]) {
-    let farm = SessionFarm::start(Plan::default(), 2);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 2);
     farm.repository();
     farm.running("web", &[&["--from", ".", "--host", "host-0"], flags].concat(), command);
     farm.await_session("web-1", "idle", |session| session["state"] == "idle");
@@ -32,7 +32,7 @@ fn opencode_resumes_elsewhere() {
 
 #[test]
 fn what_claude_waits_for_is_shown_and_a_typed_line_answers() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     farm.running("web", &["--from", ".", "--chat"], &["claude"]);
     farm.say("web-1", "run: touch asked-for");
@@ -57,7 +57,7 @@ fn what_claude_waits_for_is_shown_and_a_typed_line_answers() {
 
 #[test]
 fn sub_agents_compaction_a_cleared_conversation_and_a_torn_line_survive_a_move() {
-    let farm = SessionFarm::start(Plan::default(), 2);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 2);
     farm.repository();
     let name = farm.chat(&["--host", "host-0"]);
     let stored = || farm.cli(&["sessions", "export", &name, "-o", "json"]).ok().stdout;
@@ -91,7 +91,7 @@ fn sub_agents_compaction_a_cleared_conversation_and_a_torn_line_survive_a_move()
 
 #[test]
 fn a_secret_reaches_the_program_and_nothing_that_is_stored_or_shown() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     farm.secret("GIT_TOKEN", "made-up-git-token\n");
     let name = farm.chat(&[]);
@@ -121,7 +121,7 @@ fn a_secret_reaches_the_program_and_nothing_that_is_stored_or_shown() {
 
 #[test]
 fn claudes_screen_in_an_attach_is_cell_by_cell_that_of_claude_run_directly() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     // Nothing on the screen may depend on time or chance.
     let state = serde_json::json!({"hasCompletedOnboarding": true, "customApiKeyResponses": {"approved": [KEY[KEY.len() - 20..]]},
         "projects": {farm.work().to_string_lossy(): {"hasTrustDialogAccepted": true}}});

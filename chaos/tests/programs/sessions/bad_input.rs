@@ -10,7 +10,7 @@ use super::IDLE;
 
 #[test]
 fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
-    let farm = SessionFarm::start(Plan::default(), 2);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 2);
     farm.repository();
     farm.laptop("mv ../disk-0/bin ../disk-0/away; mv ../disk-1/bin ../disk-1/away");
     eventually_true("the hosts to notice", TIMEOUT, || {
@@ -44,7 +44,7 @@ fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
 
 #[test]
 fn a_long_message_reaches_a_chat_whole_and_one_above_the_limit_is_refused() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     let name = farm.asking_claude();
     let long: String = (0..6000).map(|number| format!("wörd{number:04} ")).collect::<String>() + "end";
     // Once as typed, with a correction, and once as programs send it.
@@ -61,7 +61,8 @@ fn a_long_message_reaches_a_chat_whole_and_one_above_the_limit_is_refused() {
 
 #[test]
 fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
-    let mut farm = SessionFarm::start(Plan::default().configured("sessions: {bytes_max: 2000000}\n"), 0);
+    let mut farm =
+        SessionFarm::real_when_long(Plan::default().configured("sessions: {bytes_max: 2000000}\n"), 0);
     farm.environment.push(("STRATAVORE_AGENT__RETAIN_DAYS".into(), "0".into()));
     farm.add_host();
     farm.repository();

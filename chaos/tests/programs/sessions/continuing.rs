@@ -8,7 +8,7 @@ use stratavore_chaos::survival::either;
 
 #[test]
 fn s1_one_of_two_simultaneous_resumes_is_refused_and_moves_keep_each_line_once() {
-    let farm = SessionFarm::start(Plan::default().nodes(3), 2);
+    let farm = SessionFarm::real_when_long(Plan::default().nodes(3), 2);
     farm.repository();
     let name = farm.chat(&[]);
     // The session has no message yet, so the program has no transcript to resume.
@@ -44,7 +44,7 @@ fn s1_one_of_two_simultaneous_resumes_is_refused_and_moves_keep_each_line_once()
 
 #[test]
 fn forks_and_rewinds_go_back_to_a_turn_without_losing_later_work() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     let name = farm.chat(&[]);
     farm.turn(&name, "run: echo apricot >one");
@@ -90,7 +90,7 @@ fn forks_and_rewinds_go_back_to_a_turn_without_losing_later_work() {
 
 #[test]
 fn restart_repeats_a_finished_task_and_resume_continues_it() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
     let await_end = |turns: u32| {
         farm.await_session("web-1", "done", |session| session["closed"] == true && session["turns"] == turns)

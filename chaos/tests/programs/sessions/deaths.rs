@@ -34,7 +34,7 @@ fn plan() -> Plan {
 
 #[test]
 fn a_session_whose_host_dies_within_a_turn_resumes_elsewhere_with_its_conversation_and_files() {
-    let mut farm = SessionFarm::start(plan().nodes(either(1, 3)), 0);
+    let mut farm = SessionFarm::with_real_agents(plan().nodes(either(1, 3)), 0);
     farm.environment.extend(either(Some(("STRATAVORE_AGENT__CHECKPOINT_SECONDS".into(), "2".into())), None));
     (0..2).for_each(|_| farm.add_host());
     farm.repository();
@@ -83,7 +83,7 @@ fn a_session_whose_host_dies_within_a_turn_resumes_elsewhere_with_its_conversati
 
 #[test]
 fn sessions_in_worktrees_keep_their_own_files_through_the_death_of_two_hosts() {
-    let (mut farm, count) = (SessionFarm::start(plan(), 3), either(3, 10));
+    let (mut farm, count) = (SessionFarm::real_when_long(plan(), 3), either(3, 10));
     farm.repository();
     // The project's directory is on one host only.
     farm.laptop(&format!("cp -a . {}", farm.disk(0).join("work").display()));
@@ -128,8 +128,10 @@ fn s2_late_work_of_a_cut_off_host_is_kept_separately_and_stops_at_its_deadline()
     if !Network::is_possible() {
         return eprintln!("not tested: cutting networks needs root");
     }
-    let farm =
-        SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {hold: 40s}\n").networked(), 2);
+    let farm = SessionFarm::real_when_long(
+        Plan::default().lease(LEASE).configured("sessions: {hold: 40s}\n").networked(),
+        2,
+    );
     let stubs = ["host-0", "host-1"]
         .map(|host| farm.network.as_ref().unwrap().within(host, || Stub::start().unwrap()));
     farm.repository();
@@ -178,7 +180,7 @@ fn s2_late_work_of_a_cut_off_host_is_kept_separately_and_stops_at_its_deadline()
 
 #[test]
 fn a_task_whose_machine_shuts_down_is_finished_elsewhere_with_its_last_files() {
-    let farm = SessionFarm::start(Plan::default(), 2);
+    let farm = SessionFarm::real_when_long(Plan::default(), 2);
     farm.repository();
     let task = [&CLAUDE[..], &["-p", "run: echo half-$((6*7)) | tee half ;; wait: 900"]].concat();
     let runner = farm.launch("web", &["--from", "."], &task);
@@ -203,7 +205,7 @@ fn a_task_whose_machine_shuts_down_is_finished_elsewhere_with_its_last_files() {
 
 #[test]
 fn a_session_stopped_by_lost_contact_resumes_on_a_host_with_a_supported_program() {
-    let mut farm = SessionFarm::start(plan(), 2);
+    let mut farm = SessionFarm::real_when_long(plan(), 2);
     farm.repository();
     let name = farm.chat(&[]);
     farm.say(&name, "run: echo half-$((6*7)) | tee half ;; wait: 900");
@@ -216,7 +218,7 @@ fn a_session_stopped_by_lost_contact_resumes_on_a_host_with_a_supported_program(
         farm.cli(&["hosts", "-o", "json"]).items("HostList").iter().all(|host| host["lease"] == "bounded")
     });
     farm.kill_node();
-    farm.laptop(&format!("cd ../disk-{first}; rm bin; mkdir bin; printf '#!/bin/sh\\necho \"1.0.0 (Claude Code)\"' >bin/claude; chmod +x bin/claude"));
+    farm.laptop(&format!("cd ../disk-{first}; rm bin/claude; printf '#!/bin/sh\\necho \"1.0.0 (Claude Code)\"' >bin/claude; chmod +x bin/claude"));
     eventually_true("the hold to end", TIMEOUT, || {
         farm.agents[first].process.as_ref().unwrap().log().contains("lease_expired")
     });

@@ -45,7 +45,7 @@ fn a_directory_without_git_is_pulled_into_a_sibling_directory() {
 
 #[test]
 fn a_conversation_of_the_laptop_resumes_at_the_farm_with_the_persons_settings_and_comes_back() {
-    let farm = SessionFarm::start(Plan::default(), 2);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 2);
     farm.repository();
     let local = |words: &[&str]| {
         run(farm.command(&stratavore_stub::programs().join("claude")).envs(farm.login()).args(words)).ok()

@@ -22,7 +22,7 @@ fn all_nodes_have_caught_up(farm: &SessionFarm) -> bool {
 
 #[test]
 fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
-    let (mut farm, count) = (SessionFarm::start(Plan::default().nodes(3), 2), either(2, 20));
+    let (mut farm, count) = (SessionFarm::real_when_long(Plan::default().nodes(3), 2), either(2, 20));
     farm.repository();
     farm.cli(
         &[&["launch", "web", "--from", ".", "--chat", "--count", &count.to_string(), "--"], &CLAUDE[..]]
@@ -123,7 +123,7 @@ fn assert_resumes_on_a_new_host(farm: &mut SessionFarm, id: &str) {
 
 #[test]
 fn s6_a_restored_cluster_gets_its_conversations_from_the_hosts() {
-    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let mut farm = SessionFarm::real_when_long(Plan::default(), 2);
     let id = newer_than_the_backup(&farm);
     farm.destroy(0);
     restore(&mut farm);
@@ -138,7 +138,7 @@ fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_
     let (archive, postgres) = (LocalFarm::empty(), Postgres::start());
     let sections = serve_s3(&archive) + &postgres.configuration();
     let plan = Plan::default().configured(&sections);
-    let mut farm = SessionFarm::start(plan, 2);
+    let mut farm = SessionFarm::real_when_long(plan, 2);
     let id = newer_than_the_backup(&farm);
     let rows = format!(
         "SELECT count(*) FROM sessions WHERE tokens_used > 0 AND ended_at IS NOT NULL AND transcript LIKE '%{id}/%'"
