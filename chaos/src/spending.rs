@@ -28,6 +28,11 @@ impl SessionFarm {
             .filter(|home| home.exists())
     }
 
+    /// Makes the scripted agent's requests large and of nearly one size, as those of Claude Code are. Small budgets rely on that.
+    pub fn pad_requests(&self) {
+        self.secret("SCRIPTED_PADDING", "60000");
+    }
+
     /// Puts an executable file into every home directory that does not have it yet.
     pub fn put(&self, name: &str, content: &str) {
         for file in self.homes().map(|home| home.join(name)).filter(|file| !file.exists()) {

@@ -12,8 +12,7 @@ use stratavore_chaos::sessions::SessionFarm;
 /// Starts a cluster with the project `web`.
 fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     let farm = with_project(SessionFarm::real_when_long(plan, hosts));
-    // Budgets are measured in requests, which must then be of nearly one size, as those of the real Claude Code are.
-    farm.secret("SCRIPTED_PADDING", "60000");
+    farm.pad_requests();
     farm
 }
 

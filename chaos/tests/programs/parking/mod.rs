@@ -10,6 +10,7 @@ use stratavore_chaos::sessions::SessionFarm;
 /// Starts a cluster with the project `web`.
 fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     let farm = SessionFarm::real_when_long(plan, hosts);
+    farm.pad_requests();
     farm.repository();
     farm.project("web");
     // Plain commands need the project's directory to exist on the host.
