@@ -11,7 +11,7 @@ build=(g++:g++ make:make ccache:ccache tzdata:tzdata)
 agents=(git:git npm:npm unshare:util-linux)
 # tmux, vim and top are what the attach tests run; runuser drops privileges; systemd-analyze checks the units,
 # systemd-nspawn boots a host.
-test=(curl:curl git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim-tiny top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
+test=(curl:curl git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
 # A login in that host.
 test+=(dbus-daemon:dbus pam_systemd:libpam-systemd)
 # The servers of history: their programs only, run in private directories. Debian also starts a server of each; nobody here
@@ -36,7 +36,6 @@ has() {
     tzdata) [ -e /usr/share/zoneinfo/Europe/Berlin ] ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
     pyyaml) python3 -c 'import yaml' 2>/dev/null ;;
-    vim) command -v vim >/dev/null || command -v vim.tiny >/dev/null ;;
     *) command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] ;;
   esac
 }
