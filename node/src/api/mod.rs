@@ -43,7 +43,7 @@ mod watch;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use stratavore_model::command::VERSION_6;
+use stratavore_model::command::{FIRST_RELEASE, VERSION_6};
 use stratavore_model::{Code, Command, Entry, Millis, NodeId, Rejected, Reply, State};
 use stratavore_proto::v1;
 use stratavore_raft::{Handle, ReadError};
@@ -154,10 +154,8 @@ impl Api {
         let request_id = Some(id::parse_request_id(request_id)?);
         let entry =
             Entry { actor: caller.actor().clone(), request_id, at: id::now(), term: None, command: command? };
-        // For cluster versions, see the doc comment of `check_finalized`.
-        if entry.command.min_cluster_version() >= VERSION_6 {
-            self.check_finalized("this request").await?;
-        }
+        // Apply would refuse it too, but a node of an older release stops at a command that it cannot read.
+        self.check_cluster_version(entry.command.min_cluster_version(), "this request").await?;
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
         self.raft.read(|state| respond(state, &reply)).ok_or_else(|| {
             ApiError::Internal(format!(
@@ -172,26 +170,23 @@ impl Api {
         self.quarantine.check_can_serve().map_err(|reason| ReadError::Unavailable(reason).into())
     }
 
-    /// Refuses a feature that needs cluster version 6, unless the cluster has that version. The *cluster version* determines
-    /// which features are enabled. An operator raises it after updating every node, which is called *finalizing* the upgrade.
-    /// Until then some nodes might run an older release, which cannot read the new commands and would ignore new fields of
-    /// existing commands (rule P22). `feature` names the feature in the error.
-    ///
-    /// # Errors
-    /// Returns `not_finalized` until the upgrade is finalized.
+    /// [`Self::check_cluster_version`] for a feature of cluster version 6.
     async fn check_finalized(&self, feature: &str) -> Result<(), ApiError> {
-        let is_finalized = || self.raft.read(|state| state.is_version_at_least(VERSION_6));
+        self.check_cluster_version(VERSION_6, feature).await
+    }
+
+    /// Refuses `feature` with `not_finalized` unless the cluster has `version`. Until then some nodes might run an older release,
+    /// which cannot read the new commands and would ignore new fields of existing commands (rule P22).
+    async fn check_cluster_version(&self, version: u32, feature: &str) -> Result<(), ApiError> {
+        let is_finalized =
+            || version <= FIRST_RELEASE || self.raft.read(|state| state.is_version_at_least(version));
         // The local state might be out of date, so let it catch up and check again before refusing.
         if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {
             return Ok(());
         }
+        let message = format!("{feature} needs cluster version {version}");
         let next_step = "update every node, then run `stratavore cluster finalize`";
-        Err(Rejected::new(
-            Code::NotFinalized,
-            format!("{feature} needs cluster version {VERSION_6}"),
-            next_step,
-        )
-        .into())
+        Err(Rejected::new(Code::NotFinalized, message, next_step).into())
     }
 
     /// Waits until the local state includes everything that is committed, unless `options` allows a stale result. Retries during
