@@ -2,7 +2,7 @@
 //! so that one part can be left out without changing the rest.
 
 use stratavore_model::LeaseSettings;
-use stratavore_model::command::{FIRST_RELEASE, NEWEST_CLUSTER_VERSION};
+use stratavore_model::command::{FIRST_RELEASE, NEWEST_CLUSTER_VERSION, VERSION_6};
 
 use super::acts::{Act, ActKind};
 use super::clock::{Ns, SECOND};
@@ -65,7 +65,11 @@ impl Plan {
         let nodes = (0..nodes).map(|_| clock_error(&mut random)).collect();
         let hosts = (0..random.between(1, 5)).map(|_| host(&mut random)).collect();
         let lease = lease(&mut random);
-        let version = if random.chance(200) { FIRST_RELEASE } else { NEWEST_CLUSTER_VERSION };
+        let version = match (random.chance(200), random.chance(200)) {
+            (true, _) => FIRST_RELEASE,
+            (false, true) => VERSION_6,
+            (false, false) => NEWEST_CLUSTER_VERSION,
+        };
         let faults = faults(seed, heals_at, only);
         let acts = acts(seed, heals_at);
         Self { seed, heals_at, nodes, hosts, lease, version, faults, acts, mutant: None }
