@@ -99,8 +99,7 @@ impl Run {
         }
     }
 
-    /// Runs a step about nodes. These do not affect the reference model, so the expected results are stated
-    /// here.
+    /// Runs a step about nodes. The reference model knows no nodes, so the expected results are stated here.
     pub(crate) fn members(&mut self, step: &Step) {
         let present: Vec<_> = self.lab.state.nodes().filter(|node| !node.removed).cloned().collect();
         let version = self.lab.state.cluster().unwrap().version;
@@ -132,6 +131,9 @@ impl Run {
                     _ => Err(Code::VersionNotSupported),
                 };
                 assert_eq!(theirs, expected);
+                if expected.is_ok() {
+                    self.reference.finalize(wanted);
+                }
             }
             _ => {}
         }

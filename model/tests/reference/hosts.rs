@@ -1,7 +1,7 @@
 //! The part of the naive reference model for hosts that connect or become unresponsive. A host that connects
 //! lists its runners, and says up to which log index (`upto`) it has seen start orders.
 
-use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState};
+use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState, VERSION_6};
 
 use super::{Reference, Reported, ended, placed};
 
@@ -85,6 +85,18 @@ impl Reference {
         }
         self.forget_reboot(host);
         Ok(())
+    }
+
+    /// Raises the cluster version. From version 6 on, a runner that awaits the proof of a reboot names the boot it ran under.
+    pub(crate) fn finalize(&mut self, version: u32) {
+        if !self.since_v6 && version >= VERSION_6 {
+            for host in 0..self.hosts.len() {
+                for at in self.waiting_on(host) {
+                    self.runners[at].boot = self.hosts[host].rebooted.map(|(old, _)| (old, 0));
+                }
+            }
+        }
+        self.since_v6 = version >= VERSION_6;
     }
 
     fn reconcile_v5(&mut self, host: usize, at: usize, upto: u64, list: &[Reported], rebooted: bool) {

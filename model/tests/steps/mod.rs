@@ -1,7 +1,8 @@
 //! Generates the random steps of `sequences.rs`, weighted so that most of them have something to work on.
 
 use proptest::prelude::*;
-use stratavore_model::{NEWEST_CLUSTER_VERSION, RestartPolicy, RunnerState, VERSION_6};
+use stratavore_model::command::FIRST_RELEASE;
+use stratavore_model::{NEWEST_CLUSTER_VERSION, RestartPolicy, RunnerState};
 
 /// One step. Fields such as `host` and `runner` are random numbers that select among the existing ones.
 #[derive(Debug, Clone)]
@@ -126,9 +127,18 @@ pub(crate) enum Step {
     },
 }
 
-/// The first release's version, whose behaviour remains for clusters that are not finalized, and the newest.
+/// The version at which a cluster is founded. The behaviour of released versions remains for clusters that are not finalized.
 pub(crate) fn versions() -> impl Strategy<Value = u32> {
-    prop_oneof![1 => Just(VERSION_6 - 1), 2 => Just(NEWEST_CLUSTER_VERSION)]
+    prop_oneof![FIRST_RELEASE..NEWEST_CLUSTER_VERSION, Just(NEWEST_CLUSTER_VERSION)]
+}
+
+/// The version that a joining node supports, or that a person asks for: mostly a real one, sometimes one too old or too new.
+fn asked_versions() -> impl Strategy<Value = u32> {
+    prop_oneof![
+        6 => FIRST_RELEASE..=NEWEST_CLUSTER_VERSION,
+        1 => Just(FIRST_RELEASE - 1),
+        1 => Just(NEWEST_CLUSTER_VERSION + 1),
+    ]
 }
 
 fn reported() -> impl Strategy<Value = RunnerState> {
@@ -204,9 +214,9 @@ fn fence_step() -> impl Strategy<Value = Step> {
         1 => any::<u8>().prop_map(|host| Step::DeclareHostDead { host }),
         1 => any::<u8>().prop_map(|host| Step::Drain { host }),
         1 => (0..3u8).prop_map(|minutes| Step::Maintain { minutes }),
-        1 => (1..4u32).prop_map(|max_version| Step::JoinNode { max_version }),
+        1 => asked_versions().prop_map(|max_version| Step::JoinNode { max_version }),
         1 => any::<u8>().prop_map(|node| Step::RemoveNode { node }),
-        1 => (1..5u32).prop_map(|version| Step::Finalize { version }),
+        1 => asked_versions().prop_map(|version| Step::Finalize { version }),
         1 => any::<u8>().prop_map(|host| Step::StopWaitingForHost { host }),
     ]
 }
