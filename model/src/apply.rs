@@ -8,6 +8,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::audit;
+use crate::canonical::Format;
 use crate::changes::Changes;
 use crate::command::{BATCH_MAX, Command, NEWEST_CLUSTER_VERSION, Success, VERSION_6};
 use crate::dedup::{self, DedupRecord, StoredReply, uuid_creation_time};
@@ -140,10 +141,14 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Accepted, Rejected>
     check_version(tx, &entry.command)?;
     // A retry is recognised by its request id and by the hash of the command's content. Only the commands that users send with a
     // request id provide that hash. Other entries get no dedup row.
-    let dedup_identity = entry.request_id.zip(entry.command.payload_hash());
+    let dedup_identity =
+        entry.request_id.and_then(|id| Some((id, entry.command.request_hash(tx.state().hash_format())?)));
     if let Some((request_id, payload)) = dedup_identity {
         if let Some(row) = tx.state().dedup_row(&entry.actor, request_id) {
-            return replay(tx, row, &payload).map(Accepted::Replayed);
+            // The first attempt might have been applied before `cluster finalize` changed the format.
+            let is_retry =
+                row.payload == payload || Some(row.payload) == entry.command.request_hash(Format::Untagged);
+            return if is_retry { Ok(Accepted::Replayed(replay(tx, row))) } else { Err(id_conflict(row)) };
         }
         check_request_id(tx, request_id)?;
     }
@@ -264,14 +269,14 @@ fn format_duration(ms: u64) -> String {
     unit.map_or_else(|| format!("{} seconds", ms / 1000), |(length, name)| format!("{} {name}", ms / length))
 }
 
-/// Rebuilds the reply that a dedup row remembers. `payload_hash` is the hash of the retried command, and must match that of the
-/// original.
-fn replay(tx: &Tx<'_>, row: &DedupRecord, payload_hash: &[u8; 32]) -> Result<Reply, Rejected> {
-    if row.payload != *payload_hash {
-        let message = format!("request id {} was used for another request", row.request_id);
-        let advice = "make a new request id for every new request";
-        return Err(Rejected::new(Code::RequestIdConflict, message, advice).with_field("request_id"));
-    }
+fn id_conflict(row: &DedupRecord) -> Rejected {
+    let message = format!("request id {} was used for another request", row.request_id);
+    let advice = "make a new request id for every new request";
+    Rejected::new(Code::RequestIdConflict, message, advice).with_field("request_id")
+}
+
+/// Rebuilds the reply that a dedup row remembers.
+fn replay(tx: &Tx<'_>, row: &DedupRecord) -> Reply {
     // If a request launched or stopped many runners, its dedup row stores only their count. Their ids are then found through the
     // runners' rows, which carry the request id.
     let runner_ids = |runners: &[crate::RunnerId], count: u32| {
@@ -280,7 +285,7 @@ fn replay(tx: &Tx<'_>, row: &DedupRecord, payload_hash: &[u8; 32]) -> Result<Rep
         }
         tx.state().runners_by_request(row.request_id).map(|runner| runner.id).collect()
     };
-    Ok(match &row.reply {
+    match &row.reply {
         StoredReply::Done => Reply::Done,
         StoredReply::Project(name) => Reply::Project(name.clone()),
         StoredReply::Launched { runners, count, queued } => {
@@ -290,7 +295,7 @@ fn replay(tx: &Tx<'_>, row: &DedupRecord, payload_hash: &[u8; 32]) -> Result<Rep
         StoredReply::Restarted(id) => Reply::Restarted(*id),
         StoredReply::Host(id) => Reply::Host(*id),
         StoredReply::Token(id) => Reply::Token(*id),
-    })
+    }
 }
 
 #[cfg(test)]

@@ -3,25 +3,58 @@
 //! to measure the size of the stored events (rule P26).
 //!
 //! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length. An `Option` begins with one
-//! tag byte. An enum begins with the number of its variant. Field names are not encoded, so the order of fields matters.
+//! tag byte. An enum begins with the number of its variant. The fields of a struct follow in order, as [`Format`] says.
+//!
+//! A field that a later release adds is skipped while it has its default value (see `is_zero`), so that older values keep their
+//! bytes. Any other change to a hashed type, including the order or the serde name of a field, needs a new cluster version (rule
+//! P22).
 
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
-/// The format's version, which is the first byte of every encoding. A change to the encoding, or to the fields of an encoded
-/// type, requires a new version (rule P22). The exception is a new field that is skipped while it has its default value (see
-/// `is_zero`).
-pub const VERSION: u8 = 1;
+use crate::command::VERSION_7;
 
-/// Encodes a value as canonical bytes.
+/// How the fields of a struct are written. Its number is the first byte of every encoding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[repr(u8)]
+pub enum Format {
+    /// Only the values. If a type has two fields that can be skipped, different values can have the same bytes.
+    #[default]
+    Untagged = 1,
+    /// Each field that is present follows its name, and a zero ends the struct.
+    Tagged = 2,
+}
+
+impl Format {
+    /// The format in which a cluster of this version hashes its rows and requests.
+    #[must_use]
+    pub const fn of_cluster_version(version: u32) -> Self {
+        if version >= VERSION_7 { Self::Tagged } else { Self::Untagged }
+    }
+
+    /// Encodes a value as canonical bytes.
+    #[must_use]
+    pub fn to_bytes(self, value: &impl Serialize) -> Vec<u8> {
+        let mut out = Vec::with_capacity(1024);
+        out.push(self as u8);
+        // This serializer fails only for unsupported types, never for particular values. Callers pass only supported types.
+        let encoded = value.serialize(&mut Encoder { out: &mut out, format: self });
+        debug_assert!(encoded.is_ok(), "{encoded:?}");
+        out
+    }
+
+    /// SHA-256 over the canonical bytes.
+    #[must_use]
+    pub fn hash(self, value: &impl Serialize) -> [u8; 32] {
+        sha256([&self.to_bytes(value)])
+    }
+}
+
+/// The bytes of a value that must be the same in every cluster version, such as an event of the audit chain. They are
+/// [`Format::Untagged`], so only the value's very last field may be one that can be skipped.
 #[must_use]
 pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(512);
-    out.push(VERSION);
-    // This serializer fails only for unsupported types, never for particular values. Callers pass only supported types.
-    let encoded = value.serialize(&mut Encoder { out: &mut out });
-    debug_assert!(encoded.is_ok(), "{encoded:?}");
-    out
+    Format::Untagged.to_bytes(value)
 }
 
 /// Whether `value` is its type's default, such as zero. Fields that were added in a later release use this with
@@ -30,10 +63,10 @@ pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// SHA-256 over the canonical bytes.
+/// SHA-256 over [`to_bytes`], for ids and keys that are derived from other values.
 #[must_use]
 pub fn hash(value: &impl Serialize) -> [u8; 32] {
-    sha256([&to_bytes(value)])
+    Format::Untagged.hash(value)
 }
 
 /// SHA-256 over the concatenated parts.
@@ -48,6 +81,7 @@ pub(crate) fn sha256<const N: usize>(parts: [&[u8]; N]) -> [u8; 32] {
 #[derive(Debug)]
 struct Encoder<'a> {
     out: &'a mut Vec<u8>,
+    format: Format,
 }
 
 /// The error for a type that this format does not support.
@@ -64,6 +98,15 @@ impl ser::Error for NotCanonical {
 impl Encoder<'_> {
     fn write_length(&mut self, length: usize) {
         self.out.extend_from_slice(&(length as u64).to_le_bytes());
+    }
+
+    fn write_tag(&mut self, name: &str) -> Result<(), NotCanonical> {
+        if self.format == Format::Tagged {
+            self.out
+                .push(u8::try_from(name.len()).map_err(|_| NotCanonical(format!("the long name {name}")))?);
+            self.out.extend_from_slice(name.as_bytes());
+        }
+        Ok(())
     }
 
     fn write_known_length(&mut self, length: Option<usize>) -> Result<(), NotCanonical> {
@@ -245,19 +288,21 @@ impl_for_elements! {
     SerializeTupleVariant::serialize_field,
 }
 
-/// Implements the serde traits for values with named fields. The names are left out.
+/// Implements the serde traits for values with named fields. Every field is tagged, because serde does not say which of those
+/// that are present could have been skipped.
 macro_rules! impl_for_named_fields {
     ($($trait:ident,)*) => {
         $(impl ser::$trait for &mut Encoder<'_> {
             type Ok = ();
             type Error = NotCanonical;
 
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, _: &'static str, value: &T) -> Result<(), NotCanonical> {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), NotCanonical> {
+                self.write_tag(name)?;
                 value.serialize(&mut **self)
             }
 
             fn end(self) -> Result<(), NotCanonical> {
-                Ok(())
+                self.write_tag("")
             }
         })*
     };
@@ -310,5 +355,27 @@ mod tests {
         assert_ne!(to_bytes(&vec!["a"]), to_bytes(&vec!["a", ""]));
         let map = BTreeMap::from([("k", "v")]);
         assert_ne!(to_bytes(&map), to_bytes(&BTreeMap::from([("kv", "")])));
+    }
+
+    #[derive(serde::Serialize)]
+    struct Older {
+        a: u8,
+    }
+
+    #[derive(serde::Serialize)]
+    struct Newer {
+        #[serde(skip_serializing_if = "is_zero")]
+        before: u8,
+        a: u8,
+        #[serde(skip_serializing_if = "is_zero")]
+        z: u8,
+    }
+
+    #[test]
+    fn p22_a_new_field_changes_the_bytes_only_where_it_is_set() {
+        for format in [Format::Untagged, Format::Tagged] {
+            assert_eq!(format.to_bytes(&Newer { before: 0, a: 7, z: 0 }), format.to_bytes(&Older { a: 7 }));
+        }
+        assert_eq!(Format::Tagged.to_bytes(&Newer { before: 0, a: 7, z: 9 }), [2, 1, b'a', 7, 1, b'z', 9, 0]);
     }
 }

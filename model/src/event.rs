@@ -235,7 +235,8 @@ pub struct RecordedEvent {
     /// The cause, or other details. It can be empty.
     pub reason: String,
     /// The audit details of a person's request. Only the first event that the request causes has them. `None` is not serialized,
-    /// so that events from before this field existed keep their size and hash.
+    /// so that events from before this field existed keep their size and hash. No other field may be
+    /// skipped like this: see [`crate::canonical::to_bytes`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditRecord>>,
     /// The event's hash in the audit chain. It is set once the command that emits the event has been applied.

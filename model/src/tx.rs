@@ -379,6 +379,7 @@ impl<'a> Tx<'a> {
             self.state.record_digest_change(&key, before, after.as_ref());
             changes.record_row(key, after);
         }
+        self.state.update_digest_format();
         let events = std::mem::take(&mut self.events);
         changes.record_events(&events);
         if let Some(before) = self.trim_events_before {

@@ -3,6 +3,7 @@
 //! cluster version, with a new history beside the old one.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod hashes;
 mod lab;
 mod story;
 
@@ -27,6 +28,13 @@ fn the_history_of_version_6_has_every_kind_of_runner_end_and_every_command() {
     assert_eq!(names.len(), 81, "every command except InitCluster: {names:?}");
 }
 
+#[test]
+fn the_newest_history_has_every_command() {
+    let lab = story::version_7();
+    let is_missing = |name: &&&str| lab.log.iter().all(|entry| entry.command.name() != **name);
+    assert_eq!(Vec::from_iter(Command::NAMES.iter().filter(is_missing)), [] as [&&str; 0]);
+}
+
 fn hex(digest: [u8; 32]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -42,4 +50,10 @@ fn p22_the_history_of_version_5_gives_its_digest() {
 fn p22_the_history_of_version_6_gives_its_digest() {
     let stored = include_str!("../../raft/src/record/logs/version-6.digest");
     assert_eq!(hex(story::version_6().state.digest()), stored.trim());
+}
+
+#[test]
+fn p22_the_history_of_version_7_gives_its_digest() {
+    let stored = include_str!("../../raft/src/record/logs/version-7.digest");
+    assert_eq!(hex(story::version_7().state.digest()), stored.trim());
 }

@@ -2,11 +2,12 @@
 //! notified, such as a webhook or an e-mail address.
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::channel::{
     CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
 };
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
 use crate::query::require_project;
@@ -39,8 +40,8 @@ impl CommandHandler for AddChannel {
 
     /// The hash leaves out the secrets. `stratavore cluster export` prints the hash, and a short secret could be guessed from its
     /// hash. `destination.shown` is a description of the destination that contains no secrets.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&(&self.name, &self.destination.shown, &self.preferences, self.replace))
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &(&self.name, &self.destination.shown, &self.preferences, self.replace))
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

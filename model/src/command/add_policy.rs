@@ -4,8 +4,9 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;
@@ -43,8 +44,8 @@ impl CommandHandler for AddPolicy {
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     /// Hashes all fields. The cluster uses the hash to tell a retry from a different request that reuses the request id.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn project(&self) -> Option<&ProjectName> {

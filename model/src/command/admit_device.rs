@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICE_LIFETIME_MS, short_id};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::identity::{KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -33,8 +34,8 @@ impl CommandHandler for AdmitDevice {
     // The cluster refuses this command until all its nodes have been upgraded and the cluster version has been raised to 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -5,7 +5,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::inbox::{
     ALLOW, ALWAYS, Answer, DENY, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
@@ -35,8 +36,8 @@ impl CommandHandler for AnswerQuestion {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     /// Every user can read the audit log, so this leaves out what might be confidential: the answer's text, and a choice whose

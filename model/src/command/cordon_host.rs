@@ -3,7 +3,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::query::resolve_host;
@@ -22,8 +23,8 @@ impl CommandHandler for CordonHost {
     const NAME: &'static str = "cordon_host";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -16,8 +16,9 @@ use crate::bearer::{
     Bearer, BearerKind, DEVICES_MAX, LINK_LIFETIME_MS, TOKEN_LIFETIME_MS_DEFAULT, TOKEN_LIFETIME_MS_MAX,
     short_id,
 };
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::id::{NAME_BYTES_MAX, UserName};
@@ -55,8 +56,8 @@ impl CommandHandler for CreateBearer {
     }
 
     /// The cluster compares this hash to recognise a retry of the request.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

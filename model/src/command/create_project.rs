@@ -6,8 +6,9 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;
@@ -46,8 +47,8 @@ impl CommandHandler for CreateProject {
     /// backlog of events is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn project(&self) -> Option<&ProjectName> {

@@ -2,8 +2,9 @@
 //! is a request to start one or more *runners*, the programs that the cluster runs on its hosts.
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;
@@ -40,8 +41,8 @@ impl CommandHandler for CreateSchedule {
 
     /// The hash by which a retry is recognised as the same request. It leaves out `first_at`, because a retry computes that time
     /// anew.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&(self.launch.without_ids(), &self.cron, &self.time_zone))
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &(self.launch.without_ids(), &self.cron, &self.time_zone))
     }
 
     fn project(&self) -> Option<&ProjectName> {

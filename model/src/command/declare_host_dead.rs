@@ -12,7 +12,8 @@ use serde::Serialize;
 use super::declare_runner_dead::check_not_placed_since;
 use super::fence_host::end_host_epoch;
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::StatePosition;
@@ -39,8 +40,8 @@ impl CommandHandler for DeclareHostDead {
     const NAME: &'static str = "declare_host_dead";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -6,7 +6,8 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session::{SessionRecord, Summary, require_session};
@@ -25,8 +26,8 @@ impl CommandHandler for DeleteSession {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// Lets the cluster check that a retry with the same request id has the same content.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -5,7 +5,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::history::ExportRecord;
 use crate::reply::Reply;
@@ -24,8 +25,8 @@ impl CommandHandler for DropHistory {
     const NAME: &'static str = "drop_history";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

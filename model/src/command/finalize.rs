@@ -8,8 +8,9 @@ use serde::Serialize;
 
 use super::change_ca::mark_ca_exposed;
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
@@ -26,8 +27,8 @@ impl CommandHandler for Finalize {
     const NAME: &'static str = "finalize";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::end::version_5;
 use crate::id::ProjectName;
 use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, EpochEnd, KILLED, ask_to_stop, end_epoch};
@@ -51,8 +52,8 @@ impl CommandHandler for Kill {
     const NAME: &'static str = "kill";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn project(&self) -> Option<&ProjectName> {

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere};
@@ -76,11 +77,10 @@ impl Launch {
 impl CommandHandler for Launch {
     const NAME: &'static str = "launch";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // A launch is refused when too many events still await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&self.without_ids())
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &self.without_ids())
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -400,9 +400,9 @@ mod tests {
             let mut lab = crate::lab::lab_at_cluster_version(version);
             lab.create_project("web", 9).unwrap();
             launch(&mut lab, |launch| {
-                let hash_without_size = launch.payload_hash();
+                let hash_without_size = launch.request_hash(Format::Tagged);
                 (launch.spec.rows, launch.spec.cols) = (24, 80);
-                assert_eq!(launch.payload_hash(), hash_without_size);
+                assert_eq!(launch.request_hash(Format::Tagged), hash_without_size);
             })
             .unwrap();
             let spec = &lab.state.runners().next().unwrap().spec;

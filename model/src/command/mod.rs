@@ -93,7 +93,7 @@ mod use_terminal;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::canonical;
+use crate::canonical::Format;
 use crate::dedup::{STORED_RUNNER_IDS_MAX, StoredReply};
 use crate::entry::Entry;
 use crate::id::{HostId, ProjectName, RunnerId, TokenId};
@@ -118,9 +118,14 @@ pub(crate) trait CommandHandler {
         Self::ALLOWED_SENDERS.includes(actor)
     }
 
-    /// For a command that users send with a request id, the [`hash_payload`] of its content. A retry with the same request id
+    /// For a command that users send with a request id, the [`hash_request`] of its content. A retry with the same request id
     /// must have the same hash (rule P25). The hash leaves out ids that the receiving node generates, since those differ in
     /// each attempt.
+    fn request_hash(&self, _: Format) -> Option<[u8; 32]> {
+        self.payload_hash()
+    }
+
+    /// Instead of [`Self::request_hash`], for a command whose hash is the same in every cluster version.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         None
     }
@@ -244,9 +249,9 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) fn payload_hash(&self) -> Option<[u8; 32]> {
+            pub(crate) fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
                 match self {
-                    $(Self::$name(command) => command.payload_hash(),)*
+                    $(Self::$name(command) => command.request_hash(format),)*
                     Self::Batch(_) => None,
                 }
             }
@@ -394,9 +399,14 @@ pub const VERSION_7: u32 = 7;
 /// The maximum number of commands in a batch. The changes of a batch go into one database write, which must not get too large.
 pub const BATCH_MAX: usize = 1024;
 
-/// The hash of a command's name and payload (rule P25). It is always `Some`, so that `payload_hash` can return it directly.
-pub(crate) fn hash_payload<C: CommandHandler>(payload: &impl Serialize) -> Option<[u8; 32]> {
-    Some(canonical::hash(&(C::NAME, payload)))
+/// The hash of a command's name and content (rule P25). It is always `Some`, so that `request_hash` can return it directly.
+pub(crate) fn hash_request<C: CommandHandler>(format: Format, content: &impl Serialize) -> Option<[u8; 32]> {
+    Some(format.hash(&(C::NAME, content)))
+}
+
+/// [`hash_request`] for `payload_hash`.
+pub(crate) fn hash_payload<C: CommandHandler>(content: &impl Serialize) -> Option<[u8; 32]> {
+    hash_request::<C>(Format::Untagged, content)
 }
 
 /// The result of a successful command: the reply, and the short form of it that is remembered for retries (rule P25).

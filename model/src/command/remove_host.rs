@@ -12,7 +12,8 @@ use serde::Serialize;
 
 use super::init_cluster::register_public_key;
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
@@ -40,8 +41,8 @@ impl CommandHandler for RemoveHost {
     const NAME: &'static str = "remove_host";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

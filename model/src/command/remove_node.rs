@@ -7,8 +7,9 @@ use super::change_ca::mark_ca_exposed;
 use super::remove_host::revoke_keys;
 use super::reserve_node::is_reserved;
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::cluster::NodeRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
@@ -29,8 +30,8 @@ impl CommandHandler for RemoveNode {
     const NAME: &'static str = "remove_node";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -2,7 +2,8 @@
 //! allows or denies a coding agent's requests to use a tool.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -19,8 +20,8 @@ impl CommandHandler for RemovePolicy {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&self.id)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &self.id)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

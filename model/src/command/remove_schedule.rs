@@ -2,7 +2,8 @@
 //! that the cluster runs) at set times.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -22,8 +23,8 @@ impl CommandHandler for RemoveSchedule {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     // The cluster compares this hash to tell a retry from a different request with the same request id (rule P25 in docs/protocol.md).
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&self.id)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &self.id)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

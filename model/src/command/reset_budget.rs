@@ -5,7 +5,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -33,8 +34,8 @@ impl CommandHandler for ResetBudget {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The cluster compares this hash to recognise a retry of the request.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

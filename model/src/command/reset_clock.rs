@@ -16,8 +16,9 @@ use serde::Serialize;
 
 use super::raise_incarnation::revoke_unused_tokens;
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::dedup::DEDUP_KEPT_MS;
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
@@ -45,8 +46,8 @@ impl CommandHandler for ResetClock {
     const NAME: &'static str = "reset_clock";
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -13,7 +13,8 @@ use serde::Serialize;
 use super::RemoveUser;
 use crate::audit::Arguments;
 use crate::bearer::{self, Bearer, BearerKind, short_id};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -33,8 +34,8 @@ impl CommandHandler for RevokeBearer {
     // The command is refused until the cluster version (the feature level that all nodes have agreed on) is at least 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -4,7 +4,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::id::TokenId;
 use crate::reply::{Code, Rejected};
@@ -23,8 +24,8 @@ impl CommandHandler for RevokeToken {
     const ALLOWED_SENDERS: Senders = Senders::Users;
 
     /// The cluster compares this hash to recognise a retry of the request.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

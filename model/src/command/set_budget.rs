@@ -7,7 +7,8 @@
 //! - The *bill* is the record of all spending by day.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::query::require_project;
@@ -44,8 +45,8 @@ impl CommandHandler for SetBudget {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&(&self.scope, self.period, self.unit, self.amount, self.action))
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &(&self.scope, self.period, self.unit, self.amount, self.action))
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
@@ -42,8 +43,8 @@ impl CommandHandler for SetMaintenance {
         !matches!(actor, Actor::Host(_))
     }
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

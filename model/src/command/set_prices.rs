@@ -2,7 +2,8 @@
 //! charges for its input and output tokens.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Prices, Spending};
@@ -22,8 +23,8 @@ impl CommandHandler for SetPrices {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&self.text)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, &self.text)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -9,8 +9,9 @@ use serde::Serialize;
 
 use super::create_project::check_max_runners;
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;
@@ -35,8 +36,8 @@ impl CommandHandler for SetQuota {
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     // The hash is used to check that a retried request has the same content as the original.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn project(&self) -> Option<&ProjectName> {

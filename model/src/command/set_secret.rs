@@ -4,8 +4,9 @@
 //! *runners*, the programs that the cluster runs for that user or project.
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
 use crate::query::require_project;
@@ -35,12 +36,11 @@ impl CommandHandler for SetSecret {
 
     /// The cluster compares this hash to recognise a retry of the request. The secret's value is not hashed, because
     /// `stratavore cluster export` shows the hash, and a short value could be guessed from it.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(&(
-            &self.project,
-            self.has_valid_name().then_some(&self.name),
-            self.value.is_some(),
-        ))
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(
+            format,
+            &(&self.project, self.has_valid_name().then_some(&self.name), self.value.is_some()),
+        )
     }
 
     fn project(&self) -> Option<&ProjectName> {

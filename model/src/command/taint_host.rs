@@ -4,8 +4,9 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::constraints::check_names;
 use crate::event::EventKind;
@@ -31,8 +32,8 @@ impl CommandHandler for TaintHost {
     // The command is refused while the backlog of events that await export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -2,11 +2,12 @@
 //! (rule P24 in docs/protocol.md).
 //!
 //! The digest is the sum of the rows' SHA-256 hashes modulo 2^256. Because it is a sum, the order of the rows does not matter,
-//! and a changed row is handled by subtracting its old hash and adding the new one.
+//! and a changed row is handled by subtracting its old hash and adding the new one. The cluster version selects the
+//! [`Format`] in which rows are hashed.
 
 use std::collections::BTreeMap;
 
-use crate::canonical;
+use crate::canonical::Format;
 use crate::row::{Row, RowKey};
 
 /// A 256-bit number as four 64-bit words, the least significant word first.
@@ -14,16 +15,44 @@ type HashWords = [u64; 4];
 
 /// The sum of the hashes, as a 256-bit number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Digest(HashWords);
+pub(super) struct Digest {
+    sum: HashWords,
+    format: Format,
+}
 
 impl Digest {
-    pub(super) fn add(&mut self, row: &Row) {
-        self.add_words(hash_row(row));
+    /// The digest of a state with these rows, in any order.
+    pub(super) fn of(rows: impl IntoIterator<Item = Row>) -> Self {
+        // Only the cluster's row tells the format, so the rows before it are summed in both.
+        let mut candidates =
+            Vec::from([Format::Untagged, Format::Tagged].map(|format| Self { sum: [0; 4], format }));
+        for row in rows {
+            if let Row::Cluster(cluster) = &row
+                && candidates.len() > 1
+            {
+                candidates.retain(|digest| digest.format == Format::of_cluster_version(cluster.version));
+            }
+            candidates.iter_mut().for_each(|digest| digest.add(&row));
+        }
+        candidates[0]
+    }
+
+    fn hash_row(&self, row: &Row) -> HashWords {
+        let hash = self.format.hash(row);
+        let mut words = [0; 4];
+        for (word, bytes) in words.iter_mut().zip(hash.chunks_exact(8)) {
+            *word = bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
+        }
+        words
+    }
+
+    fn add(&mut self, row: &Row) {
+        self.add_words(self.hash_row(row));
     }
 
     fn add_words(&mut self, words: HashWords) {
         let mut carry = false;
-        for (digest_word, word) in self.0.iter_mut().zip(words) {
+        for (digest_word, word) in self.sum.iter_mut().zip(words) {
             let (sum, overflowed) = digest_word.overflowing_add(word);
             let (sum, carry_overflowed) = sum.overflowing_add(u64::from(carry));
             *digest_word = sum;
@@ -31,13 +60,9 @@ impl Digest {
         }
     }
 
-    pub(super) fn subtract(&mut self, row: &Row) {
-        self.subtract_words(hash_row(row));
-    }
-
     fn subtract_words(&mut self, words: HashWords) {
         let mut borrow = false;
-        for (digest_word, word) in self.0.iter_mut().zip(words) {
+        for (digest_word, word) in self.sum.iter_mut().zip(words) {
             let (difference, underflowed) = digest_word.overflowing_sub(word);
             let (difference, borrow_underflowed) = difference.overflowing_sub(u64::from(borrow));
             *digest_word = difference;
@@ -47,7 +72,7 @@ impl Digest {
 
     pub(super) fn to_bytes(self) -> [u8; 32] {
         let mut value = [0; 32];
-        for (bytes, digest_word) in value.chunks_exact_mut(8).zip(self.0) {
+        for (bytes, digest_word) in value.chunks_exact_mut(8).zip(self.sum) {
             bytes.copy_from_slice(&digest_word.to_le_bytes());
         }
         value
@@ -67,12 +92,12 @@ pub(super) struct LazyDigest {
 }
 
 impl LazyDigest {
-    pub(super) fn add_row(&mut self, row: &Row) {
-        self.digest.add(row);
+    pub(super) fn of(rows: impl IntoIterator<Item = Row>) -> Self {
+        Self { digest: Digest::of(rows), ..Self::default() }
     }
 
-    pub(super) fn subtract_row(&mut self, row: &Row) {
-        self.digest.subtract(row);
+    pub(super) const fn format(&self) -> Format {
+        self.digest.format
     }
 
     /// Records that a row has changed from `before` to `after`. `None` means that the row does not exist.
@@ -82,7 +107,7 @@ impl LazyDigest {
         }
         match before {
             Some(before) => drop(self.pending_changes.insert(key.clone(), before)),
-            None => after.into_iter().for_each(|row| self.add_row(row)),
+            None => after.into_iter().for_each(|row| self.digest.add(row)),
         }
     }
 
@@ -93,9 +118,10 @@ impl LazyDigest {
             if after.as_ref() == Some(&before) {
                 continue;
             }
-            self.digest.subtract_words(self.cached_hashes.remove(&key).unwrap_or_else(|| hash_row(&before)));
+            let old_words = self.cached_hashes.remove(&key).unwrap_or_else(|| self.digest.hash_row(&before));
+            self.digest.subtract_words(old_words);
             if let Some(after) = after {
-                let words = hash_row(&after);
+                let words = self.digest.hash_row(&after);
                 self.digest.add_words(words);
                 self.cached_hashes.insert(key, words);
             }
@@ -106,7 +132,9 @@ impl LazyDigest {
     pub(super) fn value(&self, current_row: impl Fn(&RowKey) -> Option<Row>) -> [u8; 32] {
         let mut digest = self.digest;
         for (key, before) in &self.pending_changes {
-            digest.subtract_words(self.cached_hashes.get(key).copied().unwrap_or_else(|| hash_row(before)));
+            digest.subtract_words(
+                self.cached_hashes.get(key).copied().unwrap_or_else(|| self.digest.hash_row(before)),
+            );
             current_row(key).iter().for_each(|row| digest.add(row));
         }
         digest.to_bytes()
@@ -121,15 +149,6 @@ impl PartialEq for LazyDigest {
 }
 
 impl Eq for LazyDigest {}
-
-fn hash_row(row: &Row) -> HashWords {
-    let hash = canonical::hash(row);
-    let mut words = [0; 4];
-    for (word, bytes) in words.iter_mut().zip(hash.chunks_exact(8)) {
-        *word = bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
-    }
-    words
-}
 
 #[cfg(test)]
 mod tests {
@@ -150,7 +169,7 @@ mod tests {
         }
         assert_eq!(forward, backward);
         for now in 0..100 {
-            forward.subtract(&row(now));
+            forward.subtract_words(forward.hash_row(&row(now)));
         }
         assert_eq!(forward, Digest::default());
     }
@@ -194,9 +213,9 @@ mod tests {
 
     #[test]
     fn a_carry_propagates_to_the_last_word() {
-        let mut digest = Digest([u64::MAX; 4]);
+        let mut digest = Digest { sum: [u64::MAX; 4], ..Digest::default() };
         digest.add(&row(1));
-        digest.subtract(&row(1));
-        assert_eq!(digest, Digest([u64::MAX; 4]));
+        digest.subtract_words(digest.hash_row(&row(1)));
+        assert_eq!(digest.sum, [u64::MAX; 4]);
     }
 }

@@ -104,9 +104,9 @@ impl State {
                 // Runners that were launched by the same request share one copy of their settings, to save memory.
                 state.share_spec_within_launch(runner);
             }
-            state.lazy_digest.add_row(&row);
-            state.put(row).iter().for_each(|old| state.lazy_digest.subtract_row(old));
+            state.put(row);
         }
+        state.lazy_digest = LazyDigest::of(state.rows());
         state
     }
 
@@ -155,11 +155,7 @@ impl State {
     /// The digest of a state with these rows, without holding that state in memory.
     #[must_use]
     pub fn digest_of(rows: impl IntoIterator<Item = Row>) -> [u8; 32] {
-        let mut digest = Digest::default();
-        for row in rows {
-            digest.add(&row);
-        }
-        digest.to_bytes()
+        Digest::of(rows).to_bytes()
     }
 
     /// The cluster's own row, or `None` before the cluster is created.

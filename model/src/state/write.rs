@@ -10,6 +10,8 @@
 use std::sync::Arc;
 
 use super::State;
+use super::digest::LazyDigest;
+use crate::canonical::Format;
 use crate::row::{Row, RowKey};
 
 /// The values for the parameter `adding` of `update_indexes`.
@@ -123,6 +125,18 @@ impl State {
     /// the row does not exist.
     pub(crate) fn record_digest_change(&mut self, key: &RowKey, before: Option<Row>, after: Option<&Row>) {
         self.lazy_digest.record_change(key, before, after);
+    }
+
+    /// The format in which rows and requests are hashed.
+    pub(crate) fn hash_format(&self) -> Format {
+        self.cluster().map(|cluster| Format::of_cluster_version(cluster.version)).unwrap_or_default()
+    }
+
+    /// Hashes every row again if the cluster version has changed the format. That happens once in a cluster's life.
+    pub(crate) fn update_digest_format(&mut self) {
+        if self.lazy_digest.format() != self.hash_format() {
+            self.lazy_digest = LazyDigest::of(self.rows());
+        }
     }
 
     /// Whether the derived indexes equal those rebuilt from the rows.

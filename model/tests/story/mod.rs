@@ -14,6 +14,7 @@ mod rest;
 mod sessions;
 mod spending;
 mod time;
+mod version_7;
 
 use stratavore_model::command::{
     AdoptRunner, CreateProject, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory, EventRetention,
@@ -59,6 +60,15 @@ pub(crate) fn version_6() -> Lab {
     placement::placement(&mut lab);
     channels::life(&mut lab);
     rest::story(&mut lab);
+    lab
+}
+
+/// The history of version 6, continued with an upgrade and everything that version 7 changes or adds.
+pub(crate) fn version_7() -> Lab {
+    let mut lab = version_6();
+    let outstanding = version_7::under_way(&mut lab);
+    upgrade(&mut lab, 7);
+    version_7::story(&mut lab, outstanding);
     lab
 }
 

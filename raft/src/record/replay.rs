@@ -4,8 +4,10 @@
 //!
 //! `logs/` has a log and its digest for each cluster version. These files must never change once that version is released.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use stratavore_model::canonical::Format;
 use stratavore_model::{Changes, LogPosition, State, apply};
 
 use super::{decode_entry, encode_entry};
@@ -19,6 +21,9 @@ mod story;
 
 /// The Raft term in which every stored entry was applied.
 const TERM: u64 = 3;
+
+/// Longer rows take too long to change bit by bit.
+const SAMPLE_BYTES_MAX: usize = 1024;
 
 fn read_log_file(name: &str) -> Vec<u8> {
     std::fs::read(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs").join(name))
@@ -68,10 +73,41 @@ fn p22_the_stored_log_of_version_6_gives_its_digest() {
 }
 
 #[test]
+fn p22_the_stored_log_of_version_7_gives_its_digest() {
+    assert_replay_matches_digest(7);
+}
+
+/// Flips each bit of a stored row of each kind. That changes values, and also moves a value to another field, since the bytes
+/// include the fields' numbers. So a field that the hash leaves out or confuses is found without being named here.
+#[test]
+fn p24_no_two_rows_have_the_same_hash() {
+    let mut samples = BTreeMap::new();
+    for version in [6, 7] {
+        for row in replay(&read_log_file(&format!("version-{version}.log"))).rows() {
+            let bytes = super::encode_row(&row).to_vec();
+            let longest = samples.entry((version, row.table())).or_insert_with(Vec::new);
+            if bytes.len() > longest.len() && bytes.len() <= SAMPLE_BYTES_MAX {
+                *longest = bytes;
+            }
+        }
+    }
+    let mut rows = BTreeMap::new();
+    for bytes in samples.into_values().collect::<BTreeSet<_>>() {
+        for bit in 0..bytes.len() * 8 {
+            let mut changed = bytes.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            let Ok(row) = super::decode_row(&changed) else { continue };
+            assert_eq!(*rows.entry(Format::Tagged.hash(&row)).or_insert_with(|| row.clone()), row);
+        }
+    }
+    assert!(rows.len() > 5_000, "only {} changed rows could be read", rows.len());
+}
+
+#[test]
 #[ignore = "overwrites an unreleased version's log; run `cargo test -p stratavore-raft write_the_log -- --ignored`"]
 fn write_the_log_of_the_unreleased_version() {
     // Change this only to a version that is not released yet.
-    let (version, lab) = (6, story::version_6());
+    let (version, lab) = (7, story::version_7());
     assert_eq!(lab.term, TERM);
     let logs_dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
     let mut file = std::fs::File::create(logs_dir.join(format!("version-{version}.log"))).unwrap();
