@@ -272,7 +272,7 @@ fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
 /// # Errors
 /// Returns `bad_argument` for an unknown enum number.
 pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
-    Ok(RunnerSpec {
+    let spec = RunnerSpec {
         command: message.command,
         env: message.env.into_iter().map(|var| (var.name, var.value)).collect(),
         workdir: message.workdir,
@@ -300,14 +300,18 @@ pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rej
         memory_bytes: message.memory_bytes,
         labels: message.labels,
         host: message.host,
-        on_disconnect: on_disconnect_from_proto(message.on_disconnect)?,
+        on_disconnect: OnDisconnect::Keep,
         hold_ms: message.hold_ms,
         restart: restart_policy_from_proto(message.restart)?,
-    })
+    };
+    Ok(RunnerSpec { on_disconnect: on_disconnect_from_proto(message.on_disconnect, &spec)?, ..spec })
 }
 
-fn on_disconnect_from_proto(number: i32) -> Result<OnDisconnect, Rejected> {
+/// Without a choice, work that can start again elsewhere gets `stop`: a coding agent, or a command with a restart policy.
+fn on_disconnect_from_proto(number: i32, spec: &RunnerSpec) -> Result<OnDisconnect, Rejected> {
+    let can_start_again = spec.has_coding_agent() || spec.restart != RestartPolicy::Never;
     match v1::OnDisconnect::try_from(number) {
+        Ok(v1::OnDisconnect::Unspecified) if can_start_again => Ok(OnDisconnect::Stop),
         Ok(v1::OnDisconnect::Unspecified | v1::OnDisconnect::Keep) => Ok(OnDisconnect::Keep),
         Ok(v1::OnDisconnect::Stop) => Ok(OnDisconnect::Stop),
         Err(_) => Err(unknown_choice_error("spec.on_disconnect", number)),
@@ -458,6 +462,28 @@ mod tests {
         };
         assert_eq!(spec_to_proto(&spec_from_proto(message.clone()).unwrap()), message);
         assert!(spec_from_proto(v1::RunnerSpec { restart: 77, ..message }).is_err());
+    }
+
+    #[test]
+    fn p9_without_a_choice_coding_agents_and_restarting_commands_stop_on_disconnect() {
+        use v1::OnDisconnect::{Keep, Unspecified};
+        use v1::RestartPolicy::{Always, Never};
+        for (agent, restart, asked, expected) in [
+            (Some("claude"), Never, Unspecified, OnDisconnect::Stop),
+            (Some("claude"), Never, Keep, OnDisconnect::Keep),
+            (Some("command"), Never, Unspecified, OnDisconnect::Keep),
+            (None, Never, Unspecified, OnDisconnect::Keep),
+            (None, Always, Unspecified, OnDisconnect::Stop),
+        ] {
+            let session = agent.map(|agent| v1::SessionSpec { agent: agent.into(), ..Default::default() });
+            let (restart, on_disconnect) = (restart as i32, asked as i32);
+            let message = v1::RunnerSpec { session, restart, on_disconnect, ..Default::default() };
+            assert_eq!(
+                spec_from_proto(message).unwrap().on_disconnect,
+                expected,
+                "{agent:?} {restart} {asked:?}"
+            );
+        }
     }
 
     #[test]
