@@ -18,6 +18,7 @@
 //! a person stopped all runners on its host   stays      stays      stays       stays      stays         at once
 //! its host could not start it                stays      elsewhere  elsewhere   elsewhere  stays         at once
 //! its host failed or was given up on         stays (*)  elsewhere  elsewhere   elsewhere  stays         at once
+//! its deadline passed (**)                   elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
 //! a drain of its host, a move, or parking    -          at once    at once     at once    stays         at once
 //! a session ran out of memory                elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
 //! ```
@@ -29,16 +30,20 @@
 //! - `at once`: it restarts without a back-off.
 //! - `-`: a drain does not stop a `keep` runner.
 //! - (*): a runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/protocol.md).
+//! - (**): a `keep` runner has a deadline only until its host hears that its start is recorded. Before cluster version 7 this
+//!   counts as a failure of the host.
 //!
 //! A person stops all runners on a host with `stratavore down` or `stratavore-agent stop --runners`.
 //!
 //! A runner restarts only when it is proven that no process of its old epoch is left (rule P8). Until then the restart waits,
 //! and the runner's record says that a restart is wanted.
 
+use crate::command::VERSION_7;
 use crate::lifecycle::{EpochEnd, HOST_REBOOTED};
 use crate::parking;
 use crate::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff_ms, format_restart_count};
 use crate::runner::{Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want};
+use crate::state::State;
 use crate::time::Millis;
 
 pub(crate) mod version_5;
@@ -60,9 +65,11 @@ pub(crate) enum Cause {
     Person,
     /// Its host could not start it. Another host might have what was missing: the program, the directory, or room for a process.
     StartFailed,
-    /// Its host failed, or the cluster gave up on the host. The host had no contact for too long, rebooted, shut down or was
-    /// removed, or the process that supervises the runner died.
+    /// Its host failed, or the cluster gave up on the host. The host was fenced, rebooted, shut down or was removed, or the
+    /// process that supervises the runner died.
     HostFailure,
+    /// Its host stopped it at its deadline, for lack of contact with the cluster.
+    Deadline,
     /// The cluster stopped it in order to start it again: for a restart, a move, parking, or the drain of its host.
     StoppedToRestart,
     /// Its host or the kernel ended it for lack of memory, and it is a session that can resume.
@@ -110,13 +117,13 @@ pub(crate) const fn action_for(cause: Cause, requested: Requested) -> Action {
         (Cause::HostFailure, OnDisconnect::Keep, _) if !ran => Elsewhere,
         (Cause::StartFailed | Cause::HostFailure, OnDisconnect::Keep, _) => Stays,
         (Cause::StoppedToRestart, ..) => AtOnce,
-        (Cause::Memory, ..) => Elsewhere,
+        (Cause::Deadline | Cause::Memory, ..) => Elsewhere,
     }
 }
 
 impl Cause {
     /// Derives the cause from the reported end.
-    pub(crate) fn from_end(runner: &RunnerRecord, end: &EpochEnd) -> Self {
+    pub(crate) fn from_end(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> Self {
         let exit = end.exit.as_ref();
         let exit_reason = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
         // A reason is one word, optionally followed by a colon and details.
@@ -134,6 +141,7 @@ impl Cause {
             // The host reports that it was asked to stop the runner for a restart or for parking. The report is trusted even if
             // the runner's record has no such request, because a restore from a backup might have lost the request (rule P30).
             "restarted" | parking::PARKED => Self::StoppedToRestart,
+            "lease_expired" if state.is_version_at_least(VERSION_7) => Self::Deadline,
             "lease_expired" | "shim_lost" | "unkillable" | "host_shutdown" | "host_rebooted"
             | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::HostFailure,
             // This covers "killed", "host_stopped", "stopped", "closed_while_lost", and any reason that a later release adds. The
@@ -174,9 +182,9 @@ pub(crate) enum EndDecision {
     },
 }
 
-/// Decides what happens to the runner after `end`. `runner` is its record before the end is recorded, and `now` is the time of
-/// the Raft entry that is being applied.
-pub(crate) fn decide(runner: &RunnerRecord, end: &EpochEnd, now: Millis) -> EndDecision {
+/// Decides what happens to the runner after `end`. `runner` is its record before the end is recorded.
+pub(crate) fn decide(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> EndDecision {
+    let now = state.now();
     let retry = runner.retry.clone().unwrap_or_default();
     // `retry` has two counts of consecutive restarts. `attempts` counts `Action::Policy`, and `involuntary_restarts` counts
     // `Action::Elsewhere`. An epoch that lasted long enough is stable, and resets both. `placed_at` is when the runner was
@@ -184,7 +192,7 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &EpochEnd, now: Millis) -> EndD
     // (rule P4).
     let is_stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
     let counters = if is_stable { Retry { attempts: 0, involuntary_restarts: 0, ..retry } } else { retry };
-    let cause = Cause::from_end(runner, end);
+    let cause = Cause::from_end(state, runner, end);
     // `runner.spec.on_disconnect` is the requested policy, and `runner.on_disconnect` is the one in force. They differ on a host
     // that cannot reliably kill its runners when it loses contact with the leader. There, `stop` becomes `keep` (rule P11).
     //

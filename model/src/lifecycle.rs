@@ -69,7 +69,7 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
     // A runner that runs a session is the session's *owner*. If the session was resuming automatically and its coding agent could
     // not be started, this call changes `ending` to a failed start, which can be retried on another host.
     owner::detect_failed_start(&runner, &mut ending);
-    let mut decision = end::decide(&runner, &ending, tx.now());
+    let mut decision = end::decide(tx.state(), &runner, &ending);
     // A session does not resume automatically once too many hosts have died while running it.
     if !owner::record_end_and_may_resume(tx, &runner, &ending.reason) {
         (decision, ending.reason) = (EndDecision::StaysEnded, owner::LOST_THREE_HOSTS.into());

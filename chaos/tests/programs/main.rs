@@ -17,6 +17,7 @@ mod deploy;
 mod doors;
 mod earlier_output;
 mod ends;
+mod first_deadline;
 mod first_week;
 mod harness;
 mod history;

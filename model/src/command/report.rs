@@ -270,7 +270,7 @@ fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, obse
     let reported_end = extract_end(observation);
     let no_leftovers = reported_end.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
     let would_restart =
-        matches!(end::decide(&before_end, &reported_end, tx.now()), EndDecision::Restarts { .. });
+        matches!(end::decide(tx.state(), &before_end, &reported_end), EndDecision::Restarts { .. });
     if !(would_restart && no_leftovers) {
         end_epoch(tx, before_end, reported_end);
     }

@@ -20,12 +20,13 @@ const POLICIES: [(OnDisconnect, RestartPolicy); 4] = [
 ];
 
 /// The table from the documentation: for each cause, the action under each of [`POLICIES`].
-const TABLE: [(Cause, [Action; 4]); 7] = [
+const TABLE: [(Cause, [Action; 4]); 8] = [
     (Cause::Success, [Stays, Stays, Stays, Policy]),
     (Cause::Failure, [Stays, Stays, Policy, Policy]),
     (Cause::Person, [Stays, Stays, Stays, Stays]),
     (Cause::StartFailed, [Stays, Elsewhere, Elsewhere, Elsewhere]),
     (Cause::HostFailure, [Stays, Elsewhere, Elsewhere, Elsewhere]),
+    (Cause::Deadline, [Elsewhere, Elsewhere, Elsewhere, Elsewhere]),
     (Cause::StoppedToRestart, [AtOnce, AtOnce, AtOnce, AtOnce]),
     (Cause::Memory, [Elsewhere, Elsewhere, Elsewhere, Elsewhere]),
 ];
@@ -60,7 +61,7 @@ fn reported() -> Vec<(Exit, Cause)> {
         (exit(None, None, "start_failed: out of processes"), Cause::StartFailed),
         (exit(None, None, "workdir_missing"), Cause::StartFailed),
         (exit(None, None, "program_missing"), Cause::StartFailed),
-        (killed("lease_expired"), Cause::HostFailure),
+        (killed("lease_expired"), Cause::Deadline),
         (killed("host_shutdown"), Cause::HostFailure),
         (exit(None, None, "shim_lost"), Cause::HostFailure),
     ]
@@ -259,6 +260,22 @@ fn a_reported_exit_decides_in_any_order_of_proofs() {
         in_every_order(&[Proof::Report, Proof::Fence, Proof::Drain, Proof::RunnerDead], Some(&exit), cause);
         in_every_order(&[Proof::Report, Proof::Reboot, Proof::Restore, Proof::Drain], Some(&exit), cause);
         in_every_order(&[Proof::Report, Proof::HostDead, Proof::Fence, Proof::Reboot], Some(&exit), cause);
+    }
+}
+
+/// The outage can begin before the runner's first report is committed, or between that and its acknowledgement. A fence covers
+/// only the first case, and can come before or after the host's report.
+#[test]
+fn p10_a_keep_runner_that_was_stopped_at_its_first_deadline_is_queued_again() {
+    for (is_start_recorded, is_fenced) in [(false, false), (false, true), (true, false)] {
+        let (mut lab, a, b) = lab();
+        let (runner, epoch) = lab.place_runner(a, OnDisconnect::Keep, is_start_recorded);
+        if is_fenced {
+            assert_eq!(lab.fence(a, u64::MAX, &[runner]).unwrap(), [runner]);
+        }
+        let exit = Exit { signal: Some(15), reason: "lease_expired".into(), ..Exit::default() };
+        lab.connect(a, "boot-a", 2, vec![ended_with(&lab, runner, epoch, &exit)]);
+        assert_eq!(lab.assign(runner, b).err(), None, "{is_start_recorded} {is_fenced}");
     }
 }
 

@@ -1,9 +1,11 @@
 //! The part of the fixed history (see `mod.rs`) for cluster version 7.
 
-use stratavore_model::{Code, Command, RunnerSpec};
+use stratavore_model::{Code, Command, Exit, HostId, OnDisconnect, RestartPolicy, RunnerSpec, RunnerState};
 use uuid::Uuid;
 
 use super::super::lab::{Lab, admin};
+use super::ends::place;
+use super::time::joined;
 
 /// Launches under version 6, and returns the id of the request.
 pub(super) fn under_way(lab: &mut Lab) -> Uuid {
@@ -15,6 +17,11 @@ pub(super) fn under_way(lab: &mut Lab) -> Uuid {
 
 pub(super) fn story(lab: &mut Lab, outstanding: Uuid) {
     requests(lab, outstanding);
+    for host in lab.state.hosts_without_runner_list().collect::<Vec<_>>() {
+        lab.remove_host(&host.to_string()).unwrap();
+    }
+    let host = joined(lab, "seventh");
+    first_deadline(lab, host);
 }
 
 /// A request is retried across the upgrade, and an id is reused with an option that version 6 could not tell from the first.
@@ -28,4 +35,13 @@ fn requests(lab: &mut Lab, outstanding: Uuid) {
     });
     assert_eq!(refusals, [None, Some(Code::RequestIdConflict)]);
     assert_eq!(lab.state.live_runner_count_of(&"seven".parse().unwrap()), 2);
+}
+
+/// A `keep` runner is stopped because its host never heard that its start was recorded.
+fn first_deadline(lab: &mut Lab, host: HostId) {
+    let (runner, epoch) = place(lab, host, OnDisconnect::Keep, RestartPolicy::Never);
+    let mut ended = lab.build_observation(runner, epoch, 2, RunnerState::Terminated);
+    ended.exit = Some(Exit { reason: "lease_expired".into(), ..Exit::default() });
+    lab.report(host, vec![ended]).unwrap();
+    assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Pending);
 }

@@ -3,7 +3,8 @@
 
 use stratavore_model::command::Observation;
 use stratavore_model::{
-    Command, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, VERSION_6, Want,
+    Command, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, VERSION_6, VERSION_7,
+    Want,
 };
 
 use super::super::world::World;
@@ -42,11 +43,15 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
 /// Returns the end reason if this step leaves a restartable runner ended although its machine or the cluster
 /// ended it.
 fn wrongly_ended(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> Option<String> {
-    // Only `stop` runners restart automatically. A host that cannot reliably kill runners makes them `keep` (rule P11).
-    let restartable = before.on_disconnect == OnDisconnect::Stop && after.want == Want::Run;
+    let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
+    // A `keep` runner restarts only if its first deadline stopped it (rule P10), and if the cluster knows its command.
+    let is_first_deadline = reason == "lease_expired"
+        && !before.spec.command.is_empty()
+        && world.log.mirror.is_version_at_least(VERSION_7);
+    let restartable =
+        (before.on_disconnect == OnDisconnect::Stop || is_first_deadline) && after.want == Want::Run;
     // A runner that waits for its leftover processes continues once they have ended.
     let stays_ended = before.is_live() && after.state.is_ended() && !after.restart_wanted;
-    let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
     let lost_with_machine = world.taken.since(before.id, before.epoch).is_some();
     // A stop order that a restore has lost may have come from a person; see the known limits in FINDINGS.md.
     let before_restore = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
