@@ -15,6 +15,9 @@ use super::world::World;
 /// How often a node samples the voters' clocks.
 const PERIOD: Ns = 5 * SECOND;
 
+/// How often it does so while a jump of the time awaits confirmation.
+const RETRY: Ns = SECOND / 2;
+
 impl World {
     pub(super) fn wall_of_node(&self, node: usize) -> Millis {
         Millis(self.wall(self.nodes[node].ahead_ms))
@@ -52,7 +55,8 @@ impl World {
             return;
         }
         self.nodes[node].clocks_at = self.now + PERIOD;
-        let instant = self.instant(node);
+        let (own_time, instant) = (self.wall_of_node(node), self.instant(node));
+        self.nodes[node].clocks.trust_present_time(own_time, instant);
         for other in 0..self.nodes.len() {
             let peer = &self.nodes[other];
             let answers = peer.up && peer.paused == 0;
@@ -64,7 +68,10 @@ impl World {
                 self.nodes[node].clocks.record_sample(node_id(other), wall, instant);
             }
         }
-        let (own_time, sim_node) = (self.wall_of_node(node), &self.nodes[node]);
+        if !self.nodes[node].clocks.trust_present_time(own_time, instant) {
+            self.nodes[node].clocks_at = self.now + RETRY;
+        }
+        let sim_node = &self.nodes[node];
         let is_skewed = sim_node.clocks.ahead_ms(own_time, instant).is_some_and(exceeds_skew_tolerance);
         if is_skewed && sim_node.leads() == Some(self.log.term) && self.can_serve(node) {
             let accurate = sim_node.clocks.accurate_voters(own_time, instant);

@@ -4,6 +4,9 @@
 //!
 //! A leader whose clock is off transfers leadership, and uses the median until another node takes over. The timestamps advance
 //! the *cluster's time*, which is part of the replicated state. No safety guarantee depends on the timestamps.
+//!
+//! That time never goes back, and the median can rest on a sample of a clock that has been corrected since. So timestamps never
+//! jump ahead of the monotonic clock until samples that were taken after the jump confirm it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -34,7 +37,7 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(600);
 /// Pause between two polling rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause between two rounds while too few voters have answered.
+/// The pause between two rounds while too few voters have answered, or a jump awaits confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time limit of one poll. A slower answer would be too imprecise, and a dead voter must not delay the
@@ -48,6 +51,13 @@ struct ClockSample {
     at: Instant,
 }
 
+impl ClockSample {
+    /// What the clock shows at `now`, unless somebody has set it.
+    fn advanced_to(self, now: Instant) -> Millis {
+        self.wall.plus(u64::try_from(now.saturating_duration_since(self.at).as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 /// The latest samples of the voters' clocks. This type does no I/O and reads no clock. Callers pass this node's wall-clock time
 /// as `own_wall`, and its monotonic time as `now`.
 #[derive(Debug)]
@@ -55,13 +65,17 @@ pub struct VoterClocks {
     own_id: NodeId,
     voters: BTreeSet<NodeId>,
     samples: BTreeMap<NodeId, ClockSample>,
+    /// The newest timestamp that was not in doubt.
+    trusted: Option<ClockSample>,
+    /// When a jump ahead of `trusted` was first seen, while it is not confirmed.
+    jump_seen_at: Option<Instant>,
 }
 
 impl VoterClocks {
     /// Starts without any voters or samples. `own_id` is this node's id.
     #[must_use]
     pub const fn new(own_id: NodeId) -> Self {
-        Self { own_id, voters: BTreeSet::new(), samples: BTreeMap::new() }
+        Self { own_id, voters: BTreeSet::new(), samples: BTreeMap::new(), trusted: None, jump_seen_at: None }
     }
 
     /// Records that the clock of `node` showed `wall` at `at`.
@@ -82,9 +96,8 @@ impl VoterClocks {
                 return Some((*voter, own_wall));
             }
             let sample = self.samples.get(voter)?;
-            let age = now.saturating_duration_since(sample.at);
-            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            (age < SAMPLE_LIFETIME).then(|| (*voter, Millis(sample.wall.0.saturating_add(age_ms))))
+            (now.saturating_duration_since(sample.at) < SAMPLE_LIFETIME)
+                .then(|| (*voter, sample.advanced_to(now)))
         };
         self.voters.iter().filter_map(estimate).collect()
     }
@@ -107,14 +120,53 @@ impl VoterClocks {
         self.median(own_wall, now).map(|median| to_signed_ms(own_wall).saturating_sub(to_signed_ms(median)))
     }
 
-    /// The timestamp for a Raft entry: this node's time, or the median if this node's clock is off. The result can be earlier
-    /// than the previous one; it is the Raft state machine that keeps the cluster's time from going back.
-    #[must_use]
-    pub fn choose_timestamp(&self, own_wall: Millis, now: Instant) -> Millis {
+    /// This node's time, or the median if this node's clock is off.
+    fn best_wall_time(&self, own_wall: Millis, now: Instant) -> Millis {
         match self.median(own_wall, now) {
             Some(median) if own_wall.0.abs_diff(median.0) > SKEW_TOLERANCE_MS => median,
             _ => own_wall,
         }
+    }
+
+    /// If the wall time has jumped ahead and a majority of the voters has not confirmed that, returns the time without the jump.
+    /// Fewer than three voters have nobody to ask, and must follow their clock, for example after a suspension.
+    fn time_without_jump(&self, own_wall: Millis, now: Instant) -> Option<Millis> {
+        let steady = self.trusted.filter(|_| self.voters.len() >= SAMPLES_MIN)?.advanced_to(now);
+        let wall = self.best_wall_time(own_wall, now);
+        if wall <= steady.plus(SKEW_TOLERANCE_MS) {
+            return None;
+        }
+        let is_fresh = |voter: &NodeId| {
+            *voter == self.own_id
+                || self
+                    .samples
+                    .get(voter)
+                    .zip(self.jump_seen_at)
+                    .is_some_and(|(sample, seen)| sample.at >= seen)
+        };
+        let confirms =
+            |(voter, time): &(NodeId, Millis)| is_fresh(voter) && time.plus(SKEW_TOLERANCE_MS) >= wall;
+        let confirmations = self.estimate_clocks(own_wall, now).into_iter().filter(confirms).count();
+        (confirmations <= self.voters.len() / 2).then_some(steady)
+    }
+
+    /// The timestamp for a Raft entry. It can be earlier than the previous one; it is the Raft state machine that keeps the
+    /// cluster's time from going back.
+    #[must_use]
+    pub fn choose_timestamp(&self, own_wall: Millis, now: Instant) -> Millis {
+        self.time_without_jump(own_wall, now).unwrap_or_else(|| self.best_wall_time(own_wall, now))
+    }
+
+    /// Remembers the present timestamp as the one against which jumps are measured. Returns false instead while a jump awaits
+    /// confirmation by new samples.
+    pub fn trust_present_time(&mut self, own_wall: Millis, now: Instant) -> bool {
+        if self.time_without_jump(own_wall, now).is_some() {
+            self.jump_seen_at.get_or_insert(now);
+            return false;
+        }
+        self.trusted = Some(ClockSample { wall: self.best_wall_time(own_wall, now), at: now });
+        self.jump_seen_at = None;
+        true
     }
 
     /// The other voters whose clocks are not off.
@@ -162,7 +214,7 @@ impl Clock {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The current time by this node's clock, or the voters' median if this node's clock is off.
+    /// The timestamp for a Raft entry that is proposed now.
     pub(crate) fn now(&self) -> Millis {
         self.lock().choose_timestamp(wall_clock(), Instant::now())
     }
@@ -186,16 +238,25 @@ impl ClockWatch {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut leadership = self.raft.leadership();
-        let mut was_off = false;
+        let (mut was_off, mut was_trusted) = (false, true);
         // Notes are reports about this node that go into the cluster's event log.
         let mut notes = NodeNotes::new(self.node, self.raft.clone());
         loop {
             leadership.mark_unchanged();
             let round = async {
+                // Before the poll, so that this poll can already confirm a jump.
+                self.clock.lock().trust_present_time(wall_clock(), Instant::now());
                 let has_enough_samples = self.poll_voters().await;
+                let is_trusted = self.clock.lock().trust_present_time(wall_clock(), Instant::now());
+                if was_trusted && !is_trusted {
+                    tracing::warn!(
+                        "the time has jumped ahead; timestamps follow once most voters' clocks confirm it"
+                    );
+                }
+                was_trusted = is_trusted;
                 was_off = self.check_own_clock(was_off, &mut notes).await;
                 notes.flush().await;
-                if has_enough_samples { POLL_INTERVAL } else { RETRY_INTERVAL }
+                if has_enough_samples && is_trusted { POLL_INTERVAL } else { RETRY_INTERVAL }
             };
             let pause = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -364,5 +425,44 @@ mod tests {
         clocks.set_voters([2, 3, 4].map(NodeId).into());
         assert_eq!(clocks.ahead_ms(Millis(TRUE_TIME - HOUR), now), Some(-3_600_000));
         assert_eq!(describe_offset(-3_600_000), "3600 s behind");
+    }
+
+    /// The view of node 1 while its clock is right, and the instant a second later at which that clock shows `STEPPED`.
+    fn before_a_step(other_times: &[u64]) -> (VoterClocks, Instant) {
+        let start = Instant::now();
+        let mut clocks = clocks(3, other_times, start);
+        assert!(clocks.trust_present_time(Millis(TRUE_TIME), start));
+        (clocks, start + Duration::from_secs(1))
+    }
+
+    const UNSTEPPED: Millis = Millis(TRUE_TIME + 1000);
+    const STEPPED: Millis = Millis(TRUE_TIME + 1000 + HOUR);
+
+    #[test]
+    fn p4_a_step_is_not_confirmed_by_an_old_sample_or_by_none() {
+        // In the first case, node 2 was an hour ahead when it was last asked.
+        for other_times in [&[TRUE_TIME + HOUR, TRUE_TIME][..], &[TRUE_TIME], &[]] {
+            let (mut clocks, now) = before_a_step(other_times);
+            assert_eq!(clocks.choose_timestamp(STEPPED, now), UNSTEPPED);
+            assert!(!clocks.trust_present_time(STEPPED, now));
+            clocks.record_sample(NodeId(3), UNSTEPPED, now);
+            assert_eq!(clocks.choose_timestamp(STEPPED, now), UNSTEPPED);
+        }
+    }
+
+    #[test]
+    fn p4_a_step_of_most_clocks_is_followed_after_a_new_sample() {
+        let (mut clocks, now) = before_a_step(&[TRUE_TIME + HOUR]);
+        assert!(!clocks.trust_present_time(STEPPED, now));
+        clocks.record_sample(NodeId(2), STEPPED, now);
+        assert_eq!(clocks.choose_timestamp(STEPPED, now), STEPPED);
+        assert!(clocks.trust_present_time(STEPPED, now));
+    }
+
+    #[test]
+    fn p4_the_only_voter_follows_its_clock() {
+        let (mut clocks, now) = before_a_step(&[]);
+        clocks.set_voters([NodeId(1)].into());
+        assert_eq!(clocks.choose_timestamp(STEPPED, now), STEPPED);
     }
 }
