@@ -41,6 +41,7 @@ mod link;
 mod listen;
 mod notify;
 mod pace;
+mod paged;
 mod peer;
 pub mod program;
 mod project_file;

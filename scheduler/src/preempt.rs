@@ -178,7 +178,7 @@ type Candidate<'a> = (&'a RunnerRecord, Preemptibility);
 /// The sessions that may be parked on each host, in preemption order: blocked ones first, then by lowest priority, then the youngest.
 fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>> {
     let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for runner in state.sessions().filter_map(|session| session.owning_runner(state)) {
+    for runner in state.owned_sessions().filter_map(|session| session.owning_runner(state)) {
         if let Some((host, status)) = runner.host.zip(Preemptibility::of(state, runner, now)) {
             all.entry(host).or_default().push((runner, status));
         }

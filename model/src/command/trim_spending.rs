@@ -40,17 +40,18 @@ impl TrimSpending {
         // days ago, which is more than any month. So an old meter's grants have expired, and it is safe to remove them:
         // a grant is valid only until its budget's period ends, and even a monthly period has ended since `cutoff`.
         let cutoff = now.minus(METER_RETENTION_MS + 2 * DAY_MS);
-        // Day 0 marks a merged line.
-        let daily_lines = charges(state).filter(|charge| charge.day > 0).count();
-        // The length of this range is the number of daily lines to remove. Lines are visited oldest first, and each removed line
-        // consumes one item of the range.
-        let mut excess = self.charges_kept as usize..daily_lines;
-        state.spending_with_prefix(String::new()).filter(move |row| match row {
+        // Merged lines have the day 0 and come first. The other lines are many, so only those that must go are visited.
+        let merged_lines = charges(state).take_while(|charge| charge.day == 0).count();
+        let excess = (state.charge_count() - merged_lines).saturating_sub(self.charges_kept as usize);
+        let of_kind = |kind: &str| state.spending_with_prefix(format!("{kind}\0"));
+        let oldest_lines = of_kind("charge").skip(merged_lines).take(excess);
+        let rows = of_kind("budget").chain(oldest_lines).chain(of_kind("limit")).chain(of_kind("meter"));
+        rows.filter(move |row| match row {
             Spending::Budget(budget) => {
                 let session = budget.scope.strip_prefix("session:").and_then(|id| id.parse().ok());
                 session.is_some_and(|id| state.session(id).is_none())
             }
-            Spending::Charge(charge) => charge.day > 0 && excess.next().is_some(),
+            Spending::Charge(_) => true,
             Spending::Limit(limit) => limit.seen_at < cutoff,
             Spending::Meter(meter) => meter.changed_at < cutoff && !meter.is_live(state),
             Spending::Prices(_) => false,

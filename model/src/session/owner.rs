@@ -76,14 +76,8 @@ pub(crate) fn validate_and_complete_session_spec(
         session_spec.origin = session.spec.session.as_ref().and_then(|previous| previous.origin.clone());
         spec.parent.clone_from(&session.spec.parent);
     }
-    let uses_workdir = |session: &SessionRecord| {
-        let in_place = |other: &SessionSpec| matches!(other.workspace, Workspace::Auto | Workspace::Path);
-        session.spec.workdir == spec.workdir
-            && session.spec.session.as_deref().is_some_and(in_place)
-            && session.owning_runner(state).is_some()
-    };
     if session_spec.workspace == Workspace::Auto
-        && (count > 1 || session_spec.origin.is_some() || state.sessions().any(uses_workdir))
+        && (count > 1 || session_spec.origin.is_some() || state.is_workdir_in_use(&spec.workdir))
     {
         session_spec.workspace = Workspace::Worktree;
     }

@@ -12,17 +12,18 @@
 //! - The *bill* sums all usage by day.
 //! - An *account* is a customer account at a model provider.
 
+mod bill;
 mod budget;
 mod settle;
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use serde::Serialize;
 use uuid::Uuid;
 
+pub use self::bill::{Bill, BillCopy, oldest_daily_charge};
 pub(crate) use self::budget::{AMOUNT_MAX, blocking_budget, check_launch, update_budget_time_zones};
 pub use self::budget::{
     Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of_scope, session_scopes, time_zone_of,
@@ -279,35 +280,6 @@ pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
         Spending::Charge(charge) => Some(charge),
         _ => None,
     })
-}
-
-/// The bill's lines for a range of days. The rows are shared through `Arc`, so the caller can release its lock on the state
-/// before summing them. A long summation therefore does not keep the node from applying log entries.
-#[derive(Debug)]
-pub struct Bill(Vec<Arc<Spending>>);
-
-impl Bill {
-    /// Selects the lines of `days`, which are counted from 1970.
-    #[must_use]
-    pub fn for_days(state: &State, days: Range<u64>) -> Self {
-        let is_within =
-            |row: &&Arc<Spending>| matches!(&***row, Spending::Charge(charge) if charge.day < days.end);
-        Self(
-            state
-                .spending_from(format!("charge\0{:012}", days.start))
-                .take_while(is_within)
-                .cloned()
-                .collect(),
-        )
-    }
-
-    /// The selected lines, oldest day first.
-    pub fn charges(&self) -> impl Iterator<Item = &Charge> {
-        self.0.iter().filter_map(|row| match &**row {
-            Spending::Charge(charge) => Some(charge),
-            _ => None,
-        })
-    }
 }
 
 /// The meter of an epoch.

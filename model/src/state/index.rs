@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use super::EventTotals;
 use super::names::RunnerLookup;
+use super::sessions::SessionIndex;
 use crate::constraints::{Amounts, adjust_amounts};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
@@ -35,6 +36,7 @@ use crate::time::Millis;
 pub(super) struct Index {
     /// Finds runners by their name, or by the request that launched them.
     pub(super) names: RunnerLookup,
+    pub(super) sessions: SessionIndex,
     pub(super) projects: BTreeMap<ProjectName, ProjectUse>,
     /// The runners that occupy each host: placed runners, and ended runners that are not settled yet.
     pub(super) runners_by_host: BTreeMap<HostId, BTreeSet<RunnerId>>,
@@ -105,7 +107,12 @@ pub(super) struct ProjectUse {
 
 /// Adds `value` to the set under `key`, or removes it. A set that becomes empty is removed from the map, so that the indexes
 /// depend only on the current rows and not on earlier changes.
-fn update_set<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: V, adding: bool) {
+pub(super) fn update_set<K: Ord + Clone, V: Ord>(
+    map: &mut BTreeMap<K, BTreeSet<V>>,
+    key: &K,
+    value: V,
+    adding: bool,
+) {
     if adding {
         match map.get_mut(key) {
             Some(set) => drop(set.insert(value)),

@@ -19,6 +19,7 @@ mod inbox;
 mod index;
 mod names;
 mod queues;
+mod sessions;
 mod write;
 
 use std::collections::BTreeMap;
@@ -429,6 +430,11 @@ impl State {
     /// The spending rows in key order, beginning at the key `first`.
     pub(crate) fn spending_from(&self, first: String) -> impl Iterator<Item = &Arc<Spending>> {
         self.spending.range(first..).map(|(_, row)| row)
+    }
+
+    /// The number of lines of the bill.
+    pub(crate) fn charge_count(&self) -> usize {
+        self.index.billed.values().map(|(count, _tokens)| count).sum()
     }
 
     /// Each project that has used language-model tokens, with the number of tokens.

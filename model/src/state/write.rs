@@ -159,7 +159,9 @@ impl State {
                     self.index.remove_runner(runner)
                 }
                 self.index.add_host(host);
+                self.index_sessions_of(runner.id);
             }
+            Row::Session(session) => self.index_session(session, adding),
             Row::Key(key) => self.index.update_key(key, adding),
             Row::Dedup(dedup) => self.index.update_dedup(dedup, adding),
             Row::Segment(segment) => self.index.update_segment(segment, adding),
@@ -175,7 +177,6 @@ impl State {
             | Row::Question(_)
             | Row::Policy(_)
             | Row::Project(_)
-            | Row::Session(_)
             | Row::Secret(_)
             | Row::History(_) => {}
         }

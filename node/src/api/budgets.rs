@@ -125,8 +125,8 @@ impl Api {
         request: v1::GetBillRequest,
     ) -> Result<v1::GetBillResponse, ApiError> {
         self.prepare_read(None).await?;
-        let bill_input = self.raft.read(|state| {
-            bill::copy_charges(state, &request, |project| caller.is_allowed_in_project_named(state, project))
+        let bill_input = bill::copy_charges(&self.raft, &request, |state, project| {
+            caller.is_allowed_in_project_named(state, project)
         });
         Ok(bill::summarize(bill_input, &request)?)
     }

@@ -68,6 +68,7 @@ impl MetricSources {
         let mut families = self.node_families();
         families.extend(self.raft_families());
         families.extend(self.raft.read(state_families));
+        families.push(sessions_family(&self.raft));
         let store = self.store.status();
         families.extend([
             single_gauge(
@@ -256,6 +257,17 @@ impl MetricSources {
     }
 }
 
+fn sessions_family(raft: &Handle) -> MetricFamily {
+    let mut counts = BTreeMap::from(stratavore_model::session::SHOWN_STATES.map(|name| (name, 0)));
+    crate::paged::for_each_session(raft, |session, state| {
+        if !session.deleted {
+            *counts.entry(session.shown_state(state)).or_default() += 1;
+        }
+    });
+    let samples = counts.into_iter().map(|(name, n)| (label_pairs(&[("state", name)]), usize_to_f64(n)));
+    gauge_family("stratavore_sessions", "Sessions by state.", samples)
+}
+
 /// The metrics that are read from the replicated state. They are the same on every node.
 fn state_families(state: &State) -> Vec<MetricFamily> {
     // A `ShownState` is a runner's state as users see it.
@@ -273,13 +285,6 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
         let ready = f64::from(u8::from(host.state == HostState::Ready));
         (label_pairs(&[("host", host.name.as_str())]), ready)
     });
-    let mut sessions =
-        BTreeMap::from(stratavore_model::session::SHOWN_STATES.map(|state_name| (state_name, 0)));
-    for session in state.sessions().filter(|session| !session.deleted) {
-        *sessions.entry(session.shown_state(state)).or_default() += 1;
-    }
-    let sessions =
-        sessions.into_iter().map(|(state_name, n)| (label_pairs(&[("state", state_name)]), usize_to_f64(n)));
     // The scope of a total is "global", "project" or "runner". The name is that of the project or runner.
     let tokens = crate::spending::bill::token_totals(state).into_iter();
     let tokens =
@@ -289,7 +294,6 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
     vec![
         gauge_family("stratavore_runners", "Runners by state.", by_state),
         gauge_family("stratavore_runners_by_project", "Live runners by project.", by_project),
-        gauge_family("stratavore_sessions", "Sessions by state.", sessions),
         single_gauge(
             "stratavore_questions_open",
             "Questions from coding agents that wait for an answer.",

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_model::spending::{self, Bill, Charge, Usage};
+use stratavore_model::spending::{self, Bill, BillCopy, Charge, Usage};
 use stratavore_model::{Code, DAY_MS, Millis, Rejected, State};
 use stratavore_proto::v1::{BillLine, GetBillRequest, GetBillResponse};
+use stratavore_raft::Handle;
 
 use crate::convert::{self, id};
+use crate::paged::PAGE_ROWS;
 
 /// The most lines in one response.
 const LINES_MAX: usize = 20_000;
@@ -54,22 +56,26 @@ pub(crate) struct BillInput {
 
 /// Copies the data for `request` from the state. `is_visible` tells whether the caller is allowed to see a project.
 pub(crate) fn copy_charges(
-    state: &State,
+    raft: &Handle,
     request: &GetBillRequest,
-    is_visible: impl Fn(&str) -> bool,
+    is_visible: impl Fn(&State, &str) -> bool,
 ) -> BillInput {
     let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
-    // Charges are sorted by day, so merged charges (day 0) come first. Charges are merged oldest first, so the oldest
-    // day that still has charges might have lost some to merging. Once any charge is merged, a bill is therefore complete only
-    // if it starts after that day.
-    let mut charge_days = spending::charges(state).map(|charge| charge.day);
-    let incomplete = charge_days.next() == Some(0)
-        && charge_days.find(|day| *day > 0).is_none_or(|first| days.start <= first);
-    let projects = state.billed_tokens().map(|(project, _)| project).filter(|project| is_visible(project));
-    BillInput {
-        bill: Bill::for_days(state, days),
-        projects: projects.map(str::to_owned).collect(),
-        incomplete,
+    let mut copy = BillCopy::new(days.clone());
+    let mut read_page = |state: &State| {
+        let bill = copy.copy_page(state, PAGE_ROWS)?;
+        // Merged charges (day 0) come first. Charges are merged oldest first, so the oldest day that still has charges might
+        // have lost some to merging. Once any charge is merged, a bill is therefore complete only if it starts after that day.
+        let incomplete = spending::charges(state).next().is_some_and(|first| first.day == 0)
+            && spending::oldest_daily_charge(state).is_none_or(|oldest| days.start <= oldest.day);
+        let projects = state.billed_tokens().map(|(project, _)| project);
+        let projects = projects.filter(|project| is_visible(state, project)).map(str::to_owned).collect();
+        Some(BillInput { bill, projects, incomplete })
+    };
+    loop {
+        if let Some(input) = raft.read(&mut read_page) {
+            return input;
+        }
     }
 }
 
@@ -136,7 +142,7 @@ pub(crate) fn token_totals(state: &State) -> BTreeMap<(&'static str, &str), u64>
     // A *meter* holds the usage of one start of a runner, and an *epoch* identifies that start. A session is one conversation of
     // a coding agent, and its owning runner is the one in which that coding agent runs.
     let current_meters = state
-        .sessions()
+        .owned_sessions()
         .filter_map(|session| spending::find_meter(state, session.id, session.owning_runner(state)?.epoch?));
     for meter in current_meters.filter(|meter| meter.is_live(state)) {
         let Some(runner) = &meter.runner else { continue };

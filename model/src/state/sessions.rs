@@ -1,0 +1,99 @@
+//! Finds the sessions that have an owner without a scan of all sessions, most of which are resting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::State;
+use super::index::update_set;
+use crate::id::RunnerId;
+use crate::session::{SessionRecord, Workspace};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct SessionIndex {
+    /// The sessions that name each runner as their last.
+    by_runner: BTreeMap<RunnerId, BTreeSet<Uuid>>,
+    owned: BTreeSet<Uuid>,
+    /// The owned sessions that work directly in each directory.
+    in_place: BTreeMap<String, BTreeSet<Uuid>>,
+}
+
+impl SessionIndex {
+    fn set_owned(&mut self, session: &SessionRecord, is_owned: bool) {
+        let has_changed =
+            if is_owned { self.owned.insert(session.id) } else { self.owned.remove(&session.id) };
+        let workspace = session.spec.session.as_ref().map(|spec| spec.workspace);
+        if has_changed && matches!(workspace, Some(Workspace::Auto | Workspace::Path)) {
+            update_set(&mut self.in_place, &session.spec.workdir, session.id, is_owned);
+        }
+    }
+}
+
+impl State {
+    /// The sessions that have an owner, in id order.
+    pub fn owned_sessions(&self) -> impl Iterator<Item = &SessionRecord> {
+        self.index.sessions.owned.iter().filter_map(|id| self.session(*id))
+    }
+
+    /// The sessions after the id `after`, or all, in id order. For reading them in pages.
+    pub fn sessions_after(&self, after: Option<Uuid>) -> impl Iterator<Item = &SessionRecord> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.sessions.range((start, Bound::Unbounded)).map(|(_, session)| Arc::as_ref(session))
+    }
+
+    /// Whether a session with an owner works directly in this directory.
+    pub(crate) fn is_workdir_in_use(&self, workdir: &str) -> bool {
+        self.index.sessions.in_place.contains_key(workdir)
+    }
+
+    pub(super) fn index_session(&mut self, session: &SessionRecord, adding: bool) {
+        let Some(runner) = session.runner else { return };
+        update_set(&mut self.index.sessions.by_runner, &runner, session.id, adding);
+        let is_owned = adding && session.owning_runner(self).is_some();
+        self.index.sessions.set_owned(session, is_owned);
+    }
+
+    /// Follows a change of the runner's row, which can end or begin its ownership.
+    pub(super) fn index_sessions_of(&mut self, runner: RunnerId) {
+        for id in self.index.sessions.by_runner.get(&runner).cloned().into_iter().flatten() {
+            let Some(session) = self.sessions.get(&id) else { continue };
+            let is_owned = session.owning_runner(self).is_some();
+            self.index.sessions.set_owned(session, is_owned);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::RecordPrograms;
+    use crate::lab::Lab;
+    use crate::session::{SessionSpec, Workspace};
+    use crate::{Command, RunnerId};
+
+    fn launch(lab: &mut Lab) -> (RunnerId, Workspace) {
+        let mut launch = lab.launch_command("web", 1);
+        launch.spec.session = Some(Box::new(SessionSpec { needs: "program:x".into(), ..Default::default() }));
+        let runner = launch.ids[0];
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
+        (runner, lab.state.runner(runner).unwrap().spec.session.as_ref().unwrap().workspace)
+    }
+
+    #[test]
+    fn a_directory_is_in_use_for_as_long_as_its_session_has_an_owner() {
+        let mut lab = Lab::new();
+        lab.create_project("web", 9).unwrap();
+        let host = lab.add_connected_host("a", 9);
+        let programs = RecordPrograms { host, features: vec!["program:x".into()] };
+        lab.as_host(host, Command::RecordPrograms(programs)).unwrap();
+        let (first, second) = (launch(&mut lab), launch(&mut lab));
+        assert_eq!((first.1, second.1), (Workspace::Auto, Workspace::Worktree));
+        lab.kill(&[first.0], false).unwrap();
+        assert_eq!(
+            Vec::from_iter(lab.state.owned_sessions().map(|session| session.runner)),
+            [Some(second.0)]
+        );
+        assert_eq!(launch(&mut lab).1, Workspace::Auto);
+    }
+}
