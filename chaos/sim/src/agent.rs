@@ -45,6 +45,8 @@ pub(super) struct Agent {
     pub(super) search: Option<Search>,
     pub(super) tries: u64,
     pub(super) failures: u32,
+    /// The failed attempts since a node of its own incarnation last answered, if only with a refusal.
+    pub(super) unanswered: usize,
     /// When a node of the host's own cluster last answered, plus any pause in renewals that the node allowed.
     /// The agent tries a restored cluster only after a long silence (rule P1 in docs/protocol.md).
     pub(super) answered_at: Ns,
@@ -93,6 +95,7 @@ impl World {
             search: None,
             tries: 0,
             failures: 0,
+            unanswered: 0,
             answered_at: self.now,
             used: 0,
             tick_at: Ns::MAX,

@@ -131,6 +131,7 @@ impl World {
             let Some(agent) = &mut self.machines[machine].agent else { return };
             agent.search = None;
             agent.failures = agent.failures.saturating_add(1);
+            agent.unanswered += 1;
             if agent.link.is_some() {
                 return;
             }
@@ -191,7 +192,9 @@ impl World {
     }
 
     fn on_trial_message(&mut self, machine: usize, link: usize, message: node_message::Message) {
-        let own_incarnation = self.follows(machine) != 0;
+        // An agent asks every node in the name of its own incarnation first, however long it has had no answer.
+        let incarnation = self.links.get(&link).map(|link| self.nodes[link.node].state.incarnation());
+        let own_incarnation = incarnation == Some(self.machines[machine].disk.followed);
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let Some(search) = &mut agent.search else { return };
@@ -225,7 +228,7 @@ impl World {
             node_message::Message::Refused(refused) => {
                 agent.used = agent.used.max(stratavore_agent::sans_io::highest_used_connection(&refused));
                 if own_incarnation && proves_quorum(&refused.code) {
-                    agent.answered_at = self.now;
+                    (agent.answered_at, agent.unanswered) = (self.now, 0);
                 }
                 self.take_message(machine, node_message::Message::Refused(refused));
             }
@@ -237,7 +240,7 @@ impl World {
     fn move_to(&mut self, machine: usize, link: usize) {
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let Some(Search { welcome: Some(welcome), early, .. }) = agent.search.take() else { return };
-        agent.failures = 0;
+        (agent.failures, agent.unanswered) = (0, 0);
         agent.answered_at = self.now;
         self.machines[machine].disk.followed = welcome.incarnation;
         let Some(agent) = &mut self.machines[machine].agent else { return };

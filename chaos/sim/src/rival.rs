@@ -94,7 +94,7 @@ impl World {
         let subject = &self.machines[machine];
         let Some(agent) = &subject.agent else { return 0 };
         let silent = Duration::from_nanos(self.now.saturating_sub(agent.answered_at));
-        let tried_all = usize::try_from(agent.failures).is_ok_and(|failures| failures >= self.nodes.len());
+        let tried_all = agent.unanswered >= self.nodes.len();
         let may_switch = may_switch_incarnation(silent) && tried_all;
         if may_switch || self.is(Mutant::LaterIncarnationWins) { 0 } else { subject.disk.followed }
     }

@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::query::{self, DesiredRunner};
-use stratavore_model::{Epoch, HostId, ObservedKey, RunnerId, State};
+use stratavore_model::{Epoch, HostId, HostState, ObservedKey, RunnerId, State};
 use stratavore_proto::v1::{self, node_message};
 
 use crate::convert::agent;
@@ -233,9 +233,14 @@ impl SentState {
 /// The later admission might be that of a clone, which has the same host id as the original machine. The cluster takes that for a
 /// reboot, and orders the host to remove the runners that were started before the admission. Those orders must not reach the
 /// original machine, where the runners are still running.
+///
+/// A removed host gets no frames either. Its set is empty, so it would stop its runners as unwanted before it has been told of the
+/// removal and has asked the other nodes (rule P18).
 fn is_superseded(state: &State, host: HostId, host_epoch: Epoch) -> bool {
     // While the host is not admitted, its `host_epoch` is `None`, and `ended_host_epoch` holds its last host epoch.
-    state.host(host).and_then(|host| host.host_epoch.or(host.ended_host_epoch)) > Some(host_epoch)
+    state.host(host).is_some_and(|host| {
+        host.state == HostState::Removed || host.host_epoch.or(host.ended_host_epoch) > Some(host_epoch)
+    })
 }
 
 /// Removes the runners in `sent` from `host_by_runner`, except those that have since been sent to a host other than `host`.

@@ -107,3 +107,11 @@ fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
 fn p4_refused_placements_do_not_loop_while_clocks_differ() {
     holds(&Case::new(22, 10));
 }
+
+/// Regression test for the last findings in FINDINGS.md.
+#[test]
+fn seeds_that_once_failed_pass() {
+    for seed in [3048, 3372] {
+        holds(&Case::new(seed, 10));
+    }
+}
