@@ -129,8 +129,15 @@ fn take_once(
         (create_commit(store, request, survey, commit_entries, hasher), pack_thread.map(join_thread))
     });
     let (mut checkpoint, states) = commit_result?;
-    if request.last.is_some_and(|last| last.commit == checkpoint.commit) {
-        return Ok(None);
+    if let Some(last) = request.last.filter(|last| last.commit == checkpoint.commit) {
+        // What is left out does not change the commit, but must still be named.
+        let Checkpoint { left_out, unsaved, .. } = checkpoint;
+        let checkpoint = Checkpoint { left_out, unsaved, ..last.clone() };
+        return Ok((checkpoint != *last).then_some(NewCheckpoint {
+            checkpoint,
+            new_packs: Vec::new(),
+            history: None,
+        }));
     }
     let (shared_packs, new_history) = early_shared_packs.unwrap_or_else(prepare_shared_packs)?;
     checkpoint.line = crate::Lineage { within: checkpoint.line.within.or(lineage.within), ..lineage };
