@@ -41,6 +41,7 @@ mod lease; // When the runners of a silent host can be declared dead.
 mod lifecycle;
 pub mod limits;
 mod load; // What the runners on a host have reserved.
+pub mod mailbox; // Messages that wait for a chat or task.
 mod parent; // Which runner started a session.
 pub mod parking; // Sessions that must give up their host for a while.
 pub mod project;

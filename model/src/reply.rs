@@ -125,6 +125,11 @@ codes! {
     QuestionNotFound = "question_not_found",
     QuestionAnswered = "question_answered",
     QuestionClosed = "question_closed",
+    MessageNotFound = "message_not_found",
+    /// A host has taken the message, so it cannot be withdrawn.
+    MessageTaken = "message_taken",
+    /// The step would leave work behind that only one host has.
+    UnsavedWork = "unsaved_work",
     PolicyNotFound = "policy_not_found",
     ChannelNotFound = "channel_not_found",
     DeviceNotFound = "device_not_found",

@@ -14,6 +14,7 @@ use crate::host::HostRecord;
 use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::inbox::{PolicyRecord, QuestionRecord};
+use crate::mailbox::Mailbox;
 use crate::project::ProjectRecord;
 use crate::runner::RunnerRecord;
 use crate::schedule::ScheduleRecord;
@@ -58,11 +59,13 @@ pub enum Table {
     Policy = 101,
     /// Ways of notifying a person, such as a webhook.
     Channel = 110,
+    /// The messages that wait for a session.
+    Mailbox = 120,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -82,6 +85,7 @@ impl Table {
         Self::Question,
         Self::Policy,
         Self::Channel,
+        Self::Mailbox,
     ];
 
     /// The number under which this table is stored.
@@ -123,6 +127,7 @@ pub enum RowKey {
     Question(String),
     Policy(String),
     Channel(String),
+    Mailbox(Uuid),
 }
 
 impl RowKey {
@@ -149,6 +154,7 @@ impl RowKey {
             Self::Question(_) => Table::Question,
             Self::Policy(_) => Table::Policy,
             Self::Channel(_) => Table::Channel,
+            Self::Mailbox(_) => Table::Mailbox,
         }
     }
 
@@ -160,7 +166,7 @@ impl RowKey {
             Self::Node(id) => id.0.to_be_bytes().to_vec(),
             Self::User(name) => name.as_str().as_bytes().to_vec(),
             Self::Host(id) => id.as_str().as_bytes().to_vec(),
-            Self::Session(id) => id.as_bytes().to_vec(),
+            Self::Session(id) | Self::Mailbox(id) => id.as_bytes().to_vec(),
             Self::Schedule(id) | Self::Question(id) | Self::Policy(id) => id.clone().into_bytes(),
             Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
             Self::Spending(key) => key.as_bytes().to_vec(),
@@ -206,6 +212,7 @@ pub enum Row {
     Question(Arc<QuestionRecord>),
     Policy(Arc<PolicyRecord>),
     Channel(Arc<ChannelRecord>),
+    Mailbox(Arc<Mailbox>),
 }
 
 impl Row {
@@ -232,6 +239,7 @@ impl Row {
             Self::Spending(row) => RowKey::Spending(row.key()),
             Self::Question(row) => RowKey::Question(row.id.clone()),
             Self::Policy(row) => RowKey::Policy(row.id.clone()),
+            Self::Mailbox(row) => RowKey::Mailbox(row.session),
         }
     }
 
@@ -267,4 +275,5 @@ from_record! {
     Schedule ScheduleRecord,
     Question QuestionRecord,
     Policy PolicyRecord,
+    Mailbox Mailbox,
 }

@@ -20,11 +20,11 @@ use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::truncate_text;
-use crate::parking;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::time::Millis;
+use crate::{mailbox, parking};
 
 /// A host reports its abilities as strings called *features*. This feature says that the host can run sessions.
 pub const SESSIONS_FEATURE: &str = "sessions";
@@ -72,6 +72,14 @@ pub struct SessionSpec {
     /// The first message to send to the coding agent. Empty if there is none.
     pub message: String,
     pub origin: Option<Origin>,
+}
+
+impl SessionSpec {
+    /// Whether the session runs a coding agent, and not a plain command.
+    #[must_use]
+    pub fn has_conversation(&self) -> bool {
+        self.agent != "command"
+    }
 }
 
 /// The source that a session is copied from: another session, or a directory tree that a user has uploaded.
@@ -154,13 +162,24 @@ pub struct Summary {
     /// Whether the session is a task, which means that its coding agent exits after one turn.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub task: bool,
+    /// Whether the run reads its messages from the [mailbox](crate::mailbox).
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub takes_messages: bool,
+    /// What the session has lost, in the words that the model was told. Empty if nothing.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub missing: String,
 }
 
 impl Summary {
     /// Returns a copy with truncated texts, so that a host cannot make the session's record arbitrarily large.
-    pub(crate) fn truncated(&self) -> Self {
-        let mut copy =
-            Self { tree: truncate_text(&self.tree), problem: truncate_text(&self.problem), ..self.clone() };
+    pub(crate) fn truncated(&self, state: &State) -> Self {
+        let [tree, problem, missing] =
+            [&self.tree, &self.problem, &self.missing].map(|text| truncate_text(text));
+        let mut copy = Self { tree, problem, missing, ..self.clone() };
+        // Nodes of the previous release do not know these fields.
+        if !state.is_version_at_least(crate::VERSION_7) {
+            (copy.takes_messages, copy.missing) = Default::default();
+        }
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
             &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
@@ -205,6 +224,9 @@ pub struct SessionRecord {
     pub losses: Vec<Millis>,
     /// Whether the session was deleted. The record stays until the store has recorded the deletion (rule S3).
     pub deleted: bool,
+    /// The epoch whose unsaved work a person has given up.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub loss_accepted_for: Option<Epoch>,
 }
 
 /// Every value that [`SessionRecord::shown_state`] can return. `lost` means that it is unknown whether the owner's processes
@@ -279,6 +301,13 @@ impl SessionRecord {
         } else if owner.epoch != self.resume_point.map(|point| point.epoch) {
             // The owner's current epoch has not recorded its resume point yet.
             "starting"
+        } else if self.summary.activity == "idle"
+            && self.summary.takes_messages
+            && self.summary.problem.is_empty()
+            && mailbox::waiting_count(state, self.id) > 0
+        {
+            // Its next turn is about to begin.
+            "working"
         } else {
             let activities = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
             activities.into_iter().find(|word| *word == self.summary.activity).unwrap_or("running")
@@ -289,8 +318,10 @@ impl SessionRecord {
     #[must_use]
     pub fn detail(&self, state: &State) -> String {
         let pending_owner = self.owning_runner(state).filter(|owner| owner.state == RunnerState::Pending);
+        let new_host = self.owning_runner(state).and_then(|owner| owner.host);
         pending_owner
             .and_then(|owner| parking::describe_reason(state, owner))
+            .or_else(|| self.unsaved_work(state, Some(new_host?)))
             .unwrap_or_else(|| self.summary.detail.clone())
     }
 
@@ -364,4 +395,5 @@ pub(crate) fn require_session(state: &State, id: Uuid) -> Result<&SessionRecord,
 
 pub(crate) mod owner;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+pub mod unsaved;

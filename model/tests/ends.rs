@@ -44,7 +44,7 @@ fn shown(lab: &Lab, runner: RunnerId) -> ShownState {
 }
 
 fn drain(lab: &mut Lab) {
-    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into() })).unwrap();
+    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into(), accept_loss: false })).unwrap();
 }
 
 fn restore(lab: &mut Lab) {

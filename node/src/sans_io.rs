@@ -42,3 +42,8 @@ pub mod requests {
     pub use crate::convert::runner::filter_from_proto;
     pub use crate::grpc::status::status_for_rejection;
 }
+
+/// How a host's call for a session's messages is answered.
+pub mod mail {
+    pub use crate::sessions::mail::{answer_if_applied, collection_of};
+}

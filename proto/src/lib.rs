@@ -16,8 +16,11 @@ pub mod raft {
 pub mod access;
 pub mod frame;
 pub mod gather;
+mod session_state;
 pub mod typed;
 pub mod window;
+
+pub use session_state::SessionState;
 
 include!(concat!(env!("OUT_DIR"), "/api_services.rs"));
 

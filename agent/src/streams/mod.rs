@@ -201,7 +201,7 @@ async fn serve_input(
     } else {
         client.send_input_once(data.into(), steal, &viewer, &request_id).await?
     };
-    writer.write(Reply::Input(v1::SendInputResponse { taken })).await
+    writer.write(Reply::Input(v1::SendInputResponse { taken, ..Default::default() })).await
 }
 
 /// Parses a runner id and an epoch into a [`RunnerKey`]. A runner can be started several times, and the *epoch* says which start

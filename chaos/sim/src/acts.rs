@@ -112,7 +112,7 @@ impl World {
                 let silent = |host: &HostRecord| host.state == HostState::Unreachable;
                 let host = drawn_host(state, whom, silent).filter(|_| how.is_multiple_of(2));
                 let host = host.or_else(|| drawn_host(state, whom, |_| true));
-                host.map(|host| Command::DrainHost(DrainHost { host: host.to_string() }))
+                host.map(|host| Command::DrainHost(DrainHost { host: host.to_string(), accept_loss: false }))
             }
             ActKind::RemoveHost if state.registered_host_count() > 1 => drawn_host(state, whom, |_| true)
                 .map(|host| Command::RemoveHost(RemoveHost { host: host.to_string(), force: true })),

@@ -36,6 +36,9 @@ impl World {
         }
         let keys: Vec<_> = self.machines[machine].shims.keys().cloned().collect();
         keys.iter().for_each(|key| self.finish_command(machine, key));
-        self.ask(Command::DrainHost(DrainHost { host: self.machines[machine].host.to_string() }));
+        self.ask(Command::DrainHost(DrainHost {
+            host: self.machines[machine].host.to_string(),
+            accept_loss: false,
+        }));
     }
 }

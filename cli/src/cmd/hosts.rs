@@ -17,7 +17,7 @@ use crate::args::value::{self, LabelChange};
 use crate::client;
 use crate::cluster_reads;
 use crate::complete;
-use crate::errors::Result;
+use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -89,7 +89,13 @@ pub(crate) enum HostsCommand {
     },
     /// Cordon a host and move its runners elsewhere. Runners launched with `--on-disconnect keep` stay until they end.
     #[command(after_help = "Example:\n  stratavore hosts drain big-1")]
-    Drain(HostArg),
+    Drain {
+        #[command(flatten)]
+        host: HostArg,
+        /// Also move sessions whose newest work the host cannot store. They go on from their last checkpoint.
+        #[arg(long)]
+        accept_loss: bool,
+    },
     /// Declare that an unreachable host no longer runs anything. Its runners are restarted elsewhere or marked as ended.
     #[command(after_help = "Example:\n  stratavore hosts declare-dead big-1")]
     DeclareDead {
@@ -125,7 +131,7 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
         Some(HostsCommand::Resources { host, amounts }) => {
             constraints::set_resources(app, Some(&host.host), host.request_id, amounts).await?.host
         }
-        Some(HostsCommand::Drain(host)) => drain(app, &host).await?,
+        Some(HostsCommand::Drain { host, accept_loss }) => drain(app, &host, accept_loss).await?,
         Some(HostsCommand::DeclareDead { host, yes }) => declare_dead(app, &host, yes).await?,
         Some(HostsCommand::Remove { host, force }) => remove(app, &host, force).await?,
     };
@@ -197,14 +203,22 @@ async fn taint(app: &App, args: &HostArg, changes: Vec<String>) -> Result<Option
     Ok(response.host)
 }
 
-async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
+async fn drain(app: &App, args: &HostArg, accept_loss: bool) -> Result<Option<Host>> {
     let response = app
         .client()?
         .mutate(&format!("drain host {}", args.host), args.request_id, async |channel, request_id| {
-            let request = DrainHostRequest { request_id, host: args.host.clone() };
+            let request = DrainHostRequest { request_id, host: args.host.clone(), accept_loss };
             client::hosts(channel).drain_host(request).await
         })
         .await?;
+    if !response.unsaved.is_empty() {
+        return Err(Failure::new(
+            Exit::Conflict,
+            format!("some sessions stay on {}; all else is being moved", args.host),
+        )
+        .cause(response.unsaved.join("; "))
+        .advise("remove the cause and drain again; or add --accept-loss to move them without that work"));
+    }
     if app.output() == Output::Table {
         view::print_message(
             "runners with `--on-disconnect keep` stay until they end; next: run `stratavore runners` to list them; \

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use stratavore_proto::v1::{MoveSessionRequest, Session};
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::{MoveSessionRequest, ReadLogsRequest, RunnerState, Session};
 
 use super::{OK, describe};
 use crate::app::App;
@@ -27,11 +28,21 @@ pub(crate) struct MoveArgs {
     /// Interrupt a turn instead of waiting for its end; after the move, the coding agent is told to continue.
     #[arg(long)]
     now: bool,
+    /// Move even if its host cannot store its newest work. The session goes on from its last checkpoint, and the model is told.
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct MoveOptions {
+    pub(super) interrupt_turn: bool,
+    pub(super) accept_loss: bool,
 }
 
 /// Moves the session, and returns when its coding agent runs on the new host.
 pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
-    let moved = Box::pin(move_session(app, &args.session, &args.to, args.now, &view::print_message)).await?;
+    let options = MoveOptions { interrupt_turn: args.now, accept_loss: args.accept_loss };
+    let moved = Box::pin(move_session(app, &args.session, &args.to, options, &view::print_message)).await?;
     view::session::print(app.output(), &[moved])?;
     OK
 }
@@ -42,7 +53,7 @@ pub(super) async fn move_session(
     app: &App,
     session: &str,
     target: &str,
-    interrupt_turn: bool,
+    MoveOptions { interrupt_turn, accept_loss }: MoveOptions,
     notify: &dyn Fn(&str),
 ) -> Result<Session> {
     let session = session::get(app, session).await?;
@@ -58,55 +69,111 @@ pub(super) async fn move_session(
         let is_between_turns = async |current: &Session| {
             // A session is closed once its coding agent has exited and the host has finished saving the session.
             let is_closed = session::latest_report(current).closed;
-            // The states below mean that a turn is under way or about to begin. A "waiting" session waits for a person, a
-            // "throttled" one for a rate limit to pass, and a "parked" one for spending budget or for room on a host.
-            Ok(is_closed
-                || !matches!(
-                    current.state.as_str(),
-                    "starting" | "working" | "waiting" | "throttled" | "parked"
-                ))
+            Ok(is_closed || !(current.state() == SessionState::Starting || current.state().is_within_turn()))
         };
         poll_until(app, &session, "the end of its turn (--now interrupts it)", notify, is_between_turns)
             .await?;
     }
-    let operation = format!("move {}", session.name);
-    let call = async |channel, request_id| {
-        client::sessions(channel)
-            .move_session(MoveSessionRequest {
-                request_id,
-                session_id: session.id.clone(),
-                host: target.into(),
-            })
-            .await
-    };
-    app.client()?.mutate(&operation, None, call).await?;
-    // Now wait until the session is running again. Stop waiting early if the session no longer has a runner (`live` is false), or
-    // if its host has gone silent (the state is "lost").
-    let is_move_over = async |current: &Session| {
-        let runner = describe::fetch_runner(app, &current.runner).await?.runner.unwrap_or_default();
-        let runs_on_its_host =
-            runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == current.host;
-        Ok(!current.live
-            || current.state == "lost"
-            || (runs_on_its_host && !matches!(current.state.as_str(), "starting" | "pending")))
-    };
-    let moved = Box::pin(poll_until(
-        app,
-        &session,
-        &format!("the session to start on {target}"),
-        notify,
-        is_move_over,
-    ))
-    .await?;
-    // The move has failed if the session is not on the target host, or if it has ended with a failure.
-    if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
-        let cause =
-            format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
-        return Err(Failure::new(Exit::Generic, format!("cannot {operation}"))
-            .cause(cause)
-            .advise(format!("stratavore logs {}", moved.runner)));
+    let failure = Failure::new(Exit::Generic, format!("cannot move {}", session.name));
+    let moved = Box::pin(request_and_wait(app, &session, target, accept_loss, notify)).await?;
+    let report = session::latest_report(&moved);
+    // The last checkpoint, which is taken after the stop, has failed.
+    if waits_for_unsaved_work(&moved) {
+        let back = Box::pin(request_and_wait(app, &session, &session.host, false, notify)).await;
+        let outcome = if back.is_ok() {
+            format!("it runs on {} again", session.host)
+        } else {
+            "it waits until that is stored".into()
+        };
+        return Err(Failure::new(Exit::Conflict, format!("cannot move {}", session.name))
+            .cause(format!("{}; {outcome}", report.detail))
+            .advise(
+                "remove the cause and move it again; or add --accept-loss to move it without that work",
+            ));
+    }
+    if host.is_none_or(|host| host.name != moved.host)
+        || (!moved.live && moved.state() == SessionState::Failed)
+    {
+        let now = format!("it is {} on {}", moved.state, moved.host);
+        let cause = match Box::pin(reason_of_failed_start(app, &moved, target)).await {
+            Some(reason) => format!("it could not start on {target}: {reason}; {now}"),
+            None => format!("{now}: {}", view::session::status_line(&moved)),
+        };
+        return Err(failure.cause(cause).advise(format!("stratavore logs {}", moved.runner)));
+    }
+    if !report.missing.is_empty() && report.missing != session::latest_report(&session).missing {
+        notify(&format!("{}: {}; see `stratavore salvage list {0}`", moved.name, report.missing));
+    }
+    if !report.left_out.is_empty() && moved.host != session.host {
+        notify(&format!("{}: left behind on {}: {}", moved.name, session.host, report.left_out.join(", ")));
     }
     Ok(moved)
+}
+
+/// Whether the session is placed on a new host, and waits there because its last one has given up storing its work.
+fn waits_for_unsaved_work(session: &Session) -> bool {
+    let report = session::latest_report(session);
+    session.state() == SessionState::Starting
+        && report.closed
+        && !session.unsaved_on.is_empty()
+        && session.unsaved_on != session.host
+}
+
+/// Asks for the move, and waits until the session runs again, has ended, is lost or waits for unsaved work.
+async fn request_and_wait(
+    app: &App,
+    session: &Session,
+    target: &str,
+    accept_loss: bool,
+    notify: &dyn Fn(&str),
+) -> Result<Session> {
+    let call = async |channel, request_id| {
+        let request = MoveSessionRequest {
+            request_id,
+            session_id: session.id.clone(),
+            host: target.into(),
+            accept_loss,
+        };
+        client::sessions(channel).move_session(request).await
+    };
+    app.client()?.mutate(&format!("move {}", session.name), None, call).await?;
+    let is_move_over = async |current: &Session| {
+        let runner = describe::fetch_runner(app, &current.runner).await?.runner.unwrap_or_default();
+        let runs_on_its_host = runner.state() == RunnerState::Running && runner.host == current.host;
+        let has_started = !matches!(current.state(), SessionState::Starting | SessionState::Pending);
+        Ok(!current.live
+            || current.state() == SessionState::Lost
+            || (runs_on_its_host && (has_started || waits_for_unsaved_work(current))))
+    };
+    Box::pin(poll_until(app, session, &format!("the session to start on {target}"), notify, is_move_over))
+        .await
+}
+
+/// Why the runner's last start on `target` has failed, as its output says.
+async fn reason_of_failed_start(app: &App, session: &Session, target: &str) -> Option<String> {
+    let runner = describe::fetch_runner(app, &session.runner).await.ok()?.runner?;
+    let start = runner.earlier_starts.iter().rfind(|start| start.host == target);
+    let start = start.filter(|start| start.exit.as_ref().is_some_and(|exit| exit.reason != "restarted"));
+    let epoch = if runner.host == target { runner.epoch } else { start?.epoch };
+    let request =
+        ReadLogsRequest { runner: runner.id.clone(), epoch, tail_lines: Some(20), ..Default::default() };
+    let read = async |channel| {
+        let (mut chunks, mut output) =
+            (client::terminal(channel).read_logs(request.clone()).await?.into_inner(), Vec::new());
+        while let Some(chunk) = chunks.message().await? {
+            output.extend(chunk.data);
+        }
+        Ok(tonic::Response::new(output))
+    };
+    let output = view::session::sanitized(
+        &app.client().ok()?.read("read the session's output", read).await.unwrap_or_default(),
+    );
+    let said = output
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("cause: "))
+        .map(|cause| cause.trim().to_owned());
+    said.or_else(|| Some(start?.exit.as_ref()?.reason.clone()))
 }
 
 /// Reads the session repeatedly until `condition` holds, and returns the session. `awaited_event` describes the condition to the

@@ -1,10 +1,11 @@
 //! The `salvage` command, which lists and recovers file changes that are stored in the cluster but are not part of any running
 //! session. A *session* is one conversation with a coding agent, together with its files. Each recoverable set of changes is an
-//! *item*, and is stored as a *checkpoint*, a snapshot of the session's files. Items have three sources:
+//! *item*, and is stored as a *checkpoint*, a snapshot of the session's files. Items have four sources:
 //!
 //! - "resting": the files of a session that is not running.
 //! - "late": changes that a disconnected host made after the session had continued elsewhere.
 //! - "rewound": the files as they were before `stratavore rewind` put an earlier checkpoint in their place.
+//! - "unsaved": work that only a host has so far. The host keeps trying to store it, and it then becomes one of the others.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,6 +22,8 @@ use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, content, tree};
 use crate::view::table::Table;
 use crate::view::{self, time};
+
+const UNSAVED: &str = "@unsaved";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SalvageArgs {
@@ -63,7 +66,7 @@ struct Item {
     session: String,
     /// The session's name.
     name: String,
-    /// The source of the item: "resting", "late" or "rewound".
+    /// The source of the item: "resting", "late", "rewound" or "unsaved".
     why: &'static str,
     files_changed: u32,
     /// When the checkpoint was taken, in RFC 3339 format.
@@ -177,6 +180,24 @@ async fn collect_items(app: &App, session: &Session, always_read_records: bool) 
             ));
         }
     }
+    let has_late_files = items.iter().any(|item| item.why == "late" && item.files_changed > 0);
+    let unsaved = if !summary.problem.is_empty() {
+        Some(format!(
+            "in {} on {}: {}",
+            summary.tree,
+            if session.unsaved_on.is_empty() { &session.host } else { &session.unsaved_on },
+            summary.problem
+        ))
+    } else if summary.missing.is_empty() || has_late_files {
+        None
+    } else {
+        Some(format!("only on an earlier host, until that can store it: {}", summary.missing))
+    };
+    items.extend(unsaved.map(|hint| Item {
+        files_changed: 0,
+        taken_at: None,
+        ..new_item(UNSAVED.into(), "unsaved", None, None, hint)
+    }));
     Ok(items)
 }
 
@@ -189,6 +210,17 @@ async fn resolve_item(app: &App, item: &str) -> Result<(Session, Point)> {
         // A name without a suffix selects the session's current files. If the session's host still has those files, the host is
         // first asked for a fresh checkpoint.
         "" => Some(content::checkpoint_and_read(app, &session, with_transcript_files).await?.end),
+        UNSAVED => {
+            let hint = collect_items(app, &session, true).await?.pop().filter(|last| last.why == "unsaved");
+            return Err(Failure::new(Exit::Conflict, format!("the store does not have {item}"))
+                .cause(hint.map_or_else(
+                    || "it has been stored under another name".into(),
+                    |item| format!("it is {}", item.last),
+                ))
+                .advise(format!(
+                    "bring that host back or make room, then run `stratavore salvage list {session_name}`"
+                )));
+        }
         _ => collect_items(app, &session, true)
             .await?
             .into_iter()

@@ -1,5 +1,5 @@
 //! The `send` command, which types into a runner's terminal without attaching to that terminal. A *runner* is one program that
-//! the cluster runs on a host.
+//! the cluster runs on a host. For a chat or task, the node stores each line as a message instead.
 //!
 //! A retry must not type the text twice. Current nodes and host agents (the daemons on the hosts) prevent that by counting the
 //! bytes that they receive under each request id. Older versions do not count. So before a retry, the command checks whether the
@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::process::ExitCode;
 
 use clap::Args;
-use stratavore_proto::v1::SendInputRequest;
+use stratavore_proto::v1::{SendInputRequest, SendInputResponse};
 use tonic::Status;
 use uuid::Uuid;
 
@@ -18,7 +18,7 @@ use crate::app::App;
 use crate::client;
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
-use crate::keys;
+use crate::{keys, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SendArgs {
@@ -55,6 +55,16 @@ enum EarlierAttempts {
 /// # Errors
 /// Fails when a key name is unknown, when another user controls the keyboard, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
+    let name = args.runner.clone();
+    if Box::pin(send(app, args)).await?.unfinished {
+        view::print_message(&format!(
+            "the message waits for its line end; to finish it, run `stratavore send {name} --key enter`"
+        ));
+    }
+    OK
+}
+
+pub(super) async fn send(app: &App, args: SendArgs) -> Result<SendInputResponse> {
     let data = input_bytes(&args)?;
     let operation = format!("type into {}", args.runner);
     let request =
@@ -75,8 +85,12 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
             // A request without data types nothing. Its reply shows whether the node and the host agent count the bytes.
             let probe = SendInputRequest { data: Default::default(), ..request.clone() };
             // `taken` is the number of bytes that the runner has received under this request id.
-            let counts_bytes = terminal.send_input(probe).await?.into_inner().taken.is_some();
-            if !counts_bytes && earlier_attempts.get() == EarlierAttempts::OutcomeUnknown {
+            let counted = terminal.send_input(probe).await?;
+            if counted.get_ref().taken >= Some(request.data.len() as u64) {
+                return Ok(counted);
+            }
+            if counted.get_ref().taken.is_none() && earlier_attempts.get() == EarlierAttempts::OutcomeUnknown
+            {
                 is_retry_unsafe.set(true);
                 return Err(Status::failed_precondition("an older version cannot confirm what was typed"));
             }
@@ -93,7 +107,7 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
         Err(_) if is_retry_unsafe.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
             .cause("the input might have been typed already, and a node or host on an older version cannot confirm that")
             .advise("run `stratavore screen RUNNER` to check; if the input is missing, send it again without --request-id")),
-        result => result.and(OK),
+        result => result,
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::{CheckpointRecord, Point, Record};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 use stratavore_proto::v1::tunnel_open::Purpose;
 
@@ -65,24 +66,28 @@ pub(crate) async fn checkpoint_and_read(
     session: &Session,
     with_transcript_files: bool,
 ) -> Result<Content> {
-    // A session is "lost" if its host no longer reports it, "pending" if it waits for a host, and "found" if it exists only in
-    // the store. `closed` means that the session has ended and its host has finished saving it.
-    let host_has_files = !matches!(session.state.as_str(), "lost" | "pending" | "found")
-        && !super::latest_report(session).closed;
-    let checkpoint_error = if host_has_files && !session.host.is_empty() {
+    let report = super::latest_report(session);
+    // A host that has closed the session still has its files, which matters only if it could not store them.
+    let should_ask = !matches!(session.state(), SessionState::Lost | SessionState::Found)
+        && (!report.problem.is_empty() || (!report.closed && session.state() != SessionState::Pending));
+    let failure = if should_ask && !session.host.is_empty() {
         // The host ignores the `true`. It is there only because a protobuf `oneof` variant must carry a value.
         tunnel::run_on_host(app, session, Purpose::Checkpoint(true)).await.err()
     } else {
         None
     };
     let content = read_current(app, session, with_transcript_files).await?;
-    if let Some((_, checkpoint)) =
-        content.checkpoints.last().filter(|_| checkpoint_error.is_some() || session.state == "lost")
-    {
+    let is_unfinished =
+        !should_ask && (!report.closed || !report.problem.is_empty()) && !session.host.is_empty();
+    if let Some((_, checkpoint)) = content.checkpoints.last().filter(|_| failure.is_some() || is_unfinished) {
         let (age, turn) = (view::time::format_age(checkpoint.at_ms.try_into().unwrap_or(0)), checkpoint.turn);
+        let why = if report.problem.is_empty() { String::new() } else { format!(" ({})", report.problem) };
         view::print_message(&format!(
-            "the session's host cannot store the current files, so the files from after turn {turn} are used; they are {age} old"
+            "the session's host cannot store the current files{why}, so the files from after turn {turn} are used; they are {age} old"
         ));
+    }
+    if !report.missing.is_empty() {
+        view::print_message(&format!("{}: {}", session.name, report.missing));
     }
     Ok(content)
 }

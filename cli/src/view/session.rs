@@ -50,6 +50,7 @@ pub(crate) fn to_json(session: &Session) -> Value {
         "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": non_empty(&report.own_id),
         "title": non_empty(&report.title), "model": non_empty(&report.model), "turns": report.turns,
         "last_sentence": non_empty(&report.last_sentence), "files_changed": report.files_changed, "tokens": tokens,
+        "waiting_messages": session.waiting_messages, "missing": non_empty(&report.missing),
         "checkpoint": checkpoint, "problem": non_empty(&report.problem), "tree": non_empty(&report.tree),
         "port": (session.live && report.port != 0).then_some(report.port), "kept_apart": report.apart,
         "closed": report.closed && !session.live,
@@ -100,10 +101,22 @@ pub(crate) fn short_id(session: &Session) -> &str {
 pub(crate) fn status_line(session: &Session) -> String {
     let report = latest_report(session);
     // `excerpt` is the text that matched a search, and `problem` says why the session cannot be saved at the moment.
-    [session.excerpt.clone(), state_detail(session), report.problem, report.last_sentence, report.title]
-        .into_iter()
-        .find(|text| !text.is_empty())
-        .unwrap_or_default()
+    let undelivered = match session.waiting_messages {
+        count @ 1.. if !session.live => format!("messages that wait for a resume: {count}"),
+        _ => String::new(),
+    };
+    [
+        session.excerpt.clone(),
+        state_detail(session),
+        report.problem,
+        undelivered,
+        report.missing,
+        report.last_sentence,
+        report.title,
+    ]
+    .into_iter()
+    .find(|text| !text.is_empty())
+    .unwrap_or_default()
 }
 
 /// Explains the state: what the session waits for, why it failed, or when it continues. Empty if there is nothing to explain.
@@ -113,6 +126,7 @@ fn state_detail(session: &Session) -> String {
         // A parked session is held up by a budget, a higher priority or lack of memory. A throttled one is held up by a rate
         // limit.
         "waiting" | "parked" | "failed" => report.detail,
+        "starting" if !session.unsaved_on.is_empty() => report.detail,
         "throttled" if report.until_ms != 0 => {
             let until = report.until_ms.try_into().unwrap_or(0);
             format!(
@@ -164,6 +178,8 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("state", session.state.clone()),
         ("detail", state_detail(session)),
         ("problem", report.problem),
+        ("missing", report.missing),
+        ("messages", text_if(session.waiting_messages > 0, format!("{} waiting", session.waiting_messages))),
         ("runner", session.runner.clone()),
         ("host", session.host.clone()),
         // The path of the tree on that host.

@@ -36,7 +36,8 @@ impl CommandHandler for AdoptSession {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         // `spec` says how to start the session's runner. `summary` is the status that the session's host last reported.
         check_spec(tx.state(), &self.session.spec)?;
-        let from_store = SessionRecord { summary: self.session.summary.truncated(), ..self.session.clone() };
+        let from_store =
+            SessionRecord { summary: self.session.summary.truncated(tx.state()), ..self.session.clone() };
         // A *resume point* is the place from which an epoch continues the conversation. A `SessionRecord` holds only the resume
         // point of its newest epoch.
         let newest_epoch = |session: &SessionRecord| session.resume_point.map(|point| point.epoch);

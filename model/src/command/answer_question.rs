@@ -9,9 +9,10 @@ use crate::canonical::Format;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::inbox::{
-    ALLOW, ALWAYS, Answer, DENY, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
+    ALLOW, ALWAYS, Answer, DENY, EPOCH_OVER, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
     question_not_found_error, truncate_to,
 };
+use crate::mailbox;
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
@@ -54,7 +55,10 @@ impl CommandHandler for AnswerQuestion {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut question =
             tx.state().question(&self.id).ok_or_else(|| question_not_found_error(&self.id))?.clone();
-        if !question.is_open() {
+        let is_late = question.answer.is_none()
+            && question.closed.as_ref().is_some_and(|closed| closed.because == EPOCH_OVER)
+            && mailbox::can_pass_on_answer(tx.state(), &question);
+        if !question.is_open() && !is_late {
             // The state "closed" means that the question ended without any answer taking effect.
             let code =
                 if question.state() == "closed" { Code::QuestionClosed } else { Code::QuestionAnswered };
@@ -85,6 +89,9 @@ impl CommandHandler for AnswerQuestion {
             through: self.through.clone(),
             at: tx.now(),
         });
+        if is_late {
+            mailbox::add_late_answer(tx, &question);
+        }
         tx.put(question.into());
         Ok(Success::done(Reply::Done))
     }

@@ -55,6 +55,7 @@ impl CommandHandler for DeleteSession {
                 "let the fork start, or delete the fork first",
             ));
         }
+        crate::mailbox::change(tx, session.id, |mailbox| mailbox.messages.clear());
         tx.emit_session_event(EventKind::SessionDeleted, &session);
         // The record stays for now, but its summary is erased at once, because that holds details of the conversation, such as
         // the title.

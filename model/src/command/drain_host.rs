@@ -15,6 +15,7 @@ use crate::host::HostRecord;
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
+use crate::session::session_of_runner;
 use crate::tx::Tx;
 
 /// Runners with the policy `stop` are stopped gracefully and restarted elsewhere. Runners with the policy `keep` stay until
@@ -23,6 +24,9 @@ use crate::tx::Tx;
 pub struct DrainHost {
     /// The host's name or id.
     pub host: String,
+    /// Also move the sessions whose newest work only this host has.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub accept_loss: bool,
 }
 
 impl CommandHandler for DrainHost {
@@ -35,6 +39,9 @@ impl CommandHandler for DrainHost {
 
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add_quoted("host", [&self.host]);
+        if self.accept_loss {
+            audit.add("accept_loss", true);
+        }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -44,7 +51,24 @@ impl CommandHandler for DrainHost {
             tx.emit_host_event(EventKind::HostDraining, &host, "");
             tx.put_host(HostRecord { cordoned: true, draining: true, ..host });
         }
-        let movable = tx.state().runners_on(id).filter(|runner| should_move(runner));
+        if self.accept_loss {
+            // Sessions that an earlier drain has stopped might be waiting for this host too.
+            let live = tx.state().sessions().filter(|session| session.owning_runner(tx.state()).is_some());
+            let here: Vec<_> = live
+                .filter(|session| session.resume_point.is_some_and(|point| point.host == id))
+                .cloned()
+                .collect();
+            for mut session in here {
+                session.accept_loss(tx.state());
+                tx.put(session.into());
+            }
+        }
+        let state = tx.state();
+        let leaves_work = |runner| {
+            session_of_runner(state, runner)
+                .is_some_and(|session| session.unsaved_work(state, None).is_some())
+        };
+        let movable = state.runners_on(id).filter(|runner| should_move(runner) && !leaves_work(runner));
         let movable: Vec<_> = movable.cloned().collect();
         let force = false;
         for runner in movable {
@@ -75,7 +99,7 @@ mod tests {
     use crate::{Command, RunnerState};
 
     fn drain(lab: &mut Lab) {
-        lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into() })).unwrap();
+        lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into(), accept_loss: false })).unwrap();
     }
 
     #[test]

@@ -40,6 +40,7 @@ impl DropSessions {
             // A runner is the program that runs the session's coding agent on a host.
             && session.owning_runner(state).is_none()
             && session.uncopied_origin().is_none()
+            && state.mailbox(session.id).is_none()
     }
 }
 

@@ -7,10 +7,11 @@
 
 use uuid::Uuid;
 
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
-use crate::id::Epoch;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7};
+use crate::id::{Epoch, HostId};
+use crate::mailbox;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{JournalPosition, ResumePoint, require_session};
+use crate::session::{JournalPosition, ResumePoint, SessionRecord, require_session};
 use crate::tx::Tx;
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
@@ -20,6 +21,22 @@ pub struct JoinSession {
     pub epoch: Epoch,
     /// The resume point: the end of the part of the conversation that a majority of the nodes has stored.
     pub after: Option<JournalPosition>,
+}
+
+impl JoinSession {
+    fn leave_previous_host(tx: &mut Tx<'_>, session: &mut SessionRecord, host: HostId) {
+        // A problem of the previous host must not keep the session on this one.
+        if session.resume_point.is_some_and(|point| point.host != host) {
+            session.summary.problem.clear();
+        }
+        // An agent of an earlier release sends the launch's message from the spec, and would never confirm it.
+        if tx.state().host(host).is_some_and(|host| !mailbox::fetches_messages(&host.features))
+            && let Some(runner) = session.runner
+        {
+            session.summary.takes_messages = false;
+            mailbox::remove(tx, session.id, runner.as_str());
+        }
+    }
 }
 
 impl CommandHandler for JoinSession {
@@ -36,6 +53,9 @@ impl CommandHandler for JoinSession {
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));
         };
         if session.resume_point.is_none_or(|point| point.epoch != self.epoch) {
+            if tx.state().is_version_at_least(VERSION_7) {
+                Self::leave_previous_host(tx, &mut session, host);
+            }
             session.resume_point =
                 Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
             // A user can request a host for the session's next epoch. That epoch has now begun, so the request is obsolete.

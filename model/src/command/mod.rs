@@ -17,6 +17,7 @@ mod answer_question;
 mod assign;
 mod change_ca;
 mod charge_usage;
+mod collect_messages;
 mod confirm_reboot;
 mod cordon_host;
 mod create_bearer;
@@ -72,6 +73,7 @@ mod restart;
 mod revoke_bearer;
 mod revoke_keys;
 mod revoke_token;
+mod send_messages;
 mod set_budget;
 mod set_maintenance;
 mod set_node_address;
@@ -89,6 +91,7 @@ mod trim;
 mod trim_spending;
 mod update_project;
 mod use_terminal;
+mod withdraw_message;
 
 use serde::Serialize;
 
@@ -367,6 +370,9 @@ commands! {
     delete_session::DeleteSession,
     drop_sessions::DropSessions,
     adopt_session::AdoptSession in Box,
+    send_messages::SendMessages,
+    collect_messages::CollectMessages,
+    withdraw_message::WithdrawMessage,
 }
 
 pub use assign::{PLACEMENTS_MAX, Placement};

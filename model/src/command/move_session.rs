@@ -27,6 +27,9 @@ pub struct MoveSession {
     pub session: Uuid,
     /// The name or id of the host to move to.
     pub host: String,
+    /// Move even if that leaves work behind.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub accept_loss: bool,
 }
 
 impl CommandHandler for MoveSession {
@@ -44,6 +47,9 @@ impl CommandHandler for MoveSession {
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("session", self.session);
         audit.add_quoted("host", [&self.host]);
+        if self.accept_loss {
+            audit.add("accept_loss", true);
+        }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -67,7 +73,17 @@ impl CommandHandler for MoveSession {
             ));
         };
         // The session is already on the requested host, and is not being stopped.
-        if runner.host == Some(host.id) && runner.want == Want::Run {
+        let is_there = runner.host == Some(host.id) && runner.want == Want::Run;
+        // A session that has been placed on the host might still wait for its last one.
+        if self.accept_loss && session.resume_point.is_some_and(|point| point.host != host.id) {
+            session.accept_loss(state);
+        }
+        let advice = "remove the cause and move it again; or add --accept-loss to move it without that work";
+        session.check_leaves_no_work(state, host.id, advice)?;
+        if is_there {
+            if state.session(session.id) != Some(&session) {
+                tx.put(session.into());
+            }
             return Ok(Success::done(Reply::Done));
         }
         owner::check_fits_on_host(state, &session, &runner.spec, host)?;

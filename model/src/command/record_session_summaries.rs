@@ -56,7 +56,7 @@ impl RecordSessionSummaries {
             return tx.put(session.into());
         }
         // Shorten the summary's texts, so that a host cannot make the session's record arbitrarily large.
-        let reported = note.summary.truncated();
+        let reported = note.summary.truncated(tx.state());
         let summary = if reported.tree.is_empty() {
             // `tree` is the path of the session's files on the host. An empty path means that the runner ended before it had
             // loaded the session's saved data. The reported summary then says nothing about the conversation, so take only the

@@ -79,6 +79,7 @@ impl SettleQuestion {
             // The question is already closed, because the coding agent's exit was reported before this outcome. That happens
             // when the coding agent runs only briefly. Clear the reason, to record that the answer was accepted.
             Some(closed_at) if is_answer_accepted => {
+                crate::mailbox::remove(tx, question.session, &question.id);
                 question.closed = Some(Closed { because: String::new(), at: closed_at });
                 tx.put(question.into());
             }

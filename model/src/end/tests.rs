@@ -201,7 +201,10 @@ impl Scenario {
                 self.connect();
                 self.lab.confirm_reboot(self.host, u64::MAX).ok();
             }
-            Proof::Drain => drop(self.lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into() }))),
+            Proof::Drain => drop(
+                self.lab
+                    .apply_as_admin(Command::DrainHost(DrainHost { host: "a".into(), accept_loss: false })),
+            ),
             Proof::Restore => {
                 let n = self.lab.state.incarnation() + 1;
                 let raise = RaiseIncarnation { n, nonce: [9; 16], reason: "restore".into() };

@@ -156,6 +156,14 @@ impl QuestionRecord {
     #[must_use]
     pub fn describe_state(&self) -> String {
         match (&self.closed, &self.answer) {
+            (Some(Closed { because, .. }), Some(Answer { choice, text, by: Some(by), .. }))
+                if because == EPOCH_OVER =>
+            {
+                format!(
+                    "is closed: {because}; {by} had answered: {}",
+                    [choice.as_str(), text].join(" ").trim()
+                )
+            }
             (Some(Closed { because, .. }), _) if !because.is_empty() => format!("is closed: {because}"),
             (_, None) => "is open".into(),
             (_, Some(Answer { choice, by, through, .. })) => {
@@ -254,7 +262,10 @@ pub(crate) fn close_questions_of_ended_epochs(tx: &mut Tx<'_>, runner: &RunnerRe
         .filter(|row| !row.belongs_to_live_epoch(runner))
         .cloned()
         .collect();
-    outdated.into_iter().for_each(|question| close_question(tx, question, EPOCH_OVER));
+    for question in outdated {
+        crate::mailbox::add_late_answer(tx, &question);
+        close_question(tx, question, EPOCH_OVER);
+    }
 }
 
 /// Removes a project's questions and policies, so that a later project of the same name does not inherit them.

@@ -15,6 +15,7 @@ use crate::fit::{Need, first_misfit_reason};
 use crate::host::HostRecord;
 use crate::id::ProjectName;
 use crate::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED};
+use crate::mailbox;
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
@@ -69,6 +70,11 @@ pub(crate) fn validate_and_complete_session_spec(
         }
         let session = require_session(state, session_spec.id)?;
         session.check_no_owner(state)?;
+        if !session_spec.message.is_empty()
+            && mailbox::waiting_count(state, session.id) >= mailbox::MESSAGES_MAX
+        {
+            return Err(mailbox::full_error(session));
+        }
         if session.project != *project {
             let message = format!("session {} belongs to project {}", session.name, session.project);
             return Err(Rejected::bad_argument("project", message, "resume it in that project"));
@@ -95,7 +101,14 @@ fn check_requested_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected
         .filter(|session_spec| session_spec.resumes)
         .and_then(|session_spec| state.session(session_spec.id));
     match resumed.filter(|session| session.spec.host.is_empty() && !spec.host.is_empty()) {
-        Some(session) => check_fits_on_host(state, session, spec, resolve_host(state, &spec.host)?),
+        Some(session) => {
+            let (host, name) = (resolve_host(state, &spec.host)?, &session.name);
+            let advice = format!(
+                "resume it without --host; `stratavore move {name} --accept-loss` then moves it without that work"
+            );
+            session.check_leaves_no_work(state, host.id, &advice)?;
+            check_fits_on_host(state, session, spec, host)
+        }
         None => Ok(()),
     }
 }
@@ -160,10 +173,20 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
     }
     runner.spec = Arc::new(spec);
     let now = tx.now();
-    let (created_by, created_at, resume_point, summary) = match previous {
+    let is_chat = runner
+        .spec
+        .session
+        .as_ref()
+        .is_some_and(|spec| spec.has_conversation() && (spec.chat || spec.agent == "acp"));
+    let (created_by, created_at, resume_point, mut summary) = match previous {
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
     };
+    if tx.state().is_version_at_least(crate::VERSION_7) {
+        // Of other modes only the host can tell, by their arguments.
+        summary.takes_messages = is_chat;
+        mailbox::add_launch_message(tx, &runner);
+    }
     let session = SessionRecord {
         id,
         name: runner.name.clone(),
@@ -178,6 +201,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         active_at: now,
         losses: Vec::new(),
         deleted: false,
+        loss_accepted_for: None,
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());

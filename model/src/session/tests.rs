@@ -161,9 +161,13 @@ fn a_second_session_in_a_directory_gets_a_worktree_and_a_host_needs_the_program(
     assert!(lab.assign(runner, bare).is_err());
     lab.assign(runner, a).unwrap();
     assert_eq!(
-        lab.apply_as_admin(Command::MoveSession(MoveSession { session, host: "bare".into() }))
-            .unwrap_err()
-            .code,
+        lab.apply_as_admin(Command::MoveSession(MoveSession {
+            session,
+            host: "bare".into(),
+            accept_loss: false
+        }))
+        .unwrap_err()
+        .code,
         Code::NoSuitableHost
     );
 }

@@ -87,6 +87,11 @@ impl State {
         closed.first().filter(|_| closed.len() > CLOSED_QUESTIONS_MAX).map(|(_, id)| id.as_str())
     }
 
+    #[must_use]
+    pub fn mailbox(&self, session: uuid::Uuid) -> Option<&crate::mailbox::Mailbox> {
+        self.mailboxes.get(&session).map(Arc::as_ref)
+    }
+
     pub fn policies(&self) -> impl ExactSizeIterator<Item = &PolicyRecord> {
         self.policies.values().map(Arc::as_ref)
     }

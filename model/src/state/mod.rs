@@ -81,6 +81,7 @@ pub struct State {
     /// What coding agents have asked people.
     questions: inbox::Questions,
     /// The rules that answer such questions automatically.
+    mailboxes: BTreeMap<Uuid, Arc<crate::mailbox::Mailbox>>,
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
     /// People's destinations for notifications.
     channels: BTreeMap<String, Arc<ChannelRecord>>,
@@ -132,6 +133,7 @@ impl State {
             .chain(self.questions.rows.values().map(|row| Row::Question(row.clone())))
             .chain(self.policies.values().map(|row| Row::Policy(row.clone())))
             .chain(self.channels.values().map(|row| Row::Channel(row.clone())))
+            .chain(self.mailboxes.values().map(|row| Row::Mailbox(row.clone())))
     }
 
     /// The digest of all rows (rule P24 in docs/protocol.md). Equal states have equal digests.

@@ -36,6 +36,7 @@ impl State {
             Row::Token(row) => self.tokens.insert(row.id, row).map(Row::Token),
             Row::Schedule(row) => self.schedules.insert(row.id.clone(), row).map(Row::Schedule),
             Row::Question(row) => self.questions.insert(row).map(Row::Question),
+            Row::Mailbox(row) => self.mailboxes.insert(row.session, row).map(Row::Mailbox),
             Row::Policy(row) => self.policies.insert(row.id.clone(), row).map(Row::Policy),
             Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
             Row::Runner(row) => {
@@ -73,6 +74,7 @@ impl State {
             RowKey::Token(id) => self.tokens.remove(id).map(Row::Token),
             RowKey::Schedule(id) => self.schedules.remove(id).map(Row::Schedule),
             RowKey::Question(id) => self.questions.remove(id).map(Row::Question),
+            RowKey::Mailbox(id) => self.mailboxes.remove(id).map(Row::Mailbox),
             RowKey::Policy(id) => self.policies.remove(id).map(Row::Policy),
             RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
             RowKey::Runner(id) => {
@@ -107,6 +109,7 @@ impl State {
             RowKey::Token(id) => self.tokens.get(id).cloned().map(Row::Token),
             RowKey::Schedule(id) => self.schedules.get(id).cloned().map(Row::Schedule),
             RowKey::Question(id) => self.questions.rows.get(id).cloned().map(Row::Question),
+            RowKey::Mailbox(id) => self.mailboxes.get(id).cloned().map(Row::Mailbox),
             RowKey::Policy(id) => self.policies.get(id).cloned().map(Row::Policy),
             RowKey::Project(name) => self.projects.get(name).cloned().map(Row::Project),
             RowKey::Runner(id) => self.runners.get(id).cloned().map(Row::Runner),
@@ -176,6 +179,7 @@ impl State {
             | Row::Schedule(_)
             | Row::Question(_)
             | Row::Policy(_)
+            | Row::Mailbox(_)
             | Row::Project(_)
             | Row::Secret(_)
             | Row::History(_) => {}

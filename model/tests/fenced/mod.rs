@@ -87,7 +87,8 @@ impl Run {
             Step::Drain { host } => {
                 let Some(at) = pick(&self.reference.hosts, host) else { return };
                 let host = self.reference.hosts[at].id.to_string();
-                let theirs = self.lab.apply_as_admin(Command::DrainHost(DrainHost { host }));
+                let theirs =
+                    self.lab.apply_as_admin(Command::DrainHost(DrainHost { host, accept_loss: false }));
                 assert_eq!(outcome(theirs), self.reference.drain(at));
             }
             Step::Maintain { minutes } => {

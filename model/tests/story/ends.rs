@@ -164,7 +164,7 @@ fn drained(lab: &mut Lab, p: HostId, q: HostId) {
     let moved = place(lab, p, OnDisconnect::Stop, RestartPolicy::Never);
     let done = place(lab, p, OnDisconnect::Stop, RestartPolicy::Never);
     let left = place(lab, p, OnDisconnect::Stop, RestartPolicy::Never);
-    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "h".into() })).unwrap();
+    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "h".into(), accept_loss: false })).unwrap();
     end(lab, p, moved, because("restarted"), &[]);
     end(lab, p, done, exited(0), &[]);
     end(lab, p, left, because("restarted"), &["7 sh"]);

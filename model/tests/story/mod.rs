@@ -274,7 +274,7 @@ fn operators(lab: &mut Lab) {
     let (kept, _) = lab.place_runner(e, OnDisconnect::Keep, true);
     lab.place_runner(e, OnDisconnect::Stop, true);
     lab.place_runner(f, OnDisconnect::Stop, true);
-    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "f".into() })).unwrap();
+    lab.apply_as_admin(Command::DrainHost(DrainHost { host: "f".into(), accept_loss: false })).unwrap();
     lab.remove_host("f").unwrap();
     lab.mark_unreachable(e).unwrap();
     let declared = DeclareRunnerDead { runner: kept.to_string(), seen: None };

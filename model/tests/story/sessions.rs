@@ -69,7 +69,12 @@ pub(super) fn life(lab: &mut Lab) {
     lab.apply_as_system(preempt(Vec::new())).unwrap();
     lab.as_host(host, Command::RecordMemoryPressure(RecordMemoryPressure { host, memory_pressure: true }))
         .unwrap();
-    lab.apply_as_admin(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
+    lab.apply_as_admin(Command::MoveSession(MoveSession {
+        session,
+        host: "south".into(),
+        accept_loss: false,
+    }))
+    .unwrap();
     let id = uuid::Uuid::max();
     lab.apply_as_admin(Command::AdoptSession(Box::new(AdoptSession {
         session: SessionRecord { id, runner: None, ..row },

@@ -272,6 +272,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::DeviceNotFound
         | Reason::ScheduleNotFound
         | Reason::QuestionNotFound
+        | Reason::MessageNotFound
         | Reason::PolicyNotFound
         | Reason::SessionNotFound
         | Reason::SecretNotFound
@@ -322,6 +323,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::VersionNotSupported
         | Reason::SessionOwned
         | Reason::QuestionClosed
+        | Reason::MessageTaken
+        | Reason::UnsavedWork
         | Reason::HostRefused
         | Reason::NotFinalized => Kind::FailedPrecondition,
         Reason::RequestIdConflict | Reason::StaleTerm => Kind::Aborted,

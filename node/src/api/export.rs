@@ -157,6 +157,7 @@ const fn table_name(table: Table) -> &'static str {
         Table::Spending => "spending",
         Table::Question => "questions",
         Table::Policy => "policies",
+        Table::Mailbox => "mailboxes",
     }
 }
 

@@ -19,6 +19,7 @@ use stratavore_proto::v1::{
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Maintain, Read};
 use crate::api::error::ApiError;
+use crate::api::unsaved;
 use crate::convert::{command, constraints, host, id};
 
 impl Api {
@@ -167,13 +168,23 @@ impl Api {
     pub(crate) async fn drain_host(
         &self,
         caller: Authorized<Maintain>,
-        DrainHostRequest { request_id, host }: DrainHostRequest,
+        DrainHostRequest { request_id, host, accept_loss }: DrainHostRequest,
     ) -> Result<DrainHostResponse, ApiError> {
+        if !accept_loss {
+            let sessions =
+                self.raft.read(|state| unsaved::sessions_on(state, &host).map(|row| row.id).collect());
+            self.checkpoint_before_leaving(caller.actor(), sessions).await;
+        }
+        let command = Command::DrainHost(DrainHost {
+            host: host.clone(),
+            accept_loss: self.can_accept_loss(accept_loss),
+        });
         let respond = |state: &State, reply: &Reply| {
-            self.host_from_reply(state, reply).map(|host| DrainHostResponse { host: Some(host) })
+            let unsaved =
+                unsaved::sessions_on(state, &host).filter_map(|row| row.unsaved_work(state, None)).collect();
+            self.host_from_reply(state, reply).map(|host| DrainHostResponse { host: Some(host), unsaved })
         };
-        self.propose_and_respond(&caller, &request_id, Ok(Command::DrainHost(DrainHost { host })), respond)
-            .await
+        self.propose_and_respond(&caller, &request_id, Ok(command), respond).await
     }
 
     pub(crate) async fn declare_host_dead(

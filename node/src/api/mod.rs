@@ -24,6 +24,7 @@ mod history;
 mod hosts;
 mod inbox;
 mod leadership_transfer;
+mod messages;
 mod notify;
 pub(crate) mod page;
 mod peer_status;
@@ -37,6 +38,7 @@ mod sessions;
 mod terminal;
 mod terminal_audit;
 mod tokens;
+mod unsaved;
 mod users;
 mod watch;
 

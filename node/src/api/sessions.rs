@@ -206,9 +206,18 @@ impl Api {
         caller: Authorized<Operate>,
         request: MoveSessionRequest,
     ) -> Result<MoveSessionResponse, ApiError> {
+        let MoveSessionRequest { host, accept_loss, .. } = request;
+        let session = parse_session_id(&request.session_id)?;
+        let may_move = |state: &State| {
+            state.session(session).is_some_and(|row| caller.is_allowed(state, Some(&row.project)))
+        };
+        if !accept_loss && self.raft.read(may_move) {
+            self.checkpoint_before_leaving(caller.actor(), vec![session]).await;
+        }
         let command = Command::MoveSession(MoveSession {
-            session: parse_session_id(&request.session_id)?,
-            host: request.host,
+            session,
+            host,
+            accept_loss: self.can_accept_loss(accept_loss),
         });
         self.propose_and_respond(
             &caller,

@@ -201,7 +201,17 @@ impl Api {
         audit_action: &str,
     ) -> Result<SendInputResponse, ApiError> {
         check_input_size(&request)?;
-        let target = self.find_target(&caller, &request.runner, None, Stage::Started).await?;
+        Box::pin(self.store_or_type(&caller, request, audit_action)).await
+    }
+
+    /// Types input into the runner's terminal.
+    pub(super) async fn type_input(
+        &self,
+        caller: &Authorized<Operate>,
+        request: SendInputRequest,
+        audit_action: &str,
+    ) -> Result<SendInputResponse, ApiError> {
+        let target = self.find_target(caller, &request.runner, None, Stage::Started).await?;
         // A call with empty input only asks how many bytes the runner has already received under this `request_id`. Such a call
         // is not audited: a `TerminalAudit` without a runner records nothing.
         let audit = TerminalAudit::new(
@@ -335,7 +345,7 @@ impl Api {
     }
 
     /// The route to a host, and the number of the host's current connection. `None` if the host is not connected.
-    fn route_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
+    pub(super) fn route_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
         // `hub` holds the hosts' connections to this node. A host that is connected to another node is reached over `channels`.
         self.raft.read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))
     }

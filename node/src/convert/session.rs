@@ -29,7 +29,7 @@ macro_rules! summary {
 summary! {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, closed, attached, task
+    left_out, tree, port, problem, closed, attached, task, takes_messages, missing
 }
 
 /// Converts a session to its API message. A session can be missing from the cluster's replicated state and known only from its
@@ -54,6 +54,12 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         active_at_unix_ms: id::millis_to_proto(record.active_at),
         // Only search results have an excerpt: the text that matched.
         excerpt: String::new(),
+        unsaved_on: record
+            .handover(state, None, true)
+            .map(|(_, host)| host.name.to_string())
+            .unwrap_or_default(),
+        waiting_messages: u32::try_from(stratavore_model::mailbox::waiting_count(state, record.id))
+            .unwrap_or(u32::MAX),
         // One session can start another. `parent_runner` is the runner that started this one, and `ancestors` lists the
         // sessions above it, nearest first.
         parent_runner: record

@@ -90,7 +90,7 @@ impl Sessions {
         let Ok(Some(call)) = FrameReader::new(recv).next::<HostCall>().await else { return };
         // A call that only waits for users' answers is abandoned when the host stops listening. All other calls run to
         // completion.
-        let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_)));
+        let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_) | Call::AwaitMail(_)));
         let answer = tokio::select! {
             answer = Box::pin(self.answer(host, call)) => answer,
             _ = send.stopped(), if only_waits => return,
@@ -196,6 +196,10 @@ impl Sessions {
             // The host reports how a coding agent's question has ended.
             Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(session_run, receipt)).await?,
             Some(Call::AwaitAnswers(ids)) => answer.questions = self.await_answers(host, &ids.words).await,
+            Some(Call::Mail(call)) => {
+                answer.mail = Some(Box::pin(self.collect_mail(session_run, call)).await?)
+            }
+            Some(Call::AwaitMail(ids)) => answer.words = self.await_mail(host, &ids.words).await,
             // The host lists the sessions whose files it holds, and learns which of them are deleted.
             Some(Call::Held(v1::Words { words })) => {
                 answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();

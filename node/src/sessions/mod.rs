@@ -8,6 +8,7 @@
 
 pub(crate) mod calls;
 mod copy;
+pub(crate) mod mail;
 mod members;
 mod open_run;
 pub(crate) mod questions;

@@ -11,8 +11,9 @@
 use bytes::Bytes;
 use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
 use stratavore_model::command::JoinSession;
+use stratavore_model::session::unsaved::Handover;
 use stratavore_model::session::{self, ResumePoint};
-use stratavore_model::{Actor, Code, Command, HostState, Rejected, SessionRecord, State};
+use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
 use stratavore_store::Error;
 
 use super::calls::SessionRun;
@@ -74,14 +75,10 @@ impl Sessions {
         skip_missing_data: bool,
     ) -> Result<Option<Point>, ApiError> {
         let retry_later = |reason: String| Err(ApiError::Store(Error::Unavailable(reason)));
-        if let Some(host) = self
-            .raft
-            .read(|state| host_still_uploading(state, session, session_run))
-            .filter(|_| !skip_missing_data)
+        if let Some(reason) =
+            self.raft.read(|state| reason_to_wait(state, session, session_run, skip_missing_data))
         {
-            return retry_later(format!(
-                "host {host} has not finished uploading the previous run of the session"
-            ));
+            return retry_later(reason);
         }
         // The store keeps the journals of a session under this name.
         let scope = session.id.to_string();
@@ -143,12 +140,24 @@ impl Sessions {
     }
 }
 
-/// The name of the previous run's host, if that is a different host, is reachable, and has not finished uploading its journal.
-fn host_still_uploading(state: &State, session: &SessionRecord, session_run: SessionRun) -> Option<String> {
-    let host = state.host(session.resume_point?.host)?;
-    // `closed` means that the upload is complete.
-    (!session.summary.closed && host.id != session_run.host && host.state == HostState::Ready)
-        .then(|| host.name.to_string())
+/// Why the run must wait for the session's previous host, if it must.
+fn reason_to_wait(
+    state: &State,
+    session: &SessionRecord,
+    run: SessionRun,
+    is_impatient: bool,
+) -> Option<String> {
+    let (handover, last_host) = session.handover(state, Some(run.host), is_impatient)?;
+    let (name, last_host) = (&session.name, &last_host.name);
+    Some(match handover {
+        Handover::WaitForUnsavedWork => format!(
+            "{}; it goes on when that is stored, or with `stratavore move {name} --to {last_host}`, or without that work with \
+             `stratavore move {name} --to {} --accept-loss`",
+            session.unsaved_work(state, Some(run.host))?,
+            state.host(run.host)?.name
+        ),
+        _ => format!("host {last_host} has not finished uploading the previous run of the session"),
+    })
 }
 
 /// Builds the journal's first record. Two nodes might both write this record, and their copies must be identical. So the record

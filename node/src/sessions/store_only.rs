@@ -157,5 +157,6 @@ fn build_row(
         // The recent times at which a host died while it was running this session.
         losses: Vec::new(),
         deleted: false,
+        loss_accepted_for: None,
     })
 }

@@ -184,6 +184,7 @@ mod tests {
             created_at: Millis(0),
             active_at: Millis(active_at),
             losses: Vec::new(),
+            loss_accepted_for: None,
             deleted: false,
         };
         let sessions: Vec<_> = (0..=2 * SESSIONS_PER_ROUND_MAX as u64).map(session).collect();

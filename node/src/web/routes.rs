@@ -49,6 +49,8 @@ pub(super) const ROUTES: &[Route] = &[
     ("GET", "sessions/{session}", "GetSession", &[]),
     ("DELETE", "sessions/{session}", "DeleteSession", &[("session", "session_id")]),
     ("POST", "sessions/{session}/move", "MoveSession", &[("session", "session_id")]),
+    ("GET", "sessions/{session}/messages", "ListMessages", &[]),
+    ("DELETE", "sessions/{session}/messages/{message_id}", "WithdrawMessage", &[("session", "session_id")]),
     ("GET", "questions", "ListQuestions", &[]),
     ("GET", "questions/{question}", "GetQuestion", &[]),
     ("POST", "questions/{question}/answer", "AnswerQuestion", &[]),

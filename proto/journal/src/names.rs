@@ -11,6 +11,8 @@ pub const JOURNAL: &str = "journal";
 pub const PACK: &str = "pack.";
 pub const HISTORY: &str = "history.";
 pub const SETTINGS_PREFIX: &str = "home.";
+/// The prefix of a long piece of a message that waits for the session.
+pub const MESSAGE: &str = "message.";
 /// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
 pub const PROJECT: &str = "project.";
 pub const UPLOAD_PREFIX: &str = "seed.";

@@ -83,7 +83,7 @@ commands! {
     ConfirmReboot { host, host_epoch, waited_ms, runners }
     DeclareRunnerDead { runner, seen }
     DeclareHostDead { host, seen }
-    DrainHost { host }
+    DrainHost { host, accept_loss }
     RemoveNode { node: node_id }
     Finalize { version }
     SetMaintenance { for_ms }
@@ -100,7 +100,10 @@ commands! {
     SetPrices { date, text }
     TrimSpending { charges_kept }
     JoinSession { session, epoch, after }
-    MoveSession { session, host }
+    MoveSession { session, host, accept_loss }
+    SendMessages { runner, pieces, how }
+    CollectMessages { host, session, epoch, call, is_last }
+    WithdrawMessage { session, id }
     Preempt { runner, host, victims }
     DeleteSession { session }
     DropSessions { deleted, long_unused: rested }

@@ -75,8 +75,14 @@ message!(model::session::JournalPosition as Point { epoch, offset });
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, has_side_data: apart, closed, attached, task
+    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing
 });
+numbered!(model::mailbox::MessageKind as MessageKind, "kind of message", [Line, Unfinished, Launch, Answer]);
+numbered!(model::mailbox::Take as Take, "choice of messages", [Nothing, Answers, Next, All]);
+message!(model::mailbox::Message as WaitingMessage { id, kind, sender, sent_at: sent_at_ms, parts, is_taken });
+message!(model::mailbox::Part as MessagePart { text, object, bytes });
+message!(model::mailbox::Piece as MessagePiece { id, part, ends_line });
+message!(model::mailbox::Collection as Collection { delivered, handled, take, releases });
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail
 });

@@ -266,7 +266,7 @@ fn host_failure_commands() -> Vec<Command> {
         Command::StopWaitingForHost(StopWaitingForHost { host: host_id(), waited_ms: 7 }),
         Command::DeclareRunnerDead(DeclareRunnerDead { runner: "r".into(), seen: None }),
         Command::DeclareHostDead(DeclareHostDead { host: "h".into(), seen: Some(EPOCH) }),
-        Command::DrainHost(DrainHost { host: "h".into() }),
+        Command::DrainHost(DrainHost { host: "h".into(), accept_loss: false }),
     ]
 }
 

@@ -26,7 +26,7 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Schedule, Spending, Question, Policy, Channel
+        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox
     ]
 );
 
@@ -101,9 +101,10 @@ message!(model::PastStart as LastStart { epoch, host, exit });
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms,
-    active_at: active_at_ms, losses: losses_ms, deleted
+    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
+message!(model::mailbox::Mailbox as MailboxRow { session, messages });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
     id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles

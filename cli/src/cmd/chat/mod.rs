@@ -150,7 +150,7 @@ pub(super) async fn send_chat_command(app: &App, session: &Session, command: &Ch
             steal: false,
             request_id: Some(Uuid::now_v7()),
         };
-        while let Err(failure) = Box::pin(send::run(app, args.clone())).await {
+        while let Err(failure) = Box::pin(send::send(app, args.clone())).await {
             if !is_transient(&failure) || began.elapsed() > RETRY_TIMEOUT {
                 return Err(failure);
             }

@@ -5,6 +5,7 @@
 mod diff;
 mod export;
 mod import;
+mod messages;
 
 use std::process::ExitCode;
 
@@ -61,6 +62,11 @@ enum Action {
         #[arg(long)]
         transcript: bool,
     },
+    /// List the messages that wait for a chat or task, or withdraw one.
+    #[command(after_help = "Examples:\n  \
+        stratavore sessions messages web-1\n  \
+        stratavore sessions messages web-1 --withdraw 3f2a")]
+    Messages(messages::MessagesArgs),
     /// Show how a session has changed its files.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
@@ -88,6 +94,7 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
     match args.action.or(action_from_show_flag).unwrap_or(Action::List(args.filter)) {
         Action::List(filter) => list(app, filter).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
+        Action::Messages(args) => messages::run(app, args).await?,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,

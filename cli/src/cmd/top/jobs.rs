@@ -55,9 +55,14 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
         Effect::Move { session, host, now: interrupt_turn } => {
             // With `interrupt_turn`, the move does not wait for the coding agent to finish its work on the current message.
             let show_progress = |text: &str| drop(feed.sender.try_send(Message::Notice(Ok(text.to_owned()))));
-            let moved =
-                Box::pin(relocate::move_session(feed.app, &session, &host, interrupt_turn, &show_progress))
-                    .await;
+            let moved = Box::pin(relocate::move_session(
+                feed.app,
+                &session,
+                &host,
+                relocate::MoveOptions { interrupt_turn, accept_loss: false },
+                &show_progress,
+            ))
+            .await;
             Message::Notice(
                 moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(error_line),
             )

@@ -46,14 +46,27 @@ fn session_record() -> SessionRecord {
         active_at: Millis(3),
         losses: vec![Millis(4)],
         deleted: true,
+        loss_accepted_for: Some(EPOCH),
     }
 }
 
-/// A session and a secret as rows, which are the records of the replicated state.
-pub(super) fn sample_rows() -> [Row; 2] {
+fn piece() -> model::mailbox::Piece {
+    let part = model::mailbox::Part { text: "t".into(), object: "o".into(), bytes: 3 };
+    model::mailbox::Piece { id: "m".into(), part, ends_line: false }
+}
+
+fn mailbox() -> model::mailbox::Mailbox {
+    let mut mailbox = model::mailbox::Mailbox { session: SESSION_ID, messages: Vec::new() };
+    mailbox.add(&Actor::System, Millis(6), piece());
+    mailbox
+}
+
+/// A session, its mailbox and a secret as rows, which are the records of the replicated state.
+pub(super) fn sample_rows() -> [Row; 3] {
     let secret_value = SecretBytes::new(vec![1]);
     [
         session_record().into(),
+        mailbox().into(),
         SecretRecord { holder: "h".into(), name: "N".into(), secret_value, set_at: Millis(5) }.into(),
     ]
 }
@@ -67,11 +80,29 @@ fn every_session_command_round_trips() {
             name: "N".into(),
             value: Some(SecretBytes::new(Vec::new())),
         }),
+        Command::SendMessages(model::command::SendMessages {
+            runner: runner_id(),
+            pieces: vec![piece()],
+            how: "send".into(),
+        }),
+        Command::WithdrawMessage(model::command::WithdrawMessage { session: SESSION_ID, id: "m".into() }),
+        Command::CollectMessages(model::command::CollectMessages {
+            host: host_id(),
+            session: SESSION_ID,
+            epoch: EPOCH,
+            call: model::mailbox::Collection {
+                delivered: vec!["a".into()],
+                handled: vec!["b".into()],
+                take: model::mailbox::Take::All,
+                releases: true,
+            },
+            is_last: true,
+        }),
         Command::InitStore(InitStore {}),
         Command::JoinSession(JoinSession { session: SESSION_ID, epoch: EPOCH, after: Some(POINT) }),
         Command::RecordSessionSummaries(RecordSessionSummaries { host: host_id(), notes }),
         Command::RecordPrograms(RecordPrograms { host: host_id(), features: vec!["f".into()] }),
-        Command::MoveSession(MoveSession { session: SESSION_ID, host: "h".into() }),
+        Command::MoveSession(MoveSession { session: SESSION_ID, host: "h".into(), accept_loss: false }),
         Command::Preempt(Preempt { runner: runner_id(), host: host_id(), victims: vec![runner_id()] }),
         Command::RecordMemoryPressure(RecordMemoryPressure { host: host_id(), memory_pressure: true }),
         Command::DeleteSession(DeleteSession { session: SESSION_ID }),

@@ -176,7 +176,7 @@ impl StateStore {
             match key {
                 RowKey::Runner(id) => batch.runners.push(id),
                 RowKey::Host(id) => batch.hosts.push(id),
-                RowKey::Session(id) => batch.sessions.push(id),
+                RowKey::Session(id) | RowKey::Mailbox(id) => batch.sessions.push(id),
                 _ => {}
             }
         }

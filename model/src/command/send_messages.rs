@@ -1,0 +1,62 @@
+//! The replicated command `SendMessages`, which stores input for a chat or task before it is acknowledged.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_payload};
+use crate::event::EventKind;
+use crate::id::RunnerId;
+use crate::mailbox::{self, Piece};
+use crate::reply::{Code, Rejected, Reply};
+use crate::session::{SessionRecord, session_of_runner};
+use crate::tx::Tx;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SendMessages {
+    pub runner: RunnerId,
+    pub pieces: Vec<Piece>,
+    /// As in [`super::UseTerminal`].
+    pub how: String,
+}
+
+impl CommandHandler for SendMessages {
+    const NAME: &'static str = "send_messages";
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash_payload::<Self>(self)
+    }
+
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add("runner", self.runner);
+        audit.add_quoted("how", [&self.how]);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        let state = tx.state();
+        let found =
+            state.runner(self.runner).and_then(|runner| Some((runner, session_of_runner(state, runner)?)));
+        let Some((runner, session)) = found.filter(|(_, session)| mailbox::takes_messages(state, session))
+        else {
+            let message = format!("runner {} is ending, and takes no more messages", self.runner);
+            return Err(Rejected::new(
+                Code::RunnerEnded,
+                message,
+                format!("stratavore resume {} -m TEXT", self.runner),
+            ));
+        };
+        let (runner, session, sender, now) = (runner.clone(), session.clone(), tx.actor.clone(), tx.now());
+        let mut changed = state.mailbox(session.id).cloned().unwrap_or_default();
+        for piece in &self.pieces {
+            changed.add(&sender, now, piece.clone());
+            if changed.is_overfull() {
+                return Err(mailbox::full_error(&session));
+            }
+        }
+        mailbox::change(tx, session.id, |mailbox| mailbox.messages = changed.messages);
+        tx.emit_runner_event(EventKind::TerminalUsed, &runner, &self.how);
+        tx.put(SessionRecord { active_at: now, ..session }.into());
+        Ok(Success::done(Reply::Done))
+    }
+}

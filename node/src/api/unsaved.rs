@@ -1,0 +1,63 @@
+//! Finds out before a move or drain whether the sessions' work can be stored, so that apply decides on fresh reports (rule S12 in
+//! docs/protocol.md).
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use stratavore_model::session::session_of_runner;
+use stratavore_model::{Actor, SessionRecord, State, VERSION_7, query};
+use stratavore_proto::v1::{self, stream_header, tunnel_open};
+use uuid::Uuid;
+
+use crate::api::Api;
+
+/// A checkpoint that takes longer is not waited for. If it then fails, the session waits before it starts on its new host.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECKPOINTS_AT_ONCE: usize = 16;
+
+/// The sessions that run on the host with this name or id.
+pub(super) fn sessions_on<'a>(
+    state: &'a State,
+    host: &str,
+) -> impl Iterator<Item = &'a SessionRecord> + use<'a> {
+    let runners =
+        query::resolve_host(state, host).ok().into_iter().flat_map(|host| state.runners_on(host.id));
+    runners.filter(|runner| runner.is_live()).filter_map(|runner| session_of_runner(state, runner))
+}
+
+impl Api {
+    /// The flag as it is proposed. Nodes of the previous release would drop it, and nothing is refused before version 7.
+    pub(super) fn can_accept_loss(&self, accept_loss: bool) -> bool {
+        accept_loss && self.raft.read(|state| state.is_version_at_least(VERSION_7))
+    }
+
+    /// Asks the sessions' hosts for a checkpoint. A host reports the outcome in the session's summary before it answers.
+    pub(super) async fn checkpoint_before_leaving(&self, person: &Actor, sessions: Vec<Uuid>) {
+        if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
+            return;
+        }
+        let all =
+            futures::stream::iter(sessions).for_each_concurrent(CHECKPOINTS_AT_ONCE, |session| async move {
+                self.ask_for_checkpoint(person, session).await;
+            });
+        tokio::time::timeout(CHECKPOINT_TIMEOUT, Box::pin(all)).await.ok();
+    }
+
+    async fn ask_for_checkpoint(&self, person: &Actor, session: Uuid) -> Option<()> {
+        let host = self.raft.read(|state| {
+            let row = state.session(session)?;
+            let (point, owner) = (row.resume_point?, row.owning_runner(state)?);
+            (owner.epoch == Some(point.epoch) && owner.lost.is_none()).then_some(point.host)
+        })?;
+        let open = v1::TunnelOpen {
+            session_id: session.to_string(),
+            purpose: Some(tunnel_open::Purpose::Checkpoint(true)),
+        };
+        let tunnel = v1::TunnelStream { open: Some(open), person: person.to_string(), ..Default::default() };
+        let (route, _) = self.route_to(host)?;
+        let (_requests, mut replies) =
+            route.open(host, person, stream_header::Request::Tunnel(tunnel)).await.ok()?;
+        while replies.next().await.ok()?.is_some() {}
+        Some(())
+    }
+}
