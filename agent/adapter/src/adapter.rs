@@ -35,6 +35,11 @@ pub(crate) trait Adapter {
     /// terminal is available.
     fn mode(&self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode;
 
+    /// Whether `plan` gives a task or chat a dialogue. It does not if the user has asked for the program's own output.
+    fn has_driver(&self, _command: &[String], _mode: Mode) -> bool {
+        true
+    }
+
     /// Decides the arguments, environment and files with which the program starts. It changes nothing on the machine.
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch>;
 

@@ -30,7 +30,7 @@ impl ChatCommand {
 
     /// Decodes a line. Returns `None` if the line has no [`ENCODED_COMMAND_PREFIX`], which means that a person typed it.
     /// Text before the prefix is dropped: it is an unfinished line that someone else was writing to the same stdin.
-    pub(crate) fn decode(line: &str) -> Option<serde_json::Result<ChatCommand>> {
+    pub fn decode(line: &str) -> Option<serde_json::Result<ChatCommand>> {
         let (_, command) = line.rsplit_once(ENCODED_COMMAND_PREFIX)?;
         Some(if command == CANCEL {
             Ok(ChatCommand::Cancel)

@@ -19,8 +19,10 @@ mod conversation;
 mod dialogue;
 mod drive;
 mod files;
+pub mod gaps;
 mod git;
 mod home;
+pub mod mail;
 pub mod questions;
 mod reader;
 mod run;
@@ -140,6 +142,11 @@ impl Kind {
         self.adapter().mode(command, wants_chat, has_tty)
     }
 
+    /// Whether a driver exchanges messages with the program. Otherwise the program reads its input itself.
+    pub fn has_driver(self, command: &[String], mode: Mode) -> bool {
+        self != Kind::Command && mode != Mode::Terminal && self.adapter().has_driver(command, mode)
+    }
+
     /// The command line that starts the program if the user gives none. It is empty for [`Kind::Command`].
     pub fn default_command(self) -> Vec<String> {
         self.adapter().properties().command.iter().map(ToString::to_string).collect()
@@ -160,7 +167,7 @@ impl Kind {
             .collect()
     }
 
-    /// The program's transcript files, relative to `home_dir` and sorted. The program only appends lines to them.
+    /// The program's transcript files, relative to `home_dir` and sorted. The program appends lines to them, and might rewrite them.
     pub fn transcripts(self, home_dir: &Path) -> Vec<String> {
         let paths = self
             .adapter()

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::adapter::{Host, Launch};
 use crate::drive::{UserInput, drive, terminal};
+use crate::mail::MailStart;
 use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, status, transcript_text};
 
 /// The time limit of [`capture_stdout`]. It is long because the host might be very busy.
@@ -44,6 +45,8 @@ pub struct Start {
     pub tree: PathBuf,
     /// The first message to send to the program after this start.
     pub message: Option<String>,
+    #[serde(default)]
+    pub mail: MailStart,
     /// Whether to begin a new conversation, with `session` as its id, instead of resuming a conversation in `dir`.
     #[serde(rename = "anew")]
     pub new_conversation: bool,
@@ -80,9 +83,13 @@ fn run_program(mut start: Start) -> Result<u8> {
     let program_error = |why| Error::Program { program: program.clone(), why };
     let mut host = inspect_host(&start);
     let is_task_or_chat = terminal::is_task_or_chat(&start);
-    // The task's prompt was sent in an earlier run, and there is no new message, so there is nothing to do.
+    let mut user_input = UserInput::new(&start);
+    // The task's prompt was sent in an earlier run, so without a new message there is nothing to do.
     if start.mode == Mode::Task && host.has_conversation && start.message.is_none() {
-        return Ok(0);
+        start.message = user_input.mail.await_last_message(start.mode);
+        if start.message.is_none() {
+            return Ok(0);
+        }
     }
     if let Some(reason) = unsupported_reason(&start, &program).map_err(program_error)? {
         // An unsupported program is run as a plain command, with its command line unchanged. That cannot resume a conversation:
@@ -96,8 +103,8 @@ fn run_program(mut start: Start) -> Result<u8> {
             "{program} runs as a plain command, so its conversation is not saved. The reason: {reason}."
         ));
         start.kind = Kind::Command;
+        user_input.mail.refuse();
     }
-    let mut user_input = UserInput::default();
     loop {
         let adapter = start.kind.adapter();
         let mut launch = adapter.plan(&start, &host)?;
@@ -122,8 +129,12 @@ fn run_program(mut start: Start) -> Result<u8> {
         // `drive` runs the program to its end. Messages that the user has typed but that were not sent stay in `user_input`.
         let code =
             drive(&start, command, dialogue, launch.message, &mut user_input).map_err(program_error)?;
-        start.message = user_input.take_message(start.mode);
-        if !takes_one_message || code != 0 || start.message.is_none() {
+        if !takes_one_message || code != 0 {
+            return Ok(code);
+        }
+        user_input.mail.queue.end_turn();
+        start.message = user_input.mail.await_last_message(start.mode);
+        if start.message.is_none() {
             return Ok(code);
         }
         // The next start must resume the conversation that the program has just used.

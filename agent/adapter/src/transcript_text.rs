@@ -22,6 +22,11 @@ impl TranscriptEntry {
         TranscriptEntry { role: role.to_owned(), text: sanitize(text, max_bytes) }
     }
 
+    /// The entry that a transcript shows for a person's message.
+    pub fn person(text: &str) -> TranscriptEntry {
+        TranscriptEntry::new("person", text)
+    }
+
     pub(crate) fn note(text: &str) -> TranscriptEntry {
         TranscriptEntry::new("note", text)
     }

@@ -23,7 +23,9 @@ use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, name
 use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
 
+use super::core::Event;
 use super::owner::{Access, CheckpointSource};
+use super::session_run::outcome_of;
 use super::{
     Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, lock_ignoring_poison,
     now_ms, run_blocking, session_dir,
@@ -211,20 +213,22 @@ impl SessionRun {
         Box::pin(self.save_checkpoint_locked(reason)).await.map(drop)
     }
 
-    /// Takes a checkpoint at a user's request, and updates the session's summary in the cluster if anything has changed.
+    /// Takes a checkpoint at a user's request, and tells the cluster the outcome before it returns.
     pub(crate) async fn checkpoint_now(self: &Arc<Self>) -> Result<(), Error> {
-        // `view` is a copy of the journal's latest state.
-        let journal_length_before = lock_ignoring_poison(&self.view).length;
-        // The *transcript* is the coding agent's own record of the conversation. If the run has not ended, first copy the
-        // transcript's new lines into the journal.
-        if self.plan.ended_ms == 0 {
-            self.with_journal(|session_run, journal| {
-                journal.append_new_transcript_lines(&session_run.session_dir, &session_run.secrets)
-            })
-            .await?;
+        // The end of this run is in the journal, and its transcripts might belong to a later one by now.
+        if self.plan.ended_ms != 0 {
+            return self.checkpoint_resting().await;
         }
+        let saved = self.look().await.and(self.save_checkpoint(CheckpointReason::Asked).await);
+        self.observe(Event::Checkpointed(outcome_of(&saved)));
+        self.report_summary().await;
+        saved
+    }
+
+    async fn checkpoint_resting(self: &Arc<Self>) -> Result<(), Error> {
+        let length_before = self.journal_length();
         self.save_checkpoint(CheckpointReason::Asked).await?;
-        if lock_ignoring_poison(&self.view).length != journal_length_before {
+        if self.journal_length() != length_before {
             self.report_summary().await;
         }
         Ok(())
@@ -314,10 +318,8 @@ impl SessionRun {
     /// The store can lack data, for example after the cluster was restored from a backup (rule S6). This method uploads the
     /// missing parts of the journals. If packs of the newest checkpoint are missing, it takes a new checkpoint.
     pub(super) async fn upload_missing(self: &Arc<Self>) -> Result<(), Error> {
-        let (session, current_journal_end) = (
-            &self.session_dir.session,
-            Point { epoch: self.plan.epoch, offset: lock_ignoring_poison(&self.view).length },
-        );
+        let (session, current_journal_end) =
+            (&self.session_dir.session, Point { epoch: self.plan.epoch, offset: self.journal_length() });
         // How much of each journal the store has.
         let stored_ends = conversation::journal_ends(&self.gateway, session).await?;
         // `parts` lists the journals of earlier runs, each with the offset up to which it belongs to the conversation.
@@ -362,7 +364,7 @@ impl SessionRun {
                 other.plan.start.name
             )));
         }
-        if lock_ignoring_poison(&self.view).busy == Some(true) {
+        if lock_ignoring_poison(&self.core).is_within_turn() {
             return Err(Error::Failed(
                 "the coding agent is in the middle of a turn: wait for it to end, or interrupt it".into(),
             ));
@@ -398,7 +400,7 @@ impl SessionRun {
         );
         // The flag `apart` in the summary tells the user that the store has files that are no longer part of the conversation:
         // here, the work tree from before the rewind.
-        lock_ignoring_poison(&self.view).summary.apart = true;
+        self.observe(Event::Rewound);
         let session_dir = self.session_dir.clone();
         let rewind = move |to| session_dir.owner.rewind(session_dir.vault_dir(), to, current, tree);
         self.sessions

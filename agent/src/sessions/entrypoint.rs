@@ -24,6 +24,7 @@ use stratavore_adapter::Kind;
 use stratavore_checkpoint::ProgressReport;
 use stratavore_journal::progress::{Meter, Unit};
 
+use super::core::NOT_STARTED;
 use super::lock_ignoring_poison;
 use super::session_dir::{self, RunPlan, SessionDir};
 use crate::host_memory::{COMMAND_SCORE, set_oom_score};
@@ -37,8 +38,6 @@ pub const EXEC_ISOLATED: &str = "session-exec-isolated";
 /// The binary that is running, even when an upgrade has replaced the file.
 pub(crate) const CURRENT_EXE: &str = "/proc/self/exe";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The exit code that `env` and shells use when they could not run the command.
-pub(super) const NOT_STARTED: u8 = 125;
 /// The exit code that shells use for a command that does not exist.
 const NOT_FOUND: u8 = 127;
 
@@ -108,7 +107,10 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 }
 
 /// Runs the setup command, if there is one, and then the coding agent, both in the session's working directory (`start.tree`).
-fn run_plan(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
+fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<ExitCode, String> {
+    if let Some(code) = finished_with {
+        return Ok(u8::try_from(code).unwrap_or(1).into());
+    }
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
     if let Some(setup) = setup {
         print_to_stderr(&format!("stratavore: setting up: {setup}\n"));
@@ -123,6 +125,7 @@ fn run_plan(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, Strin
             );
         }
     }
+    fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
     if start.command.is_empty() {
         start.command.push(user_shell().to_string_lossy().into());
     }

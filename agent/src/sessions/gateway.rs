@@ -54,7 +54,7 @@ impl From<Error> for std::io::Error {
 pub(super) struct GatewayClient {
     /// The connection to the gateway, if there is one.
     connection_watch: watch::Receiver<Option<quinn::Connection>>,
-    session: String,
+    pub(super) session: String,
     /// Identifies the start by two numbers, packed into one: the cluster's incarnation (a counter that each restore or forced
     /// recovery raises), and the index of the Raft log entry that assigned the runner to this host.
     epoch: u64,

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{SessionSummary, Usage, UsageAnswer, UsageReports};
 use stratavore_proxy::{Dir, Reporter};
@@ -88,16 +89,16 @@ impl Meter {
         &self,
         runner: &str,
         shown_until_ms: u64,
-    ) -> Option<(&'static str, String, u64)> {
+    ) -> Option<(SessionState, String, u64)> {
         let waiting = self.dir.waiting(runner)?;
         if waiting.until_ms == 0 {
             // The request waits for a grant, not for a rate limit. It counts as parked once the cluster has refused the grant.
-            return (!waiting.refusal.is_empty()).then_some(("parked", waiting.refusal, 0));
+            return (!waiting.refusal.is_empty()).then_some((SessionState::Parked, waiting.refusal, 0));
         }
         // The proxy's times are relative to the host's boot. Convert to Unix time.
         let until = now_ms().saturating_add(waiting.until_ms).saturating_sub(boottime_ms());
         Some((
-            "throttled",
+            SessionState::Throttled,
             String::new(),
             if until.abs_diff(shown_until_ms) < END_TIME_TOLERANCE_MS { shown_until_ms } else { until },
         ))

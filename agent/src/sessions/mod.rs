@@ -12,10 +12,13 @@
 //! the cluster.
 
 mod checkpoints;
+pub mod core;
 pub mod entrypoint;
 mod exec;
 mod gateway;
 mod journal;
+mod mail;
+mod manage;
 mod memory;
 mod meter;
 mod notes;
@@ -83,11 +86,14 @@ pub(crate) struct Sessions {
     node_connection: watch::Sender<Option<quinn::Connection>>,
     /// Set while the host is idle. The host agent then makes fewer of its periodic queries for deleted sessions.
     should_reduce_traffic: AtomicBool,
+    /// Set when a run has closed without storing everything, so that the upkeep tries again soon.
+    has_new_unsaved_work: AtomicBool,
     /// The sessions' summaries (activity, title and so on) that have not been sent to the cluster yet. A queued summary is called
     /// a note.
     pending_summaries: NoteQueue,
     /// The questions that coding agents ask people.
     pub(crate) inbox: questions::Inbox,
+    mail_waiters: mail::Waiters,
     /// Reports what the sessions spend on model requests.
     meter: Meter,
     /// Lets a runner prove its identity when it calls the cluster through the host agent.
@@ -130,8 +136,10 @@ impl Sessions {
             authenticator,
             node_connection: watch::Sender::new(None),
             should_reduce_traffic: AtomicBool::new(false),
+            has_new_unsaved_work: AtomicBool::new(false),
             pending_summaries: NoteQueue::default(),
             inbox: questions::Inbox::default(),
+            mail_waiters: mail::Waiters::default(),
             locks: Mutex::default(),
             active_runs: Mutex::default(),
             ports: Mutex::default(),
@@ -144,11 +152,7 @@ impl Sessions {
         for session_dir in SessionDir::list_all(sessions.registry.data_dir()) {
             for plan in session_dir.read_plans().into_iter().filter(|plan| plan.ended_ms == 0) {
                 lock_ignoring_poison(&sessions.ports).insert(plan.runner.clone(), plan.port);
-                sessions.session_runs.spawn(session_run::manage(
-                    Arc::clone(&sessions),
-                    session_dir.clone(),
-                    plan,
-                ));
+                sessions.session_runs.spawn(manage::manage(Arc::clone(&sessions), session_dir.clone(), plan));
             }
         }
         tokio::spawn(meter::run(Arc::clone(&sessions)));
@@ -156,6 +160,7 @@ impl Sessions {
         tokio::spawn(notes::send_queued_notes(Arc::clone(&sessions)));
         tokio::spawn(runner_calls::accept_connections(Arc::clone(&sessions)));
         tokio::spawn(questions::receive_answers(Arc::clone(&sessions)));
+        tokio::spawn(mail::listen(Arc::clone(&sessions)));
         tokio::spawn(upkeep::run(Arc::clone(&sessions), features));
         sessions
     }
@@ -240,7 +245,7 @@ impl Sessions {
         if is_new_run {
             let _no_removal = self.removal_lock.read().await;
             session_dir.save(&plan).await.inspect_err(release_new_ports)?;
-            self.session_runs.spawn(session_run::manage(Arc::clone(self), session_dir.clone(), plan));
+            self.session_runs.spawn(manage::manage(Arc::clone(self), session_dir.clone(), plan));
         }
         start.env.splice(0..0, session_env_vars(&spec.id, port));
         start.command = entrypoint::runner_command_line(&session_dir, epoch);

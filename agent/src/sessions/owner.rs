@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, from_value, to_value};
+use stratavore_adapter::mail::{self, Handed, Outbox};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, Settings, Vault};
@@ -74,6 +75,8 @@ macro_rules! jobs {
 jobs! {
     SHORT_TIMEOUT status(kind: Kind, dir: PathBuf) -> Status;
     SHORT_TIMEOUT transcripts(kind: Kind, dir: PathBuf) -> Vec<(String, u64)>;
+    SHORT_TIMEOUT outbox(dir: PathBuf, typed_from: u64) -> Outbox;
+    SHORT_TIMEOUT hand_messages(dir: PathBuf, handed: Handed) -> ();
     SHORT_TIMEOUT questions(kind: Kind, dir: PathBuf, known_keys: Vec<String>) -> Vec<QuestionState>;
     SHORT_TIMEOUT deliver_answer(dir: PathBuf, question_key: String, answer: Answer) -> ();
     SHORT_TIMEOUT forget_question(dir: PathBuf, question_key: String) -> ();
@@ -172,6 +175,14 @@ fn open(path: &Path, access: Access) -> io::Result<File> {
 /// Reads the coding agent's status, such as whether it is working or waiting.
 fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
     Ok(kind.status(&dir))
+}
+
+fn outbox(dir: PathBuf, typed_from: u64) -> Result<Outbox, Error> {
+    Ok(mail::read(&dir, typed_from))
+}
+
+fn hand_messages(dir: PathBuf, handed: Handed) -> Result<(), Error> {
+    mail::hand(&dir, &handed).map_err(|error| Error::Failed(error.to_string()))
 }
 
 /// Lists the questions that the coding agent has asked a person. `known_keys` identifies the questions that the caller has

@@ -15,23 +15,22 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_adapter::{Kind, Mode};
+use stratavore_adapter::Kind;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{OpenStay, Workspace};
 
+use super::core::opening::Circumstances;
 use super::journal::{self, Journal};
-use super::owner::RestoreTarget;
-use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, memory, now_ms, run_blocking};
+use super::owner::{Access, RestoreTarget};
+use super::{
+    Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, mail, memory, now_ms, run_blocking,
+};
 
 /// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
 const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-// The parts of the message that tells the coding agent to continue an interrupted turn.
-const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
-const INTERRUPTED_TEXT: &str = "Continue. The session was interrupted and has been started again.";
-const LACK_OF_MEMORY_TEXT: &str = " It was stopped because its machine ran short of memory.";
 
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
@@ -42,6 +41,8 @@ struct Preparation<'a> {
     plan: RunPlan,
     /// The records to append to the new journal.
     records: Vec<Record>,
+    /// The transcript lines that follow a gap.
+    gaps: Vec<String>,
 }
 
 /// Prepares the run, and returns its plan marked as ready.
@@ -58,8 +59,9 @@ pub(super) async fn prepare(
             .status_writer
             .write_line(&format!("the session's last run on this host is not completely stored: {error}"));
     }
-    let mut preparation = Preparation { sessions, session_dir, gateway, plan, records: Vec::new() };
-    let journal = preparation.fetch_conversation().await?;
+    let mut preparation =
+        Preparation { sessions, session_dir, gateway, plan, records: Vec::new(), gaps: Vec::new() };
+    let mut journal = preparation.fetch_conversation().await?;
     if preparation.plan.after_lack_of_memory {
         preparation.show_and_record_note(
             "the session was stopped because its host ran short of memory, and is now resuming".into(),
@@ -67,11 +69,14 @@ pub(super) async fn prepare(
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     preparation.install_user_files().await?;
-    preparation.choose_first_message(&journal, is_same_tree);
+    Box::pin(preparation.open(&mut journal, is_same_tree)).await?;
     let Preparation { plan, records, .. } = preparation;
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
     let has_checkpoint = session_run
-        .with_journal(|_, journal| journal.append(records).map(|()| journal.newest_checkpoint.is_some()))
+        .with_journal(|run, journal| {
+            let records = records.into_iter().map(|record| journal::redact_record(&run.secrets, record));
+            journal.append(records).map(|()| journal.newest_checkpoint.is_some())
+        })
         .await?;
     if !has_checkpoint && let Err(error) = session_run.save_checkpoint(CheckpointReason::Start).await {
         gateway
@@ -80,10 +85,7 @@ pub(super) async fn prepare(
     }
     // For budgets, record how many model tokens the conversation has used so far. Then wait until the proxy, which forwards the
     // coding agent's requests to the model, knows how much the session is allowed to spend.
-    let even_without_new_turn = true;
-    session_run
-        .with_journal(move |session_run, _| session_run.record_token_counts(even_without_new_turn))
-        .await?;
+    session_run.record_token_counts().await?;
     gateway
         .cancellation
         .run_until_cancelled(sessions.meter.flush(&plan.runner))
@@ -146,12 +148,12 @@ impl Preparation<'_> {
                 .filter(|earlier| earlier.epoch < part.epoch);
         }
         let (session_dir, plan) = (self.session_dir.clone(), self.plan.clone());
-        self.sessions
-            .run_tree_job(move || {
-                journal::restore_transcripts(&session_dir, &plan)?;
-                Ok(Journal::open(&session_dir, &plan)?)
-            })
-            .await
+        let restore = move || {
+            Ok((journal::restore_transcripts(&session_dir, &plan)?, Journal::open(&session_dir, &plan)?))
+        };
+        let journal;
+        (self.gaps, journal) = self.sessions.run_tree_job(restore).await?;
+        Ok(journal)
     }
 
     /// Finds or creates the work tree. Returns whether it is the tree that the previous run left on this host.
@@ -172,6 +174,14 @@ impl Preparation<'_> {
             .filter(|previous_plan| uses_project_dir || self.session_dir.owns_tree(&previous_plan.start.tree))
         {
             self.plan.start.tree = previous_plan.start.tree;
+            let (owner, marker) = (
+                self.session_dir.owner.clone(),
+                SessionDir::setup_marker(&self.session_dir.coding_agent_home()),
+            );
+            if run_blocking(move || Ok(owner.open(&marker, Access::Read).is_ok())).await? {
+                self.show_and_record_note("the setup of this tree was interrupted, so it runs again".into());
+                self.plan_setup().await?;
+            }
             return Ok(true);
         }
         Box::pin(self.clear_old_tree()).await?;
@@ -180,7 +190,6 @@ impl Preparation<'_> {
             (self.plan.workdir.clone(), self.session_dir.tree_dir(), self.session_dir.owner.clone());
         let branch = format!("stratavore/{}", self.plan.start.name);
         self.plan.start.tree.clone_from(&session_tree);
-        self.warn_of_lost_changes(journal);
         // Use the newest checkpoint if there is one. Otherwise the tree comes from the project's directory, or starts empty.
         match journal.newest_checkpoint.clone() {
             // Even a session's first run can have a checkpoint, for example if the session is a fork of another, or if
@@ -225,13 +234,22 @@ impl Preparation<'_> {
                 })?;
             }
         }
-        // The project's configuration file in the tree can name a shell command (`setup`) to run before the coding agent starts.
+        self.plan_setup().await.map(|()| false)
+    }
+
+    /// The project's configuration file in the tree can name a shell command to run before the coding agent starts.
+    async fn plan_setup(&mut self) -> Result<(), Error> {
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         match run_blocking(move || owner.settings(tree)).await {
             Ok(settings) => self.plan.setup = settings.setup,
             Err(error) => self.show_and_record_note(error.to_string()),
         }
-        Ok(false)
+        let (owner, marker) =
+            (self.session_dir.owner.clone(), SessionDir::setup_marker(&self.session_dir.coding_agent_home()));
+        if self.plan.setup.is_some() {
+            run_blocking(move || Ok(owner.open(&marker, Access::Replace)?)).await?;
+        }
+        Ok(())
     }
 
     /// Moves the tree of an earlier run out of the way. That tree is deleted only if the store has all its files; otherwise it is
@@ -289,30 +307,6 @@ impl Preparation<'_> {
             .await
     }
 
-    /// Warns the user if the newest checkpoint lacks changes that the session has made.
-    fn warn_of_lost_changes(&mut self, journal: &Journal) {
-        let Some(previous_run) = &journal.previous_run else { return };
-        let Some(newest) = &journal.newest_checkpoint else {
-            return self.show_and_record_note(
-                "no checkpoint was stored: what the session has done to files is missing here".into(),
-            );
-        };
-        // Changes can be missing in three cases: the previous run's journal has no end record (`stopped_within_turn` is `None`),
-        // the checkpoint was taken in the middle of a turn (`Work`), or more turns followed the checkpoint.
-        if previous_run.stopped_within_turn.is_none()
-            || newest.why == CheckpointReason::Work
-            || newest.turn < journal.turns
-        {
-            let when = humantime::format_rfc3339_seconds(
-                std::time::UNIX_EPOCH + Duration::from_millis(newest.at_ms.min(now_ms())),
-            );
-            let (turn, turns) = (newest.turn, journal.turns);
-            self.show_and_record_note(format!(
-                "the previous host did not store the session's final state: the files date from {when}, after {turn} of {turns} turns; later changes are missing"
-            ));
-        }
-    }
-
     /// Installs the user's settings for the coding agent, and its memory files (the notes that it keeps across conversations).
     async fn install_user_files(&mut self) -> Result<(), Error> {
         // `plan.home` is the name of the user's settings archive in the store, or empty if there is none.
@@ -322,9 +316,11 @@ impl Preparation<'_> {
                     .await?
                     .pop();
             let (dir, owner) = (self.session_dir.coding_agent_home(), self.session_dir.owner.clone());
-            if let Err(error) =
-                run_blocking(move || owner.install_home(content.unwrap_or_default(), dir)).await
-            {
+            let install = move || {
+                let lacking = "the store does not have them, as after a restore without an archive; stop and resume the session to send them again";
+                owner.install_home(content.ok_or_else(|| Error::Failed(lacking.into()))?, dir)
+            };
+            if let Err(error) = run_blocking(install).await {
                 self.show_and_record_note(format!(
                     "the session continues without your personal settings: {error}"
                 ));
@@ -338,38 +334,52 @@ impl Preparation<'_> {
         }
     }
 
-    /// Decides which conversation the coding agent resumes, and whether it is told to continue an interrupted turn.
-    fn choose_first_message(&mut self, journal: &Journal, is_same_tree: bool) {
+    /// Fetches the messages that the run begins with, and lets the core decide how it begins.
+    async fn open(&mut self, journal: &mut Journal, is_same_tree: bool) -> Result<(), Error> {
+        let previous_part = self
+            .plan
+            .parts
+            .iter()
+            .find(|part| journal.previous_run.as_ref().is_some_and(|run| run.epoch == part.epoch));
+        let (session_dir, previous_part) = (self.session_dir.clone(), previous_part.copied());
+        let has_late_lines =
+            move || Ok(previous_part.map_or(Ok(false), |part| journal::has_late_lines(&session_dir, part))?);
+        let start = &self.plan.start;
+        let circumstances = Circumstances {
+            // `plan.runner` is the id followed by the epoch.
+            runner: self.plan.runner.split('-').next().unwrap_or_default().into(),
+            epoch: self.plan.epoch,
+            mode: start.mode,
+            takes_messages: start.kind.has_driver(&start.command, start.mode),
+            launch_message: start.message.clone(),
+            known_exits: self.plan.known_exits.clone(),
+            after_lack_of_memory: self.plan.after_lack_of_memory,
+            is_same_tree,
+            has_late_lines: run_blocking(has_late_lines).await?,
+            gaps: std::mem::take(&mut self.gaps),
+            now_ms: now_ms(),
+        };
+        let (given, waiting) = match start.kind {
+            Kind::Command => Default::default(),
+            _ => mail::call(self.gateway, circumstances.mail_call(journal)).await?,
+        };
         let summary = journal.reader.summary();
+        let opening = circumstances.open(journal, given, &waiting);
+        for record in opening.records {
+            match record {
+                Record::Said { text, .. } => self.show_and_record_note(text),
+                record => self.records.push(record),
+            }
+        }
         let start = &mut self.plan.start;
-        // `own_id` is the id that the coding agent has given the conversation.
         (start.dir, start.own_id, start.model) =
             (self.session_dir.coding_agent_home(), summary.own_id, summary.model);
-        let Some(previous_run) = journal.previous_run.as_ref().filter(|_| start.own_id.is_some()) else {
-            return;
-        };
-        // `plan.runner` is the runner's id followed by its epoch, whereas `previous_run.runner` is only an id.
-        let is_same_runner = self.plan.runner.starts_with(&previous_run.runner);
-        // `start.message` is the first message for the coding agent. A restarted runner has already sent it in an earlier run.
-        if is_same_runner {
-            start.message = None;
-        }
-        // If the journal does not say whether the previous run was stopped within a turn, use the summary of the transcript.
-        if start.message.is_none() && previous_run.stopped_within_turn.unwrap_or(summary.in_turn) {
-            let warning = if is_same_tree || previous_run.stopped_within_turn.is_some() {
-                ""
-            } else {
-                " Your last changes to files may be missing: check them."
-            };
-            let stop_reason = if self.plan.after_lack_of_memory { LACK_OF_MEMORY_TEXT } else { "" };
-            start.message = Some(
-                [if is_same_tree { INTERRUPTED_TEXT } else { MOVED_TEXT }, stop_reason, warning].concat(),
-            );
-        } else if is_same_runner && start.mode == Mode::Task && previous_run.exited_by_itself {
-            // A task is a session that ends when its work is done. This task had finished and is now being restarted, so it runs
-            // again in a new conversation. `start.session` is the id for that conversation.
+        (start.message, start.mail, self.plan.finished_with) =
+            (opening.message, opening.mail, opening.finished_with);
+        if opening.is_new_conversation {
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
+        Ok(())
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
+use super::core::Event;
 use super::{Error, Sessions, lock_ignoring_poison, run_blocking};
 use crate::epoch::RunnerKey;
 use crate::host_memory::{MemoryGauge, MemoryLevel, NEXT_TO_PARK_SCORES, session_oom_score, set_oom_score};
@@ -27,7 +28,7 @@ use crate::shim::fence::descendants::descendants;
 use crate::shim::identity::Identity;
 
 /// The exit reason of a parked session's runner.
-const EXIT_REASON: &str = "memory_pressure";
+pub(super) const EXIT_REASON: &str = "memory_pressure";
 /// The fastest rate at which memory use is assumed to grow. The poll interval is the time that it would take to use up the
 /// available memory at this rate, clamped to the two limits below.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
@@ -86,7 +87,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: MemoryGauge) {
         if level >= MemoryLevel::Critical {
             // `Exhausted` is the level above `Critical`. At that level, sessions get no time to shut down.
             let force = level == MemoryLevel::Exhausted;
-            park_next_session(&running, &mut stopping, force, available);
+            park_next_session(&sessions, &running, &mut stopping, force, available);
         }
         let interval = Duration::from_millis(available / GROWTH_BYTES_PER_MS)
             .clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
@@ -119,6 +120,7 @@ fn running_sessions(sessions: &Sessions) -> Vec<(ParkingRank, RunnerKey, Client)
 /// If a session was asked to stop less than [`STOP_TIMEOUT`] ago, no other session is parked yet. With `force`, a session is
 /// killed at once: the one that is still stopping if there is one, and otherwise the next one.
 fn park_next_session(
+    sessions: &Sessions,
     running: &[(ParkingRank, RunnerKey, Client)],
     stopping: &mut BTreeMap<RunnerKey, Instant>,
     force: bool,
@@ -135,6 +137,13 @@ fn park_next_session(
         warn!(runner = %key, available_mib = available_bytes >> 20, "memory is low, so this session is parked");
         Instant::now()
     });
+    let runner = key.to_string();
+    if let Some(run) =
+        lock_ignoring_poison(&sessions.active_runs).values().find(|run| run.plan.runner == runner)
+    {
+        return run.observe(Event::MemoryShort { force });
+    }
+    // The session is still being prepared.
     let client = client.clone();
     // Send the request in a separate task, so that an unresponsive shim does not delay the next memory check.
     tokio::spawn(async move { client.stop(force, EXIT_REASON).await });

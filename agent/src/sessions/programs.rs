@@ -41,7 +41,7 @@ fn find_executable(program: &str) -> Option<Executable> {
 pub(crate) fn basic_features() -> Vec<String> {
     let installed =
         stratavore_adapter::KNOWN_PROGRAMS.iter().filter(|program| find_executable(program).is_some());
-    ["sessions", "project-file"]
+    ["sessions", "project-file", "messages"]
         .map(str::to_owned)
         .into_iter()
         .chain(installed.map(|program| format!("program:{program}")))

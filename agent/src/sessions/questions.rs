@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use stratavore_adapter::Kind;
 use stratavore_adapter::questions::{Answer, Question, QuestionState, Receipt, wakeup};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt, QuestionReply, Words};
 use tokio::net::UnixDatagram;
@@ -238,9 +239,9 @@ impl Forwarder<'_> {
     /// Detects a dialog that appears only on the terminal (see [`DIALOG_DELAY`]), and writes a question for it to the files.
     async fn detect_dialog(&mut self, has_no_question: bool) -> Result<(), Error> {
         let waiting_for = {
-            // `view` is the session's latest state. While the coding agent is waiting, `detail` says for what.
-            let summary = &lock_ignoring_poison(&self.session_run.view).summary;
-            (has_no_question && summary.activity == "waiting").then(|| summary.detail.clone())
+            let summary = self.session_run.summary();
+            (has_no_question && SessionState::parse(&summary.activity) == SessionState::Waiting)
+                .then_some(summary.detail)
         };
         self.dialog_since = waiting_for.as_ref().map(|_| self.dialog_since.unwrap_or_else(Instant::now));
         if let Some(waiting_for) =

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::{Kind, Mode, Start};
-use stratavore_journal::Point;
+use stratavore_journal::{Point, names};
 use stratavore_proto::v1;
 
 use super::{Error, Owner, run_blocking};
@@ -74,7 +74,8 @@ pub(super) struct RunPlan {
     /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
     /// the conversation (rule S2 in docs/protocol.md).
     pub(super) parts: Vec<Point>,
-    /// A shell command to run before the coding agent starts. It is set only if the work tree was just created.
+    /// A shell command to run before the coding agent starts. It is set if the work tree was just created, or its last
+    /// setup was interrupted.
     pub(super) setup: Option<String>,
     /// Whether the run is prepared: its files are in place, so the runner is allowed to start the coding agent.
     pub(super) ready: bool,
@@ -93,6 +94,15 @@ pub(super) struct RunPlan {
     /// Whether the previous run was stopped because its host ran short of memory.
     #[serde(default)]
     pub(super) after_lack_of_memory: bool,
+    /// See [`super::core::opening::Circumstances::known_exits`].
+    #[serde(default)]
+    pub(super) known_exits: Option<Vec<u64>>,
+    /// The runner only exits with this code, since its program has done its work in an earlier run.
+    #[serde(default)]
+    pub(super) finished_with: Option<i32>,
+    /// The activity and the detail with which the run was closed.
+    #[serde(default)]
+    pub(super) last_state: (String, String),
 }
 
 impl RunPlan {
@@ -113,6 +123,7 @@ impl RunPlan {
             own_id: None,
             name: request.name.clone(),
             model: None,
+            mail: stratavore_adapter::mail::MailStart::default(),
             new_conversation: false,
             secrets: request.secrets.clone(),
             hook: None,
@@ -140,6 +151,12 @@ impl RunPlan {
             priority: request.priority,
             created_ms: request.created_at_unix_ms,
             after_lack_of_memory: request.after_lack_of_memory,
+            known_exits: request
+                .known_exits
+                .as_ref()
+                .map(|exits| exits.epochs.iter().copied().map(names::pack_epoch).collect()),
+            finished_with: None,
+            last_state: Default::default(),
         }
     }
 
@@ -222,6 +239,11 @@ impl SessionDir {
     /// The directory with the data of the checkpoints.
     pub(super) fn vault_dir(&self) -> PathBuf {
         self.writable_dir().join("vault")
+    }
+
+    /// A file that exists from the creation of a tree until its setup command has ended.
+    pub(super) fn setup_marker(coding_agent_home: &Path) -> PathBuf {
+        coding_agent_home.join("setup-unfinished")
     }
 
     pub(super) fn plan_path(&self, epoch: u64) -> PathBuf {

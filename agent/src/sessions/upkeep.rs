@@ -16,6 +16,7 @@ use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::{CheckpointReason, Point, conversation};
 use stratavore_proto::v1::Words;
 use stratavore_proto::v1::host_call::Call;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::programs::VersionCache;
@@ -30,6 +31,9 @@ const IDLE_QUERY_INTERVAL: Duration = Duration::from_secs(120);
 const EVICTION_INTERVAL: Duration = Duration::from_secs(300);
 /// The shorter interval that is used while the disk is full.
 const FULL_DISK_EVICTION_INTERVAL: Duration = Duration::from_secs(10);
+/// The first and the longest interval while a session is not stored.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The maximum number of session ids in one call to the cluster.
 const IDS_PER_CALL_MAX: usize = 10_000;
@@ -46,7 +50,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
     let (mut reported_features, mut last_eviction_at, mut sessions_to_compare) =
         (initial_features.clone(), Instant::now(), Vec::new());
     let mut program_versions = VersionCache::default();
-    let mut queried_at = Instant::now();
+    let (mut queried_at, mut interval) = (Instant::now(), EVICTION_INTERVAL);
     connection.mark_changed();
     loop {
         let is_new_connection = tokio::time::timeout(POLL_INTERVAL, connection.changed()).await.is_ok();
@@ -89,11 +93,19 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             sessions_to_compare.clone_from(&session_dirs);
         }
         sessions_to_compare = Box::pin(sessions.upload_unless_busy(sessions_to_compare)).await;
+        // Another host might be waiting for unsaved work. The retries become rarer while they fail.
+        if sessions.has_new_unsaved_work.swap(false, Ordering::Relaxed) {
+            interval = RETRY_INTERVAL;
+        }
         if is_new_connection
-            || last_eviction_at.elapsed()
-                > if is_disk_full { FULL_DISK_EVICTION_INTERVAL } else { EVICTION_INTERVAL }
+            || last_eviction_at.elapsed() > if is_disk_full { FULL_DISK_EVICTION_INTERVAL } else { interval }
         {
-            Box::pin(sessions.evict_or_upload_resting(session_dirs)).await;
+            let has_failed = Box::pin(sessions.evict_or_upload_resting(session_dirs)).await;
+            interval = if has_failed {
+                (interval + RETRY_INTERVAL).min(RETRY_INTERVAL_MAX)
+            } else {
+                EVICTION_INTERVAL
+            };
             last_eviction_at = Instant::now();
         }
     }
@@ -137,8 +149,9 @@ impl Sessions {
     }
 
     /// Evicts the resting sessions that are older than the configured number of days. While the disk is full, it evicts newer
-    /// ones too, the oldest first. For the sessions that stay, it retries unfinished uploads.
-    async fn evict_or_upload_resting(self: &Arc<Self>, session_dirs: Vec<SessionDir>) {
+    /// ones too, the oldest first. For the sessions that stay, it retries unfinished uploads. Returns whether one of them
+    /// is still unfinished.
+    async fn evict_or_upload_resting(self: &Arc<Self>, session_dirs: Vec<SessionDir>) -> bool {
         let resting = run_blocking(move || {
             let describe_if_resting = |session_dir: SessionDir| {
                 let plans = session_dir.read_plans();
@@ -150,8 +163,12 @@ impl Sessions {
             resting.sort_by_key(|(ended_ms, ..)| *ended_ms);
             Ok(resting)
         });
+        let mut is_unfinished = false;
         for (ended_ms, is_stored, session_dir) in resting.await.unwrap_or_default() {
-            let Ok(_guard) = self.lock_of(&session_dir.session).try_lock_owned() else { continue };
+            let Ok(_guard) = self.lock_of(&session_dir.session).try_lock_owned() else {
+                is_unfinished |= !is_stored;
+                continue;
+            };
             let is_old = now_ms().saturating_sub(ended_ms) > u64::from(self.config.retain_days) * DAY_MS;
             let result = if is_old || Disk::new(self.registry.data_dir().root()).bytes_to_free() > 0 {
                 self.evict(&session_dir).await
@@ -161,9 +178,11 @@ impl Sessions {
                 Ok(())
             };
             if let Err(error) = result {
+                is_unfinished |= !is_stored;
                 warn!(session = session_dir.session, %error, "a resting session is not fully stored, so its files stay");
             }
         }
+        is_unfinished
     }
 
     /// Uploads the parts of a session's finished runs that the store lacks (rule S6), and takes their final checkpoints where
@@ -203,9 +222,10 @@ impl Sessions {
                 adjusted_plan.start.tree.clear();
             }
             let session_run = SessionRun::load(self, session_dir, adjusted_plan).await?;
-            Box::pin(session_run.upload_missing()).await?;
-            if !plan.stored && session_run.plan.has_tree() {
-                session_run.checkpoint_now().await?;
+            if plan.stored || !session_run.plan.has_tree() {
+                Box::pin(session_run.upload_missing()).await?;
+            } else if !Box::pin(session_run.carry_out(&CancellationToken::new())).await {
+                return Err(Error::Failed(session_run.summary().problem));
             }
             session_dir.save(&RunPlan { stored: true, ..plan }).await?;
         }

@@ -10,5 +10,8 @@ mod record;
 pub mod remote;
 pub mod trees;
 
-pub use record::{Begin, CheckpointReason, CheckpointRecord, Point, Record, Totals, searchable};
+pub use record::{
+    Begin, CheckpointReason, CheckpointRecord, Ending, MessageRecord, MessageSource, Point, Record, Totals,
+    searchable,
+};
 pub use remote::{Remote, RemoteError};

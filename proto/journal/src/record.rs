@@ -38,6 +38,49 @@ pub enum Record {
         cut: bool,
         by_itself: bool,
     },
+    /// Comes before `End`, and says more about it. `FilesStored` follows if nothing goes wrong.
+    Ending(Ending),
+    /// The newest checkpoint has the files as the program left them. Always true.
+    FilesStored(bool),
+    /// The run records its messages. Always true.
+    Opened(bool),
+    /// A message for the program. It is delivered once a later `Line` holds its text, or a `Delivered` names it.
+    Message(MessageRecord),
+    Delivered(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ending {
+    /// The exit code of a program that has exited by itself.
+    pub code: Option<i32>,
+    /// It was stopped while it waited for a person's answer.
+    pub was_asking: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageRecord {
+    pub id: String,
+    pub text: String,
+    pub source: MessageSource,
+    /// For a loss: what is missing, as people are told.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub about: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MessageSource {
+    /// The cluster has it too, until the host confirms its delivery.
+    Sent,
+    /// A line of the program's input.
+    Typed,
+    /// The request to continue an interrupted turn.
+    Continue,
+    /// A notice that work is missing.
+    Loss,
+    /// Any other notice.
+    Hint,
 }
 
 /// The first record of a journal. It has enough data to recreate the session's entry in the cluster's state.

@@ -97,6 +97,10 @@ impl Adapter for Claude {
         adapter::choose_mode(wants_non_interactive, has_prompt, wants_chat, has_tty)
     }
 
+    fn has_driver(&self, command: &[String], _mode: Mode) -> bool {
+        !GRAMMAR.parse(command).has_option("--output-format --input-format")
+    }
+
     /// Whether Claude Code's own settings choose the model's endpoint or the HTTP proxy for it. If they do, Stratavore
     /// does not send the requests through its own proxy. `has_url` is true if an environment variable names an endpoint.
     fn has_own_endpoint_or_proxy(&self, start: &Start, host: &Host, has_url: bool) -> bool {

@@ -41,7 +41,7 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     // Outside `Mode::Terminal`, Stratavore talks to Claude Code through pipes, unless the user has chosen an input or output
     // format. Claude Code's questions for the user then arrive through the pipes. Without pipes, a hook (a command that Claude
     // Code runs for each question) forwards them.
-    let uses_pipes = start.mode != Mode::Terminal && !user_args.has_option("--output-format --input-format");
+    let uses_pipes = start.kind.has_driver(&start.command, start.mode);
     let hook = hook::settings_entry(start).filter(|_| !uses_pipes);
     configure(start, host, user_args.remove_option_value("--settings"), hook, &mut launch)?;
     user_args.remove_options("-p --print");

@@ -106,6 +106,10 @@ impl Adapter for Codex {
         )
     }
 
+    fn has_driver(&self, command: &[String], mode: Mode) -> bool {
+        mode == Mode::Chat || !GRAMMAR.parse(command).has_option("--json --experimental-json")
+    }
+
     /// Whether Codex's own settings select the model's endpoint or the HTTP proxy for it. If they do, Stratavore does not send
     /// the requests through its model proxy. `has_url` is true if an environment variable names an endpoint.
     fn has_own_endpoint_or_proxy(&self, start: &Start, host: &Host, has_url: bool) -> bool {

@@ -24,6 +24,7 @@ use serde_json::Value;
 
 use crate::ChatCommand;
 use crate::dialogue::{Dialogue, Effect, Part};
+use crate::mail::Mail;
 use crate::questions::asker::Asker;
 use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, status, transcript_text};
 use asking::PendingQuestion;
@@ -37,20 +38,26 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// The user's input. Some programs take only one message and are started again for the next, so this outlives the program.
-#[derive(Default)]
 pub(crate) struct UserInput {
     lines: Lines,
-    /// Messages that arrived during a turn. They are never taken as the answer to a question that is asked later.
-    pub(crate) queued: VecDeque<String>,
+    /// The messages that wait. They are never taken as the answer to a question that is asked later.
+    pub(crate) mail: Mail,
 }
 
 impl UserInput {
-    /// Takes the next message. For a task, all queued lines are joined, because they are the lines of one piped prompt.
-    pub(crate) fn take_message(&mut self, mode: Mode) -> Option<String> {
-        if mode == Mode::Task && !self.queued.is_empty() {
-            return Some(Vec::from(std::mem::take(&mut self.queued)).join("\n"));
+    pub(crate) fn new(start: &Start) -> UserInput {
+        UserInput { lines: Lines::default(), mail: Mail::new(start) }
+    }
+
+    fn push(&mut self, start: &Start, text: String) {
+        if let Err(error) = self.mail.push_typed(text) {
+            print(
+                start,
+                TranscriptEntry::note(&format!(
+                    "This message is lost if the session stops before its turn: {error}."
+                )),
+            );
         }
-        self.queued.pop_front()
     }
 }
 
@@ -151,10 +158,8 @@ impl Driver<'_> {
             // The exit is checked before stdout is read, so that no output is missed. Waiting for the end of stdout would not
             // work, because the program's children might keep the pipe open.
             let has_exited = child.try_wait()?.is_some();
-            // The 32 bytes are an estimate of the memory overhead of a queued line.
             let wants_input = self.current_question_part().is_some()
-                || self.user_input.queued.iter().map(|line| line.len() + 32).sum::<usize>()
-                    < QUEUED_BYTES_MAX;
+                || self.user_input.mail.waiting_bytes() < QUEUED_BYTES_MAX;
             let watched = [
                 (!program_output.has_ended).then(|| (stdout.as_fd(), PollFlags::IN)),
                 (!self.user_input.lines.has_ended && wants_input).then(|| (stdin.as_fd(), PollFlags::IN)),
@@ -164,6 +169,7 @@ impl Driver<'_> {
                     .filter(|_| !self.unsent.is_empty())
                     .map(|pipe| (pipe.as_fd(), PollFlags::OUT)),
                 self.asker.as_ref().and_then(Asker::wakeup_fd).map(|wakeup| (wakeup, PollFlags::IN)),
+                self.user_input.mail.wakeup_fd().map(|wakeup| (wakeup, PollFlags::IN)),
             ];
             let mut polled: Vec<_> =
                 watched.iter().flatten().map(|(fd, flags)| PollFd::new(fd, *flags)).collect();
@@ -236,7 +242,7 @@ impl Driver<'_> {
 
     fn on_chat_command(&mut self, command: serde_json::Result<ChatCommand>) {
         match command {
-            Ok(ChatCommand::Say(message)) => self.user_input.queued.push_back(message),
+            Ok(ChatCommand::Say(message)) => self.user_input.push(self.start, message),
             Ok(ChatCommand::Cancel) if self.has_sent_message && !self.is_ready => {
                 self.is_cancelling = true;
                 self.step_dialogue(|dialogue| dialogue.interrupt());
@@ -255,7 +261,7 @@ impl Driver<'_> {
         }
         let Some(answer) = self.questions.front_mut().and_then(|question| question.take_typed_answer(&line))
         else {
-            return self.user_input.queued.push_back(line);
+            return self.user_input.push(self.start, line);
         };
         print(self.start, TranscriptEntry::new("person", &answer));
         self.show_question_part();
@@ -277,9 +283,9 @@ impl Driver<'_> {
                     .into_iter()
                     .for_each(|part| print(self.start, &part.display_text));
                 // If the protocol cannot carry the user's reason for a denial, the reason is sent as a message.
-                self.user_input
-                    .queued
-                    .extend(denial_reason.filter(|_| !self.dialogue.accepts_denial_reason()));
+                if let Some(reason) = denial_reason.filter(|_| !self.dialogue.accepts_denial_reason()) {
+                    self.user_input.push(self.start, reason);
+                }
             }
             question.post(asker);
         }
@@ -288,6 +294,7 @@ impl Driver<'_> {
     /// Sends the program the answers to each fully answered question, and then the next message if the program is ready.
     fn send_answers_and_next_message(&mut self) {
         self.sync_with_inbox();
+        self.user_input.mail.receive();
         let nobody_can_answer = self.user_input.lines.has_ended && self.asker.is_none();
         while let Some(index) =
             self.questions.iter().position(|question| nobody_can_answer || question.current_part().is_none())
@@ -309,21 +316,19 @@ impl Driver<'_> {
         if !self.is_ready || self.is_closing || self.current_question_part().is_some() {
             return;
         }
-        if let Some(message) =
-            self.first_message.take().or_else(|| self.user_input.take_message(self.start.mode))
-        {
-            print(self.start, TranscriptEntry::new("person", &message));
+        let (mail, is_task) = (&mut self.user_input.mail, self.start.mode == Mode::Task);
+        if let Some(message) = self.first_message.take().or_else(|| mail.queue.take(self.start.mode)) {
+            let message = mail.queue.begin_turn(message);
+            print(self.start, TranscriptEntry::person(&message));
             (self.is_ready, self.has_sent_message, self.is_closing) =
                 (false, true, self.dialogue.takes_one_message());
             self.status.activity = Activity::Working;
             self.step_dialogue(|dialogue| dialogue.send_message(&message));
-        } else if self.start.mode == Mode::Task && !self.has_sent_message && self.user_input.lines.has_ended {
-            self.apply(vec![Effect::Abort(
-                "The task has no prompt. Give one as an argument or on stdin.".into(),
-            )]);
-        } else {
-            self.is_closing =
-                self.user_input.lines.has_ended || (self.start.mode == Mode::Task && self.has_sent_message);
+        } else if mail.ask(self.user_input.lines.has_ended || (is_task && self.has_sent_message)) {
+            self.is_closing = true;
+            if is_task && !self.has_sent_message {
+                self.fail("The task has no prompt. Give one as an argument or on stdin.");
+            }
         }
     }
 
@@ -335,6 +340,9 @@ impl Driver<'_> {
     fn apply(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             let shown_question_id = self.questions.front().map(|question| question.id.clone());
+            if matches!(effect, Effect::Ready(_)) {
+                self.user_input.mail.queue.end_turn();
+            }
             match effect {
                 Effect::Send(line) => self.unsent.extend(line.bytes().chain([b'\n'])),
                 Effect::Show(entry) if entry.text.is_empty() => {}
@@ -377,6 +385,7 @@ impl Driver<'_> {
 
     /// Writes the status file if the status has changed. After an error, such as a full disk, the next call tries again.
     fn save_status(&mut self) {
+        self.user_input.mail.save();
         let mut status = self.status.clone();
         if let Some(part) = self.current_question_part() {
             status.activity = Activity::Waiting { what: part.summary.clone() };

@@ -16,16 +16,16 @@ pub(super) fn wake_host_agent(dir: &Path) {
     wake(&socket_name(dir));
 }
 
-fn socket_name(dir: &Path) -> String {
+pub(crate) fn socket_name(dir: &Path) -> String {
     super::sha256_hex(dir.as_os_str().as_encoded_bytes())
 }
 
-pub(super) fn listen(name: &str) -> Option<UnixDatagram> {
+pub(crate) fn listen(name: &str) -> Option<UnixDatagram> {
     let socket = UnixDatagram::bind_addr(&address(name).ok()?).ok()?;
     socket.set_nonblocking(true).ok().map(|()| socket)
 }
 
-pub(super) fn wake(name: &str) {
+pub(crate) fn wake(name: &str) {
     let send = |socket: UnixDatagram| {
         socket.set_nonblocking(true)?;
         socket.send_to_addr(&[0], &address(name)?)

@@ -1,0 +1,228 @@
+//! What a session's journals say, folded from their records.
+
+use stratavore_adapter::{Kind, Reader, TranscriptEntry};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Totals};
+use stratavore_proto::v1::SessionSummary;
+
+use super::Messages;
+
+#[derive(Debug, Clone)]
+pub struct History {
+    /// Parses transcript lines, and keeps a summary of the conversation.
+    pub reader: Reader,
+    /// The number of turns that have ended, in all runs.
+    pub turns: u32,
+    /// The number of turns that ended in earlier runs.
+    pub turns_before: u32,
+    pub newest_checkpoint: Option<CheckpointRecord>,
+    /// The newest checkpoint that the next one does not replace. Only those taken automatically within a turn are replaced.
+    pub permanent_checkpoint: Option<CheckpointRecord>,
+    /// The most recent earlier run that was prepared completely.
+    pub previous_run: Option<PreviousRun>,
+    pub messages: Messages,
+    /// The run whose journal is being read.
+    run: PreviousRun,
+    is_run_prepared: bool,
+}
+
+/// How a run ended, as far as its journal says.
+#[derive(Debug, Clone, Default)]
+pub struct PreviousRun {
+    pub epoch: u64,
+    pub runner: String,
+    /// `None` if the journal has no end.
+    pub stopped_within_turn: Option<bool>,
+    pub exited_by_itself: bool,
+    /// `None` also in the journals of 0.2.0.
+    pub ending: Option<Ending>,
+    pub are_files_stored: bool,
+    /// False for the runs of 0.2.0.
+    pub records_messages: bool,
+}
+
+/// What [`super::Run`] has written to the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Entry {
+    /// The turns of these messages have ended.
+    Handled(Vec<String>),
+    End {
+        handled: Vec<String>,
+        cut: bool,
+        by_itself: bool,
+        ending: Ending,
+    },
+    FilesStored,
+}
+
+/// What [`super::Run`] needs to know of a journal that has `length` bytes on disk.
+#[derive(Debug, Clone, Default)]
+pub struct JournalFacts {
+    pub length: u64,
+    /// The fields of the summary that follow from the journal.
+    pub summary: SessionSummary,
+    pub(super) checkpointed_turn: u32,
+    pub(super) in_turn: bool,
+    pub(super) has_ended_turn: bool,
+    pub(super) has_end: bool,
+    pub(super) are_files_stored: bool,
+    /// The ids of the messages that are not delivered.
+    pub(super) pending: Vec<String>,
+    pub(super) recent: Vec<String>,
+    pub(super) recent_count: usize,
+}
+
+impl History {
+    #[must_use]
+    pub fn new(kind: Kind) -> Self {
+        Self {
+            reader: Reader::new(kind),
+            turns: 0,
+            turns_before: 0,
+            newest_checkpoint: None,
+            permanent_checkpoint: None,
+            previous_run: None,
+            messages: Messages::default(),
+            run: PreviousRun::default(),
+            is_run_prepared: false,
+        }
+    }
+
+    /// Says that the following records are those of the journal of `epoch`.
+    pub fn begin_journal(&mut self, epoch: u64) {
+        let ended = std::mem::replace(&mut self.run, PreviousRun { epoch, ..PreviousRun::default() });
+        if std::mem::take(&mut self.is_run_prepared) {
+            self.previous_run = Some(ended);
+        }
+        // A run starts from the newest checkpoint, so it must not replace that one.
+        (self.permanent_checkpoint, self.turns_before) = (self.newest_checkpoint.clone(), self.turns);
+    }
+
+    pub fn apply(&mut self, record: Record) {
+        match record {
+            Record::Begin(begin) => {
+                self.messages
+                    .begin_run(self.previous_run.as_ref().is_some_and(|run| run.runner != begin.runner));
+                self.run.runner = begin.runner;
+            }
+            Record::Line { file, text, .. } => drop(self.read_line(&file, &text)),
+            Record::Turn(turns) => self.turns = turns,
+            Record::Checkpoint(checkpoint) => {
+                if checkpoint.why != CheckpointReason::Work {
+                    self.permanent_checkpoint = Some((*checkpoint).clone());
+                }
+                self.newest_checkpoint = Some(*checkpoint);
+            }
+            // A run writes its first totals at the end of its preparation. Journal 0 is what the session was created with.
+            Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,
+            Record::Message(message) => self.messages.add(message),
+            Record::Delivered(id) => self.messages.mark_delivered(id),
+            Record::Ending(ending) => self.run.ending = Some(ending),
+            Record::End { cut, by_itself } => {
+                (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself)
+            }
+            Record::FilesStored(_) => self.run.are_files_stored = true,
+            Record::Opened(_) => self.run.records_messages = true,
+            Record::Said { .. } => {}
+        }
+    }
+
+    fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
+        let entries = self.reader.read(file, text.as_bytes());
+        entries
+            .iter()
+            .filter(|entry| entry.role == "person")
+            .for_each(|entry| self.messages.see(&entry.text));
+        entries
+    }
+
+    /// Applies a new line of a transcript, which ends at the offset `end` of `file`, and returns its records.
+    pub fn add_line(&mut self, file: &str, end: u64, text: String) -> Vec<Record> {
+        let said = self
+            .read_line(file, &text)
+            .into_iter()
+            .map(|TranscriptEntry { role, text }| Record::Said { role, text });
+        let mut records: Vec<_> =
+            [Record::Line { file: file.into(), end, text }].into_iter().chain(said).collect();
+        let turns = self.reader.summary().turns;
+        if turns > self.turns {
+            self.turns = turns;
+            records.push(Record::Turn(turns));
+        }
+        records
+    }
+
+    /// The records that are still missing for `entry`.
+    #[must_use]
+    pub fn records_for(&self, entry: Entry) -> Vec<Record> {
+        match entry {
+            Entry::Handled(ids) => self.messages.settle(&ids),
+            Entry::End { .. } if self.run.stopped_within_turn.is_some() => Vec::new(),
+            Entry::End { handled, cut, by_itself, ending } => {
+                [self.messages.settle(&handled), vec![Record::Ending(ending), Record::End { cut, by_itself }]]
+                    .concat()
+            }
+            Entry::FilesStored => {
+                Vec::from_iter((!self.run.are_files_stored).then_some(Record::FilesStored(true)))
+            }
+        }
+    }
+
+    /// The summary of the conversation so far, with `at_ms` left at 0.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        let summary = self.reader.summary();
+        Totals {
+            at_ms: 0,
+            own_id: summary.own_id.unwrap_or_default(),
+            title: summary.title,
+            turns: self.turns,
+            last_sentence: summary.last_sentence,
+            input_tokens: summary.input_tokens,
+            output_tokens: summary.output_tokens,
+            cache_tokens: summary.cache_tokens,
+            files_changed: self
+                .newest_checkpoint
+                .as_ref()
+                .map_or(0, |record| record.checkpoint.files_changed),
+        }
+    }
+
+    /// Call it only while all records that were applied are on disk.
+    #[must_use]
+    pub fn facts(&self, length: u64) -> JournalFacts {
+        let (totals, conversation, last) =
+            (self.totals(), self.reader.summary(), self.newest_checkpoint.as_ref());
+        let summary = SessionSummary {
+            own_id: totals.own_id,
+            title: totals.title,
+            model: conversation.model.unwrap_or_default(),
+            turns: totals.turns,
+            last_sentence: totals.last_sentence,
+            input_tokens: totals.input_tokens,
+            output_tokens: totals.output_tokens,
+            cache_tokens: totals.cache_tokens,
+            files_changed: totals.files_changed,
+            checkpoint: last.map(|record| record.checkpoint.commit.clone()).unwrap_or_default(),
+            checkpoint_turn: last.map_or(0, |record| record.turn),
+            checkpoint_bytes: last
+                .map_or(0, |record| record.checkpoint.packs.iter().map(|pack| pack.bytes).sum()),
+            checkpoint_at_ms: last.map_or(0, |record| record.at_ms),
+            left_out: last.map(|record| record.checkpoint.left_out.clone()).unwrap_or_default(),
+            missing: self.messages.missing.clone(),
+            ..SessionSummary::default()
+        };
+        let pending = self.messages.pending().filter(|record| record.source != MessageSource::Hint);
+        JournalFacts {
+            length,
+            summary,
+            checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
+            in_turn: conversation.in_turn,
+            has_ended_turn: self.turns > self.turns_before,
+            has_end: self.run.stopped_within_turn.is_some(),
+            are_files_stored: self.run.are_files_stored,
+            pending: pending.map(|record| record.id.clone()).collect(),
+            recent: self.messages.recent.iter().cloned().collect(),
+            recent_count: self.messages.recent_count,
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! What happens to a session on its host, as pure decisions: no files, clocks or calls. The modules beside this one carry them
+//! out, and `stratavore-sim sessions` plays them against simulated disks, stores and programs.
+//!
+//! - [`History`] is what the journals say: turns, checkpoints, how the previous run ended, and which [`Messages`] still wait.
+//! - [`opening`] decides how a run begins: what the model is sent first, and what person and model are told about losses.
+//! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
+
+mod history;
+mod messages;
+pub mod opening;
+mod postman;
+mod run;
+#[cfg(test)]
+mod tests;
+
+pub use history::{Entry, History, JournalFacts, PreviousRun};
+pub use messages::Messages;
+pub use postman::Collected;
+pub use run::{Action, Event, Job, Look, NOT_STARTED, Process, Run, Settings};

@@ -1,0 +1,291 @@
+//! Decides how a run begins: whether the program starts at all, what it is sent first, and what the person and the model are told
+//! about anything that did not come along (rules S11 and S12 in docs/protocol.md).
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use stratavore_adapter::Mode;
+use stratavore_adapter::mail::{MailStart, Message};
+use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record};
+use stratavore_proto::v1::MailCall;
+use stratavore_proto::v1::mail_call::Take;
+
+use super::messages::NOTICE_MARK;
+use super::{History, PreviousRun};
+
+const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
+const INTERRUPTED_TEXT: &str = "Continue. The session was interrupted and has been started again.";
+const LACK_OF_MEMORY_TEXT: &str = " It was stopped because its machine ran short of memory.";
+const UNANSWERED_TEXT: &str = "You were waiting for an answer when the session was stopped. If the conversation says that the user \
+    rejected or interrupted that request, the stop wrote that: nobody refused it. Ask again if you still need it.";
+const CHECK_FILES_TEXT: &str = "Your last changes to files may be missing: check them.";
+
+/// What the host has found while it prepared the run.
+#[derive(Debug, Clone, Default)]
+pub struct Circumstances {
+    /// The runner's id.
+    pub runner: String,
+    pub epoch: u64,
+    pub mode: Mode,
+    /// Whether the program has a driver, which fetches messages itself.
+    pub takes_messages: bool,
+    /// The message of `launch` or `resume -m`.
+    pub launch_message: Option<String>,
+    /// The runner's earlier epochs that the cluster knows to have exited by themselves. `None` if the node does not say.
+    pub known_exits: Option<Vec<u64>>,
+    pub after_lack_of_memory: bool,
+    /// The tree is the one that the previous run left on this host.
+    pub is_same_tree: bool,
+    /// That run has written more to its journal than the conversation continues with.
+    pub has_late_lines: bool,
+    /// The transcript lines that follow a gap.
+    pub gaps: Vec<String>,
+    pub now_ms: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Opening {
+    /// For the journal. The person is shown the notes among them.
+    pub records: Vec<Record>,
+    pub message: Option<String>,
+    pub mail: MailStart,
+    /// A finished task is restarted, and gets its prompt again.
+    pub is_new_conversation: bool,
+    /// The program has done its work in an earlier run. This one only exits with the same code.
+    pub finished_with: Option<i32>,
+}
+
+/// Something that did not come along.
+struct Loss {
+    id: String,
+    /// For the person and the model.
+    about: String,
+    /// For the model.
+    advice: &'static str,
+    /// It is known that work is missing, so the model is told even if nobody has a message for it.
+    is_certain: bool,
+}
+
+fn note(text: String) -> Record {
+    Record::Said { role: "note".into(), text }
+}
+
+impl Circumstances {
+    fn previous_run<'a>(&self, history: &'a History) -> Option<&'a PreviousRun> {
+        history.previous_run.as_ref().filter(|run| run.runner == self.runner)
+    }
+
+    /// The launch's message, unless the transcript has it.
+    fn unsent_launch_message(&self, history: &History) -> Option<Message> {
+        // Runs of 0.2.0 did not record their messages.
+        let was_sent_unrecorded = self.previous_run(history).is_some_and(|run| !run.records_messages)
+            && history.reader.summary().own_id.is_some();
+        let text = self
+            .launch_message
+            .clone()
+            .filter(|_| !was_sent_unrecorded && !history.messages.is_delivered(&self.runner))?;
+        Some(Message { id: self.runner.clone(), text })
+    }
+
+    /// The exit code, if the program has ended by itself and the cluster starts it again only because it never heard of that.
+    fn finished_with(&self, history: &History) -> Option<i32> {
+        let run = self.previous_run(history).filter(|run| run.exited_by_itself)?;
+        let is_wanted_restart = self.known_exits.as_ref().is_none_or(|exits| exits.contains(&run.epoch));
+        // A model can make up for lost files.
+        let can_redo = history.reader.summary().own_id.is_some()
+            && self.loss_of_files(history).is_some_and(|loss| loss.is_certain);
+        (!is_wanted_restart && !can_redo).then(|| run.ending.and_then(|ending| ending.code).unwrap_or(0))
+    }
+
+    fn loss_of_files(&self, history: &History) -> Option<Loss> {
+        let run = history.previous_run.as_ref().filter(|_| !self.is_same_tree)?;
+        let id = format!("files-{}", self.epoch);
+        let Some(newest) = &history.newest_checkpoint else {
+            let about = "no checkpoint was stored: what the session has done to files is missing here".into();
+            return Some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain: true });
+        };
+        let is_certain =
+            !run.are_files_stored && (newest.why == CheckpointReason::Work || newest.turn < history.turns);
+        let is_possible =
+            run.stopped_within_turn.is_none() || (run.ending.is_some() && !run.are_files_stored);
+        let when = humantime::format_rfc3339_seconds(
+            UNIX_EPOCH + Duration::from_millis(newest.at_ms.min(self.now_ms)),
+        );
+        let about = format!(
+            "the previous host did not store the session's final state: the files date from {when}, after {} of {} turns; later changes are missing",
+            newest.turn, history.turns
+        );
+        (is_certain || is_possible).then_some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain })
+    }
+
+    fn losses(&self, history: &History) -> Vec<Loss> {
+        let late = (self.is_same_tree && self.has_late_lines).then(|| Loss {
+            id: format!("late-{}", self.epoch),
+            about:
+                "the end of the previous run is not part of the conversation, but the files have its changes"
+                    .into(),
+            advice: "Check the files before you repeat anything.",
+            is_certain: false,
+        });
+        let gap = self.gaps.last().map(|line| Loss {
+            id: format!("gap-{line}"),
+            about: "a part of the conversation was never written down, probably because the disk was full; what came before and after it is there".into(),
+            advice: "The files can have changes that you do not remember.",
+            is_certain: false,
+        });
+        let losses = [self.loss_of_files(history), late, gap].into_iter().flatten();
+        losses.filter(|loss| !history.messages.is_known(&loss.id)).collect()
+    }
+
+    /// The call with which the run fetches the messages that it begins with.
+    #[must_use]
+    pub fn mail_call(&self, history: &History) -> MailCall {
+        let take = match self.mode {
+            _ if self.finished_with(history).is_some() => Take::Nothing,
+            Mode::Chat if self.takes_messages && self.unsent_launch_message(history).is_none() => {
+                Take::Answers
+            }
+            Mode::Chat if self.takes_messages => Take::Next,
+            _ => Take::All,
+        };
+        let delivered = history.messages.recent.iter().cloned().collect();
+        MailCall { delivered, take: take.into(), releases: true, ..MailCall::default() }
+    }
+
+    /// `given` and `waiting` are the answer to [`Self::mail_call`]. `history` takes in the records.
+    #[must_use]
+    pub fn open(&self, history: &mut History, given: Vec<Message>, waiting: &[String]) -> Opening {
+        let mut opening = Opening { finished_with: self.finished_with(history), ..Opening::default() };
+        let has_model = history.reader.summary().own_id.is_some();
+        let (launch_message, losses) = (self.unsent_launch_message(history), self.losses(history));
+        // Only a chat can wait for a person's next message.
+        let must_redo = self.mode != Mode::Chat && losses.iter().any(|loss| loss.is_certain);
+        opening.write(history, [Record::Opened(true)]);
+        if self.launch_message.is_some()
+            && launch_message.is_none()
+            && !history.messages.is_delivered(&self.runner)
+        {
+            opening.write(history, [Record::Delivered(self.runner.clone())]);
+        }
+        for Loss { id, about, advice, .. } in losses {
+            let text = format!("{NOTICE_MARK}Note that {about}. {advice}");
+            let notice =
+                MessageRecord { id: id.clone(), text, source: MessageSource::Loss, about: about.clone() };
+            opening.write(history, [note(about), Record::Message(notice)]);
+            opening.write(history, (!has_model).then_some(Record::Delivered(id)));
+        }
+        if let Some(code) = opening.finished_with {
+            let text =
+                format!("the program has already ended with exit code {code}, so it is not started again");
+            opening.write(history, [note(text)]);
+            return opening;
+        }
+        if has_model {
+            self.add_own_messages(&mut opening, history, must_redo);
+        }
+        // The person says what comes next.
+        if launch_message.is_some() {
+            opening.drop_pending(history, MessageSource::Continue);
+        }
+        // Before cluster version 7 only the runner's spec has the launch's message.
+        let unqueued = launch_message.filter(|message| !waiting.contains(&message.id));
+        let (records, sent) = history.messages.accept(given.into_iter().chain(unqueued).collect());
+        opening.write(history, records);
+        opening.is_new_conversation = has_model
+            && self.mode == Mode::Task
+            && history.messages.pending().all(|record| record.source != MessageSource::Continue)
+            && self.previous_run(history).is_some_and(|run| run.exited_by_itself);
+        self.compose(&mut opening, history, sent);
+        opening
+    }
+
+    /// Records the request to continue an interrupted turn, and what else the model should know about the interruption.
+    fn add_own_messages(&self, opening: &mut Opening, history: &mut History, must_redo: bool) {
+        let Some(run) = history.previous_run.clone() else { return };
+        let was_cut =
+            must_redo || run.stopped_within_turn.unwrap_or_else(|| history.reader.summary().in_turn);
+        let left_out = history.newest_checkpoint.as_ref().map(|newest| newest.checkpoint.left_out.join(", "));
+        let left_out = left_out.filter(|names| !self.is_same_tree && !names.is_empty());
+        let continues = [
+            if self.is_same_tree { INTERRUPTED_TEXT } else { MOVED_TEXT },
+            if self.after_lack_of_memory { LACK_OF_MEMORY_TEXT } else { "" },
+        ];
+        let was_asking = run.ending.is_some_and(|ending| ending.was_asking);
+        for (name, source, text) in [
+            (
+                "unanswered",
+                MessageSource::Hint,
+                was_asking.then(|| format!("{NOTICE_MARK}{UNANSWERED_TEXT}")),
+            ),
+            (
+                "left-out",
+                MessageSource::Hint,
+                left_out.map(|names| {
+                    format!("{NOTICE_MARK}These files did not come along to this machine: {names}.")
+                }),
+            ),
+            ("continue", MessageSource::Continue, was_cut.then(|| continues.concat())),
+        ] {
+            let is_said = |text: &String| {
+                history.messages.pending().any(|record| {
+                    record.text == *text || (record.source == source && source == MessageSource::Continue)
+                })
+            };
+            let record = text.filter(|text| !is_said(text)).map(|text| {
+                Record::Message(MessageRecord {
+                    id: format!("{name}-{}", self.epoch),
+                    text,
+                    source,
+                    about: String::new(),
+                })
+            });
+            opening.write(history, record);
+        }
+    }
+
+    fn compose(&self, opening: &mut Opening, history: &mut History, sent: Vec<Message>) {
+        let of = |history: &History, sources: &[MessageSource]| -> Vec<Message> {
+            let pending = history.messages.pending().filter(|record| sources.contains(&record.source));
+            pending.map(|record| Message { id: record.id.clone(), text: record.text.clone() }).collect()
+        };
+        let join = |messages: &[Message]| {
+            messages.iter().map(|message| message.text.as_str()).collect::<Vec<_>>().join("\n\n")
+        };
+        let (notices, mut first) = (
+            of(history, &[MessageSource::Loss, MessageSource::Hint]),
+            of(history, &[MessageSource::Continue]),
+        );
+        let typed = of(history, &[MessageSource::Typed]);
+        opening.mail.is_on = self.takes_messages;
+        if self.takes_messages && (self.mode == Mode::Chat || (first.is_empty() && sent.is_empty())) {
+            opening.mail.queued = typed;
+        } else {
+            first.extend(typed);
+        }
+        first.extend(sent);
+        // A driver can put a notice before a later message. Elsewhere it would take a turn of its own.
+        if self.takes_messages {
+            opening.mail.notice = join(&notices);
+        } else if !first.is_empty() {
+            first.splice(0..0, notices);
+        } else {
+            opening.drop_pending(history, MessageSource::Hint);
+        }
+        opening.message = (!first.is_empty()).then(|| join(&first));
+        opening.mail.ids = first.into_iter().map(|message| message.id).collect();
+    }
+}
+
+impl Opening {
+    fn write(&mut self, history: &mut History, records: impl IntoIterator<Item = Record>) {
+        for record in records {
+            history.apply(record.clone());
+            self.records.push(record);
+        }
+    }
+
+    fn drop_pending(&mut self, history: &mut History, source: MessageSource) {
+        let pending = history.messages.pending().filter(|record| record.source == source);
+        let records: Vec<_> = pending.map(|record| Record::Delivered(record.id.clone())).collect();
+        self.write(history, records);
+    }
+}

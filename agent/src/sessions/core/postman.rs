@@ -1,0 +1,103 @@
+//! Decides when a run fetches messages from the cluster, and when it confirms them (rule S11 in docs/protocol.md).
+
+use std::collections::BTreeMap;
+
+use stratavore_adapter::mail::{Asking, Wants};
+use stratavore_proto::v1::MailCall;
+use stratavore_proto::v1::mail_call::Take;
+
+use super::JournalFacts;
+
+/// How long after the end of its turn a message might still appear in the transcript.
+const TRANSCRIPT_LAG_MS: u64 = 5000;
+
+/// The outcome of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Collected {
+    /// The cluster has given messages, though perhaps only those that the transcript has.
+    pub was_given: bool,
+    /// The driver has its answer.
+    pub was_handed: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Postman {
+    pub(super) asking: Asking,
+    /// The driver's last request that has been answered.
+    served: u32,
+    /// The cluster has said that nothing waits, and has not announced a message since.
+    pub(super) is_empty: bool,
+    /// The program was told that it may end.
+    pub(super) is_closed: bool,
+    /// Delivered messages that the cluster still holds, each with the journal's length once it showed the delivery.
+    unconfirmed: Vec<(String, u64)>,
+    seen_deliveries: usize,
+    /// Messages whose turn has ended, and that the transcript lacks, with the time since when.
+    overdue: BTreeMap<String, u64>,
+    /// The call in flight, and the ticket that it serves.
+    calling: Option<(MailCall, u32)>,
+}
+
+impl Postman {
+    pub(super) fn see_journal(&mut self, journal: &JournalFacts) {
+        let count = journal.recent_count - std::mem::replace(&mut self.seen_deliveries, journal.recent_count);
+        let new = &journal.recent[journal.recent.len().saturating_sub(count)..];
+        self.unconfirmed.extend(new.iter().map(|id| (id.clone(), journal.length)));
+    }
+
+    /// `done` are the messages whose turn has ended.
+    pub(super) fn see_turns(&mut self, done: &[String], journal: &JournalFacts, now_ms: u64) {
+        let unrecorded = journal.pending.iter().filter(|id| done.contains(id));
+        self.overdue =
+            unrecorded.map(|id| (id.clone(), self.overdue.get(id).copied().unwrap_or(now_ms))).collect();
+    }
+
+    /// The messages that the transcript will not get any more. With `None`, the program has ended.
+    pub(super) fn unrecorded(&self, now_ms: Option<u64>) -> Vec<String> {
+        let is_due = |since: u64| now_ms.is_none_or(|now_ms| now_ms >= since + TRANSCRIPT_LAG_MS);
+        self.overdue.iter().filter(|(_, since)| is_due(**since)).map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Whether the driver waits for a message.
+    pub(super) fn is_asked(&self) -> bool {
+        matches!(self.asking.wants, Wants::Next | Wants::Last) && self.asking.ticket != self.served
+    }
+
+    /// The next call, if there is a reason for one. `take` is what the driver would get, and `uploaded` what the store has.
+    pub(super) fn call(&mut self, take: Take, uploaded: u64, releases: bool) -> Option<(MailCall, u32)> {
+        let is_last = self.asking.wants == Wants::Last;
+        let take = if self.is_asked() && (is_last || !self.is_empty) { take } else { Take::Nothing };
+        let ids = |is_stored: bool| {
+            let selected =
+                self.unconfirmed.iter().filter(move |(_, length)| (*length <= uploaded) == is_stored);
+            selected.map(|(id, _)| id.clone())
+        };
+        let delivered: Vec<_> = ids(true).collect();
+        if take == Take::Nothing && delivered.is_empty() && !releases {
+            return None;
+        }
+        let handled = ids(false).chain(self.overdue.keys().cloned()).collect();
+        let call = MailCall {
+            delivered,
+            handled,
+            take: take.into(),
+            releases,
+            is_last: is_last && take != Take::Nothing,
+        };
+        // An announcement during the call clears this again.
+        self.is_empty |= take != Take::Nothing;
+        self.calling = Some((call, self.asking.ticket));
+        self.calling.clone()
+    }
+
+    /// `None` if the call has failed.
+    pub(super) fn finish_call(&mut self, outcome: Option<Collected>) {
+        let Some((call, ticket)) = self.calling.take() else { return };
+        self.is_empty &= outcome.is_some_and(|outcome| !outcome.was_given);
+        let Some(Collected { was_given, was_handed }) = outcome else { return };
+        self.unconfirmed.retain(|(id, _)| !call.delivered.contains(id));
+        if was_handed {
+            (self.served, self.is_closed) = (ticket, !was_given);
+        }
+    }
+}

@@ -1,0 +1,547 @@
+//! The state machine of one run of a session, from the moment its files are in place until its host has nothing more to store.
+//!
+//! It is level-triggered: [`Run::observe`] only notes what is so, and [`Run::next_actions`] derives what to do from that. Nothing
+//! in it must survive the host agent, since a new one starts again from the journal.
+
+use std::collections::BTreeMap;
+
+use stratavore_adapter::Mode;
+use stratavore_adapter::mail::{Asking, Wants};
+use stratavore_journal::{CheckpointReason, Ending};
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::mail_call::Take;
+use stratavore_proto::v1::{Exit, MailCall, SessionSummary};
+
+use super::postman::{Collected, Postman};
+use super::{Entry, JournalFacts};
+
+const LOOK_INTERVAL_MS: u64 = 200;
+/// Each report costs an entry in the Raft log. So while the program works, token counts and its last sentence wait this long.
+const PROGRESS_INTERVAL_MS: u64 = 15_000;
+const RETRY_DELAY_MS: u64 = 5000;
+/// While the program is idle, only background processes change the tree, so checkpoints are this much rarer.
+const IDLE_FACTOR: u64 = 20;
+/// The next host goes on after two minutes without a word from this one, so a longer upload is reported as a problem.
+const SLOW_CLOSE_MS: u64 = 60_000;
+/// The exit code of a runner that could not start its program, as `env` and shells have it.
+pub const NOT_STARTED: u8 = 125;
+
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    pub name: String,
+    pub mode: Mode,
+    pub checkpoint_ms: u64,
+    /// Whether the program has a driver that asks for messages.
+    pub takes_messages: bool,
+    /// The messages that the program is started with.
+    pub first_ids: Vec<String>,
+    /// The summary before anything is observed. With `closed`, the run has ended before and only its storing is repeated.
+    pub summary: SessionSummary,
+}
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub enum Process {
+    /// It is starting or being stopped.
+    #[default]
+    Changing,
+    Running,
+    /// It had ended before its files were read, so they will not grow.
+    Ended(Option<Exit>),
+}
+
+/// What one look at the program and its files has found.
+#[derive(Debug, Clone, Default)]
+pub struct Look {
+    pub process: Process,
+    pub state: SessionState,
+    pub detail: String,
+    pub until_ms: u64,
+    pub is_attached: bool,
+    /// `None` if the journal could not be brought up to date.
+    pub asking: Option<Asking>,
+}
+
+/// At most one action of each job is under way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Job {
+    Look,
+    Write,
+    Upload,
+    Checkpoint,
+    Report,
+    Mail,
+    AwaitMail,
+    Park,
+}
+
+#[derive(Debug, Clone)]
+pub enum Action {
+    /// Copy new transcript lines and typed messages into the journal, and observe a [`Look`].
+    Look,
+    Write(Entry),
+    /// Upload the journal.
+    Upload,
+    /// Store the tree. With `resends`, first send whatever else the store lacks (rule S6).
+    Checkpoint {
+        reason: Option<CheckpointReason>,
+        resends: bool,
+    },
+    /// Send [`Run::take_report`] to the cluster.
+    Report,
+    /// Make the call, record what it gives, and hand that to the driver as the answer to `ticket`.
+    Mail {
+        call: MailCall,
+        ticket: u32,
+    },
+    /// Wait until the cluster announces a message.
+    AwaitMail,
+    /// Stop the program, so that the cluster resumes it where there is memory.
+    Park {
+        force: bool,
+    },
+    /// Nothing follows.
+    Close {
+        is_stored: bool,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub enum Event {
+    Journal(Box<JournalFacts>),
+    Looked(Box<Look>),
+    /// The store has this much of the journal, or has refused it. A person's command can cause this too.
+    Uploaded(Result<u64, String>),
+    /// The outcome of a checkpoint, whoever has asked for it.
+    Checkpointed(Result<(), String>),
+    Collected(Collected),
+    /// An action has ended, after the events that it caused. The error is the host's own, such as a full disk.
+    Done(Job, Result<(), String>),
+    /// The host has a new connection to a node, which might be one that was restored from a backup.
+    Reconnected,
+    MemoryShort {
+        force: bool,
+    },
+    /// The store has the tree from before a rewind.
+    Rewound,
+}
+
+/// The steps of a run. Those after `Running` follow one another, each when no job of the one before is under way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+enum Phase {
+    #[default]
+    Running,
+    WriteEnd,
+    StoreFiles,
+    WriteStored,
+    StoreJournal,
+    Confirm,
+    Report,
+    Close,
+    Closed,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Run {
+    settings: Settings,
+    phase: Phase,
+    journal: JournalFacts,
+    look: Look,
+    /// Before the first look, the summary says nothing about the program.
+    has_looked: bool,
+    /// The program's state when it last ran undisturbed. One that is being stopped ends its turn, and would look idle.
+    undisturbed: SessionState,
+    postman: Postman,
+    /// For each job: `None` while it is under way, else the time before which it is not begun again.
+    jobs: BTreeMap<Job, Option<u64>>,
+    uploaded: u64,
+    /// The summary when the running upload began, with the journal's length then, and the newest that the store covers.
+    uploading: Option<(SessionSummary, u64)>,
+    covered: Option<SessionSummary>,
+    /// `None` if the cluster might have lost it.
+    reported: Option<SessionSummary>,
+    reported_at_ms: u64,
+    /// When, and after which turn, a checkpoint was last tried.
+    attempted: (u64, u32),
+    must_resend: bool,
+    parks: Option<bool>,
+    ended_at_ms: u64,
+    disk_problem: String,
+    upload_problem: String,
+    files_problem: String,
+}
+
+impl Action {
+    #[must_use]
+    pub const fn job(&self) -> Option<Job> {
+        Some(match self {
+            Self::Look => Job::Look,
+            Self::Write(_) => Job::Write,
+            Self::Upload => Job::Upload,
+            Self::Checkpoint { .. } => Job::Checkpoint,
+            Self::Report => Job::Report,
+            Self::Mail { .. } => Job::Mail,
+            Self::AwaitMail => Job::AwaitMail,
+            Self::Park { .. } => Job::Park,
+            Self::Close { .. } => return None,
+        })
+    }
+}
+
+impl Run {
+    #[must_use]
+    pub fn new(settings: Settings, now_ms: u64) -> Self {
+        let SessionSummary { activity, detail, closed, .. } = &settings.summary;
+        Self {
+            phase: if *closed { Phase::StoreFiles } else { Phase::Running },
+            look: Look { state: SessionState::parse(activity), detail: detail.clone(), ..Look::default() },
+            attempted: (now_ms, 0),
+            must_resend: true,
+            settings,
+            ..Self::default()
+        }
+    }
+
+    #[must_use]
+    pub const fn journal(&self) -> &JournalFacts {
+        &self.journal
+    }
+
+    #[must_use]
+    pub const fn is_within_turn(&self) -> bool {
+        self.undisturbed.is_within_turn()
+    }
+
+    pub fn observe(&mut self, event: Event, now_ms: u64) {
+        match event {
+            Event::Journal(journal) => {
+                self.postman.see_journal(&journal);
+                self.journal = *journal;
+            }
+            Event::Looked(look) => self.see_look(*look, now_ms),
+            Event::Uploaded(Ok(length)) => {
+                self.uploaded = self.uploaded.max(length);
+                self.upload_problem.clear();
+                if let Some((summary, _)) = self.uploading.take_if(|(_, needed)| *needed <= length) {
+                    self.covered = Some(summary);
+                }
+            }
+            Event::Uploaded(Err(error)) => {
+                self.upload_problem = format!("the transcript is not stored: {error}")
+            }
+            Event::Checkpointed(outcome) => self.files_problem = problem_of(outcome),
+            Event::Collected(collected) => self.postman.finish_call(Some(collected)),
+            Event::Done(job, outcome) => self.finish(job, outcome, now_ms),
+            Event::Reconnected => {
+                (self.must_resend, self.reported, self.postman.is_empty) = (true, None, false)
+            }
+            Event::MemoryShort { force } => self.parks = Some(force),
+            Event::Rewound => self.settings.summary.apart = true,
+        }
+    }
+
+    fn see_look(&mut self, mut look: Look, now_ms: u64) {
+        if look.process == Process::Running && look.state != SessionState::Running {
+            self.undisturbed = look.state;
+        }
+        // Without a driver, only the transcript shows that the first message has had its turn.
+        let is_first_done = !self.settings.takes_messages && self.journal.has_ended_turn;
+        if let Some(asking) = look.asking.take() {
+            self.postman.see_turns(
+                if is_first_done { &self.settings.first_ids } else { &asking.done },
+                &self.journal,
+                now_ms,
+            );
+            self.postman.asking = asking;
+            // The transcripts are complete.
+            if matches!(look.process, Process::Ended(_)) {
+                self.phase = self.phase.max(Phase::WriteEnd);
+            }
+        }
+        if let Process::Ended(exit) = &look.process {
+            if let Some(failure) =
+                exit.as_ref().and_then(describe_failure).filter(|_| look.state != SessionState::Failed)
+            {
+                (look.state, look.detail) = (
+                    SessionState::Failed,
+                    format!("{failure}; run `stratavore logs {}`", self.settings.name),
+                );
+            }
+            self.ended_at_ms = if self.ended_at_ms == 0 { now_ms.max(1) } else { self.ended_at_ms };
+        }
+        (self.look, self.has_looked) = (look, true);
+    }
+
+    fn finish(&mut self, job: Job, outcome: Result<(), String>, now_ms: u64) {
+        let has_failed = outcome.is_err() || (job == Job::Upload && !self.upload_problem.is_empty());
+        let pause_ms = match job {
+            Job::Look => LOOK_INTERVAL_MS,
+            // The last steps are tried once.
+            _ if has_failed && (self.phase == Phase::Running || job == Job::Write) => RETRY_DELAY_MS,
+            _ => 0,
+        };
+        self.jobs.insert(job, Some(now_ms + pause_ms));
+        match job {
+            Job::Mail => self.postman.finish_call(None),
+            Job::AwaitMail => self.postman.is_empty = false,
+            _ => {}
+        }
+        if matches!(job, Job::Look | Job::Write) {
+            (self.disk_problem, self.has_looked) = (problem_of(outcome), true);
+        }
+    }
+
+    #[must_use]
+    pub const fn has_ended(&self) -> bool {
+        self.ended_at_ms != 0
+    }
+
+    /// Why the store lacks some of the session's work. Empty if nothing has failed.
+    #[must_use]
+    pub fn problem(&self, now_ms: u64) -> &str {
+        let is_slow =
+            self.phase < Phase::Report && self.has_ended() && now_ms > self.ended_at_ms + SLOW_CLOSE_MS;
+        let slow = if is_slow { "not stored yet: the upload is still running" } else { "" };
+        [self.upload_problem.as_str(), &self.files_problem, &self.disk_problem, slow]
+            .into_iter()
+            .find(|text| !text.is_empty())
+            .unwrap_or_default()
+    }
+
+    /// The summary as it is now.
+    #[must_use]
+    pub fn summary(&self, now_ms: u64) -> SessionSummary {
+        let SessionSummary { tree, port, task, apart, closed, .. } = &self.settings.summary;
+        SessionSummary {
+            activity: self.look.state.as_activity().into(),
+            detail: self.look.detail.clone(),
+            until_ms: self.look.until_ms,
+            attached: self.look.is_attached && self.look.process == Process::Running,
+            problem: self.problem(now_ms).into(),
+            takes_messages: self.settings.takes_messages
+                && !self.postman.is_closed
+                && self.postman.asking.wants != Wants::Never,
+            closed: *closed || self.phase >= Phase::Report,
+            tree: tree.clone(),
+            port: *port,
+            task: *task,
+            apart: *apart,
+            ..self.journal.summary.clone()
+        }
+    }
+
+    /// The newest summary that refers to nothing that the store lacks (rule S6), unless it says that the store lacks something.
+    fn reportable(&self, now_ms: u64) -> Option<SessionSummary> {
+        let summary = self.summary(now_ms);
+        if self.uploaded >= self.journal.length || !summary.problem.is_empty() {
+            Some(summary)
+        } else {
+            self.covered.clone()
+        }
+    }
+
+    /// The summary to send, if the cluster lacks it. The caller sends summaries in the order in which it takes them.
+    pub fn take_report(&mut self, now_ms: u64) -> Option<SessionSummary> {
+        let summary = self.reportable(now_ms).filter(|summary| self.reported.as_ref() != Some(summary))?;
+        (self.reported, self.reported_at_ms, self.covered) = (Some(summary.clone()), now_ms, None);
+        Some(summary)
+    }
+
+    fn is_report_due(&self, now_ms: u64) -> bool {
+        let without_progress = |summary: &SessionSummary| match SessionState::parse(&summary.activity) {
+            SessionState::Working => SessionSummary {
+                input_tokens: 0,
+                output_tokens: 0,
+                cache_tokens: 0,
+                last_sentence: String::new(),
+                ..summary.clone()
+            },
+            _ => summary.clone(),
+        };
+        self.reportable(now_ms).is_some_and(|summary| {
+            self.reported.as_ref().is_none_or(|reported| {
+                without_progress(&summary) != without_progress(reported)
+                    || (summary != *reported && now_ms > self.reported_at_ms + PROGRESS_INTERVAL_MS)
+            })
+        })
+    }
+
+    fn is_under_way(&self, job: Job) -> bool {
+        self.jobs.get(&job) == Some(&None)
+    }
+
+    fn can_begin(&self, job: Job, now_ms: u64) -> bool {
+        self.jobs.get(&job).is_none_or(|next| next.is_some_and(|next_ms| now_ms >= next_ms))
+    }
+
+    /// When [`Self::next_actions`] must be called again if nothing is observed before.
+    #[must_use]
+    pub fn wake_at_ms(&self, now_ms: u64) -> u64 {
+        self.jobs
+            .values()
+            .flatten()
+            .copied()
+            .filter(|at| *at > now_ms)
+            .fold(now_ms + LOOK_INTERVAL_MS, u64::min)
+    }
+
+    /// What to begin now. Each action but `Close` must be followed by [`Event::Done`].
+    pub fn next_actions(&mut self, now_ms: u64) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for job in [
+            Job::Park,
+            Job::Look,
+            Job::Write,
+            Job::Upload,
+            Job::Checkpoint,
+            Job::Report,
+            Job::Mail,
+            Job::AwaitMail,
+        ] {
+            // A problem is also reported during the last steps, since the next host must wait for it.
+            let is_allowed = self.phase == Phase::Running
+                || (job == Job::Report
+                    && self.phase < Phase::Report
+                    && !self.settings.summary.closed
+                    && !self.problem(now_ms).is_empty());
+            if is_allowed
+                && self.can_begin(job, now_ms)
+                && let Some(action) = self.routine(job, now_ms)
+            {
+                self.jobs.insert(job, None);
+                actions.push(action);
+            }
+        }
+        if let Some(action) = self.last_step(now_ms) {
+            self.jobs.extend(action.job().map(|job| (job, None)));
+            actions.push(action);
+        }
+        actions
+    }
+
+    /// What `job` has to do while the program runs.
+    fn routine(&mut self, job: Job, now_ms: u64) -> Option<Action> {
+        let is_running = self.look.process == Process::Running && self.parks.is_none();
+        match job {
+            Job::Park => self.parks.take().map(|force| Action::Park { force }),
+            Job::Look => Some(Action::Look),
+            Job::Write => {
+                let ids = self.postman.unrecorded(Some(now_ms));
+                ids.iter()
+                    .any(|id| self.journal.pending.contains(id))
+                    .then_some(Action::Write(Entry::Handled(ids)))
+            }
+            Job::Upload => (self.uploaded < self.journal.length).then(|| {
+                self.uploading = self.has_looked.then(|| (self.summary(now_ms), self.journal.length));
+                Action::Upload
+            }),
+            Job::Checkpoint => {
+                let (reason, resends) = (self.due_checkpoint(now_ms), std::mem::take(&mut self.must_resend));
+                (reason.is_some() || resends).then_some(Action::Checkpoint { reason, resends })
+            }
+            Job::Report => (self.has_looked && self.is_report_due(now_ms)).then_some(Action::Report),
+            // The row says that the session works before it says that no message waits.
+            Job::Mail if self.is_under_way(Job::Report) => None,
+            Job::Mail => {
+                let take = if self.settings.mode == Mode::Task { Take::All } else { Take::Next };
+                let (call, ticket) =
+                    self.postman.call(if is_running { take } else { Take::Nothing }, self.uploaded, false)?;
+                Some(Action::Mail { call, ticket })
+            }
+            Job::AwaitMail => {
+                (self.postman.is_asked() && self.postman.is_empty && !self.is_under_way(Job::Mail))
+                    .then_some(Action::AwaitMail)
+            }
+        }
+    }
+
+    fn due_checkpoint(&mut self, now_ms: u64) -> Option<CheckpointReason> {
+        let (turns, (at_ms, turn)) = (self.journal.summary.turns, self.attempted);
+        let has_turn_ended = turns > self.journal.checkpointed_turn;
+        let is_idle = matches!(self.undisturbed, SessionState::Idle | SessionState::Failed)
+            && self.files_problem.is_empty();
+        let period_ms = self.settings.checkpoint_ms * if is_idle { IDLE_FACTOR } else { 1 };
+        if !(has_turn_ended && turns > turn) && now_ms < at_ms + period_ms {
+            return None;
+        }
+        self.attempted = (now_ms, turns);
+        Some(if has_turn_ended { CheckpointReason::Turn } else { CheckpointReason::Work })
+    }
+
+    /// The next step after the program's end. The next host waits for the report with which they end.
+    fn last_step(&mut self, now_ms: u64) -> Option<Action> {
+        let has_work =
+            self.jobs.iter().any(|(job, next)| next.is_none() && !matches!(job, Job::AwaitMail | Job::Park));
+        while !has_work {
+            let (next, action) = match self.phase {
+                Phase::Running | Phase::Closed => return None,
+                // Until the disk has room, nothing can say where the conversation ends.
+                Phase::WriteEnd if !self.journal.has_end => {
+                    return self.can_begin(Job::Write, now_ms).then(|| Action::Write(self.end_entry()));
+                }
+                Phase::WriteEnd => (Phase::StoreFiles, None),
+                Phase::StoreFiles => (
+                    Phase::WriteStored,
+                    Some(Action::Checkpoint { reason: Some(CheckpointReason::End), resends: true }),
+                ),
+                Phase::WriteStored => {
+                    let is_due = self.files_problem.is_empty() && !self.journal.are_files_stored;
+                    (Phase::StoreJournal, is_due.then_some(Action::Write(Entry::FilesStored)))
+                }
+                Phase::StoreJournal => {
+                    (Phase::Confirm, (self.uploaded < self.journal.length).then_some(Action::Upload))
+                }
+                Phase::Confirm => {
+                    let call =
+                        self.postman.call(Take::Nothing, self.uploaded, self.upload_problem.is_empty());
+                    (Phase::Report, call.map(|(call, ticket)| Action::Mail { call, ticket }))
+                }
+                Phase::Report => (Phase::Close, Some(Action::Report)),
+                Phase::Close => {
+                    (Phase::Closed, Some(Action::Close { is_stored: self.problem(now_ms).is_empty() }))
+                }
+            };
+            self.phase = next;
+            if action.is_some() {
+                return action;
+            }
+        }
+        None
+    }
+
+    /// Says whether a turn was interrupted, so that the next run can continue it.
+    fn end_entry(&self) -> Entry {
+        let own_exit = match &self.look.process {
+            Process::Ended(Some(exit)) if exit.reason == "exited" => Some(exit.code),
+            _ => None,
+        };
+        let by_itself = own_exit.is_some_and(|code| code != Some(NOT_STARTED.into()));
+        let (journal, current) = (&self.journal, &self.postman.asking.current);
+        // A turn whose message the transcript lacks has not begun: that message is sent again.
+        let has_begun = journal.has_ended_turn
+            && (current.is_empty() || current.iter().any(|id| !journal.pending.contains(id)));
+        // The stop itself can end the turn in the transcript.
+        let was_busy = own_exit.is_none() && has_begun && (self.is_within_turn() || !current.is_empty());
+        // In a terminal, Esc can end a turn without a transcript line.
+        let is_idle_terminal = own_exit.is_none()
+            && self.settings.mode == Mode::Terminal
+            && matches!(self.undisturbed, SessionState::Idle | SessionState::Failed);
+        let cut = !by_itself && !is_idle_terminal && (was_busy || journal.in_turn);
+        let ending =
+            Ending { code: own_exit.flatten(), was_asking: cut && self.undisturbed == SessionState::Waiting };
+        Entry::End { handled: self.postman.unrecorded(None), cut, by_itself, ending }
+    }
+}
+
+fn problem_of(outcome: Result<(), String>) -> String {
+    outcome.err().map(|error| format!("not stored: {error}")).unwrap_or_default()
+}
+
+/// How the process failed. `None` if it succeeded or was asked to stop.
+fn describe_failure(exit: &Exit) -> Option<String> {
+    match exit.reason.as_str() {
+        "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
+        "signaled" => exit.signal.map(|signal| format!("ended by signal {signal}")),
+        "oom" => Some("ran out of memory".into()),
+        _ => None,
+    }
+}

@@ -1,0 +1,114 @@
+//! Fetches the messages that wait for this host's sessions in the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stratavore_adapter::ChatCommand;
+use stratavore_adapter::mail::Message;
+use stratavore_journal::{names, remote};
+use stratavore_proto::v1::host_call::Call;
+use stratavore_proto::v1::{MailCall, MailMessage, Words};
+use tokio::sync::{Notify, oneshot};
+use tracing::{debug, warn};
+
+use super::{Error, GatewayClient, Sessions, lock_ignoring_poison};
+
+/// The shortest time between two calls, since a node that lags can announce a message that is gone.
+const CALL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The delay after a refusal, which a node of an earlier release gives.
+const REFUSAL_DELAY: Duration = Duration::from_secs(30);
+const LOST_TEXT: &str =
+    "[Stratavore] A message was sent to you, but its text was lost on the way. Say so, and ask for it again.";
+
+/// The runs that wait for a message, by session.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    waiting: Mutex<BTreeMap<String, oneshot::Sender<()>>>,
+    added: Notify,
+}
+
+impl Waiters {
+    /// Returns when a message might wait for the session.
+    pub(super) async fn wait(&self, session: &str) {
+        let (sender, receiver) = oneshot::channel();
+        lock_ignoring_poison(&self.waiting).insert(session.into(), sender);
+        self.added.notify_one();
+        receiver.await.ok();
+    }
+}
+
+/// Waits for all sessions with one call, because a host is allowed only a few at a time.
+pub(super) async fn listen(sessions: Arc<Sessions>) {
+    let (waiters, gateway, mut connection) =
+        (&sessions.mail_waiters, sessions.gateway("", 0), sessions.node_connection.subscribe());
+    loop {
+        let words: Vec<_> = {
+            let mut waiting = lock_ignoring_poison(&waiters.waiting);
+            waiting.retain(|_, sender| !sender.is_closed());
+            waiting.keys().cloned().collect()
+        };
+        let has_waiters = !words.is_empty();
+        let call = async {
+            match Box::pin(gateway.call_once(Call::AwaitMail(Words { words }))).await {
+                Ok(answer) => answer
+                    .words
+                    .iter()
+                    .for_each(|session| drop(lock_ignoring_poison(&waiters.waiting).remove(session))),
+                Err(Error::Transient(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(_) => tokio::time::sleep(REFUSAL_DELAY).await,
+            }
+        };
+        tokio::select! {
+            () = call, if has_waiters => {}
+            () = waiters.added.notified() => {}
+            _ = connection.changed() => {}
+        }
+        tokio::time::sleep(CALL_INTERVAL).await;
+    }
+}
+
+/// Makes the call. Returns the messages that it gives, and the ids of all that wait.
+pub(super) async fn call(
+    gateway: &GatewayClient,
+    call: MailCall,
+) -> Result<(Vec<Message>, Vec<String>), Error> {
+    let answer = match Box::pin(gateway.call_with_retry(Call::Mail(call))).await {
+        // The node is of an earlier release, or the session has gone on elsewhere. Either way nothing waits for this run.
+        Err(Error::Failed(reason)) => {
+            debug!(session = gateway.session, reason, "the cluster has no messages for this run");
+            return Ok(Default::default());
+        }
+        answer => answer?.mail.unwrap_or_default(),
+    };
+    let mut messages = Vec::new();
+    for message in answer.given {
+        let text = Box::pin(text_of(gateway, &message)).await?.unwrap_or_else(|| {
+            warn!(session = gateway.session, message = message.id, "the text of a message is lost");
+            LOST_TEXT.into()
+        });
+        messages.push(Message { id: message.id, text });
+    }
+    Ok((messages, answer.waiting))
+}
+
+/// `None` if the store has lost a part, or the parts do not make a message.
+async fn text_of(gateway: &GatewayClient, message: &MailMessage) -> Result<Option<String>, Error> {
+    let mut bytes = Vec::new();
+    for part in &message.parts {
+        bytes.extend(part.text.as_bytes());
+        if !part.object.is_empty() {
+            match remote::get(gateway, &names::object(&gateway.session, &part.object), 0, part.bytes).await {
+                Err(Error::Store(_)) => return Ok(None),
+                stored => bytes.extend(stored?),
+            }
+        }
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(match ChatCommand::decode(&text).filter(|_| message.is_line) {
+        None => Some(text.trim_end().into()),
+        Some(Ok(ChatCommand::Say(text))) => Some(text),
+        Some(_) => None,
+    })
+}

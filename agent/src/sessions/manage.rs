@@ -1,0 +1,125 @@
+//! The life of a session's run on this host: it is prepared, carried out, and recorded as ended in its plan.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use stratavore_adapter::Kind;
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::{RunnerState, SessionSummary};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::entrypoint::StatusWriter;
+use super::pressure::ParkingRank;
+use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, lock_ignoring_poison, now_ms, prepare};
+use crate::epoch::RunnerKey;
+use crate::ledger::read_unstarted_exit;
+use crate::shim::exit;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Manages a session run from its start request until its final state is stored, and retries after errors.
+pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, plan: RunPlan) {
+    let lock = sessions.lock_of(&session_dir.session);
+    let runner = plan.runner.clone();
+    if plan.start.kind != Kind::Command {
+        // If memory runs short, the run with the lowest rank is *parked* first: it is stopped, and the cluster resumes the session
+        // later. Plain commands get no rank.
+        let rank = ParkingRank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
+        lock_ignoring_poison(&sessions.parking_ranks).insert(runner.clone(), rank);
+    }
+    let _guard = loop {
+        let guard = lock.lock().await;
+        // Wait for any earlier run of the session to end, since it still has to read its last lines from the transcripts.
+        if !session_dir.read_plans().iter().any(|other| other.epoch < plan.epoch && other.ended_ms == 0) {
+            break guard;
+        }
+        drop(guard);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    while let Some(plan) = super::session_dir::read_plan(&session_dir.plan_path(plan.epoch))
+        && let Err(error) = Box::pin(prepare_and_run(&sessions, &session_dir, plan)).await
+    {
+        warn!(session = session_dir.session, %error, "managing the session run failed; retrying");
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    lock_ignoring_poison(&sessions.parking_ranks).remove(&runner);
+    lock_ignoring_poison(&sessions.ports).remove(&runner); // Frees the run's reserved network ports.
+}
+
+async fn prepare_and_run(
+    sessions: &Arc<Sessions>,
+    session_dir: &SessionDir,
+    mut plan: RunPlan,
+) -> Result<(), Error> {
+    let session_dir = &session_dir.for_account(plan.account.as_ref()); // The runner can have its own Unix account.
+    if !plan.ready && plan.failed.is_none() {
+        let mut gateway = sessions.gateway(&session_dir.session, plan.epoch);
+        // While the runner waits for the preparation, it prints the progress messages from this writer.
+        gateway.status_writer = Arc::new(StatusWriter::for_epoch(session_dir, plan.epoch));
+        let cancel_at_runner_end = async {
+            while runner_state(sessions, &plan).is_some() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            gateway.cancellation.cancel();
+            std::future::pending().await
+        };
+        let prepared = tokio::select! {
+            prepared = Box::pin(prepare::prepare(sessions, session_dir, plan.clone(), &gateway)) => prepared,
+            never = cancel_at_runner_end => never,
+        };
+        match prepared {
+            Ok(ready) => plan = ready,
+            Err(Error::RunnerEnded) => {}
+            Err(error) => plan.failed = Some(error.to_string()),
+        }
+        session_dir.save(&plan).await?;
+    }
+    if plan.ready {
+        let run = SessionRun::load(sessions, session_dir, plan.clone()).await?;
+        lock_ignoring_poison(&sessions.active_runs).insert(session_dir.session.clone(), Arc::clone(&run));
+        let ended = CancellationToken::new();
+        // Once the program has ended, commands such as `exec` wait for the session's lock instead.
+        let forward_questions = async {
+            Box::pin(super::questions::forward(&run, &ended)).await;
+            ended.cancelled().await;
+            lock_ignoring_poison(&sessions.active_runs).remove(&session_dir.session);
+        };
+        (plan.stored, ()) = tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions);
+        let SessionSummary { activity, detail, .. } = run.summary();
+        plan.last_state = (activity, detail);
+    } else {
+        let activity =
+            if plan.failed.is_some() { SessionState::Failed } else { SessionState::Starting }.as_str().into();
+        let summary = SessionSummary {
+            activity,
+            detail: plan.failed.clone().unwrap_or_default(),
+            closed: true,
+            ..Default::default()
+        };
+        sessions.pending_summaries.submit(&session_dir.session, plan.epoch, summary).await;
+        plan.stored = true;
+    }
+    let is_stored = plan.stored;
+    session_dir.save(&RunPlan { ended_ms: now_ms(), ..plan }).await?;
+    sessions.has_new_unsaved_work.fetch_or(!is_stored, Ordering::Relaxed);
+    Ok(())
+}
+
+/// The state of the plan's runner, or `None` if the runner has ended.
+pub(super) fn runner_state(sessions: &Sessions, plan: &RunPlan) -> Option<RunnerState> {
+    let (key, data_dir): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.data_dir());
+    if let Some(client) = sessions.registry.client(&key) {
+        return Some(client.observation().state())
+            .filter(|state| !matches!(state, RunnerState::Terminated | RunnerState::Failed));
+    }
+    // There is no connection to the runner, so look on disk. An *unstarted exit* records that it ended without ever starting.
+    let dir = data_dir.epoch_dir(&key);
+    let has_ended = !dir.exists()
+        || matches!(exit::read(&dir), Ok(Some(_)))
+        || read_unstarted_exit(data_dir, &key).is_some();
+    (!has_ended).then_some(RunnerState::Starting)
+}
