@@ -39,9 +39,11 @@ const EDGES: [(&str, &[&str]); 20] = [
     (
         "sim",
         &[
+            "adapter",
             "agent",
             "certs",
             "cli",
+            "journal",
             "model",
             "node",
             "proto",

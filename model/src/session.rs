@@ -395,5 +395,5 @@ pub(crate) fn require_session(state: &State, id: Uuid) -> Result<&SessionRecord,
 
 pub(crate) mod owner;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 pub mod unsaved;

@@ -55,6 +55,7 @@ mod quotas;
 mod random;
 mod reinstall;
 mod rival;
+pub mod sessions;
 mod shim;
 mod shrink;
 mod speculative;

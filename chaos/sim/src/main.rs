@@ -36,6 +36,8 @@ enum Command {
     Steady(steady::Arguments),
     /// Budgets, grants and schedules while hosts, proxies and leaders fail, and over a year.
     Spending(spending::Arguments),
+    /// Play one session on hosts that die and a store that fills, and check its messages and files.
+    Sessions(stratavore_sim::sessions::Arguments),
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
     /// Measures the planner with a million waiting runners on ten thousand hosts.
@@ -63,6 +65,7 @@ fn main() -> ExitCode {
         Some(Command::Fuzz(arguments)) => fuzz::command::run(&arguments),
         Some(Command::Steady(arguments)) => steady::run(&arguments),
         Some(Command::Spending(arguments)) => spending::run(&arguments),
+        Some(Command::Sessions(arguments)) => Ok(stratavore_sim::sessions::run(&arguments)),
         Some(Command::Decisions) => {
             decisions::run();
             Ok(true)

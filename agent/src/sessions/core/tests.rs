@@ -1,1 +1,173 @@
+//! Single decisions of the core. `stratavore-sim sessions` plays them together.
 
+use serde_json::json;
+use stratavore_adapter::mail::{Asking, Message};
+use stratavore_adapter::{Kind, Mode};
+use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Totals};
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::Exit;
+
+use super::opening::{Circumstances, Opening};
+use super::{Action, Entry, Event, History, Job, Look, Process, Run, Settings};
+
+fn say(history: &mut History, role: &str, text: &str) {
+    let message = json!({"role": role, "id": text, "stop_reason": "end_turn", "content": [{"type": "text", "text": text}]});
+    history.add_line(
+        "projects/p/c.jsonl",
+        0,
+        json!({"type": role, "sessionId": "c", "message": message}).to_string(),
+    );
+}
+
+/// Begins the next run of the runner `r`, in the tree of the last one.
+fn start(history: &mut History, epoch: u64, change: impl FnOnce(&mut Circumstances)) -> Opening {
+    history.begin_journal(epoch);
+    history.apply(Record::Begin(Box::new(Begin { runner: "r".into(), ..Begin::default() })));
+    let mut circumstances = Circumstances {
+        runner: "r".into(),
+        epoch,
+        mode: Mode::Task,
+        takes_messages: true,
+        known_exits: Some(Vec::new()),
+        is_same_tree: true,
+        ..Circumstances::default()
+    };
+    change(&mut circumstances);
+    let opening = circumstances.open(history, Vec::new(), &[]);
+    history.apply(Record::Totals(Totals::default()));
+    opening
+}
+
+fn after_one_turn() -> History {
+    let mut history = History::new(Kind::Claude);
+    start(&mut history, 1, |_| {});
+    say(&mut history, "user", "work");
+    say(&mut history, "assistant", "done");
+    history
+}
+
+fn end(history: &mut History, cut: bool, ending: Ending) {
+    let entry = Entry::End { handled: Vec::new(), cut, by_itself: ending.code.is_some(), ending };
+    history.records_for(entry).into_iter().for_each(|record| history.apply(record));
+}
+
+#[test]
+fn the_message_of_a_resume_is_sent_at_each_start_until_the_transcript_has_it() {
+    let mut history = after_one_turn();
+    let resume = |circumstances: &mut Circumstances| circumstances.launch_message = Some("add tests".into());
+    for epoch in [2, 3] {
+        assert_eq!(start(&mut history, epoch, resume).message.as_deref(), Some("add tests"));
+    }
+    say(&mut history, "user", "add tests");
+    assert!(start(&mut history, 4, resume).message.unwrap().starts_with("Continue."));
+}
+
+#[test]
+fn a_request_to_continue_survives_a_second_interruption_and_says_that_nobody_refused() {
+    let mut history = after_one_turn();
+    end(&mut history, true, Ending { code: None, was_asking: true });
+    for epoch in [2, 3] {
+        let opening = start(&mut history, epoch, |_| {});
+        assert_eq!(opening.message.unwrap().matches("Continue.").count(), 1);
+        assert_eq!(opening.mail.notice.matches("nobody refused").count(), 1);
+    }
+}
+
+#[test]
+fn a_finished_program_runs_again_only_if_the_cluster_knows_that_it_had_finished() {
+    for (known_exits, finished_with) in [(vec![], Some(3)), (vec![1], None)] {
+        let mut history = after_one_turn();
+        end(&mut history, false, Ending { code: Some(3), was_asking: false });
+        let opening = start(&mut history, 2, |circumstances| circumstances.known_exits = Some(known_exits));
+        assert_eq!(
+            (opening.finished_with, opening.is_new_conversation),
+            (finished_with, finished_with.is_none())
+        );
+    }
+}
+
+#[test]
+fn files_that_are_older_than_the_conversation_are_told_to_the_row_and_to_every_kind_of_program() {
+    for (mode, takes_messages) in [(Mode::Chat, true), (Mode::Task, true), (Mode::Terminal, false)] {
+        let mut history = after_one_turn();
+        let start_files = CheckpointRecord {
+            turn: 0,
+            why: CheckpointReason::Start,
+            at_ms: 0,
+            checkpoint: Default::default(),
+        };
+        history.apply(Record::Checkpoint(start_files.into()));
+        end(&mut history, false, Ending::default());
+        let opening = start(&mut history, 2, |found| {
+            (found.mode, found.takes_messages, found.is_same_tree) = (mode, takes_messages, false)
+        });
+        assert_eq!(opening.message.is_some(), mode != Mode::Chat);
+        assert!((opening.mail.notice + &opening.message.unwrap_or_default()).contains("after 0 of 1 turns"));
+        assert!(history.facts(1).summary.missing.contains("later changes are missing"));
+    }
+}
+
+#[test]
+fn a_transcript_line_delivers_whole_lines_only_and_each_of_them_once() {
+    let mut history = after_one_turn();
+    let messages = [("a", "ok"), ("b", "ok"), ("c", " two\r\n\nlines ")]
+        .map(|(id, text)| Message { id: id.into(), text: text.into() });
+    history
+        .messages
+        .records_of(&messages, MessageSource::Sent)
+        .into_iter()
+        .for_each(|record| history.apply(record));
+    for (line, pending) in [("look", "abc"), ("notice\n\nok", "bc"), ("two\nlines", "b")] {
+        say(&mut history, "user", line);
+        assert_eq!(history.messages.pending().map(|record| record.id.as_str()).collect::<String>(), pending);
+    }
+}
+
+fn looked(run: &mut Run, process: Process) {
+    run.observe(
+        Event::Looked(Box::new(Look {
+            process,
+            state: SessionState::Idle,
+            asking: Some(Asking::default()),
+            ..Look::default()
+        })),
+        0,
+    );
+}
+
+#[test]
+fn s6_nothing_is_reported_before_the_store_has_it() {
+    let mut run = Run::new(Settings::default(), 0);
+    run.observe(Event::Journal(after_one_turn().facts(100).into()), 0);
+    looked(&mut run, Process::Running);
+    assert!(run.next_actions(0).iter().all(|action| !matches!(action, Action::Report)));
+    run.observe(Event::Uploaded(Ok(100)), 0);
+    assert!(run.next_actions(0).iter().any(|action| matches!(action, Action::Report)));
+    assert_eq!(run.take_report(0).unwrap().turns, 1);
+}
+
+#[test]
+fn a_run_whose_last_checkpoint_is_refused_closes_with_the_reason_and_not_as_stored() {
+    let (mut run, mut history) = (Run::new(Settings::default(), 0), after_one_turn());
+    looked(&mut run, Process::Ended(Some(Exit::default())));
+    let mut report = None;
+    loop {
+        let action = run.next_actions(0).pop().expect("a run that has ended always has a next step");
+        match &action {
+            Action::Write(Entry::FilesStored) => panic!("the files are not stored"),
+            Action::Write(entry) => {
+                history.records_for(entry.clone()).into_iter().for_each(|record| history.apply(record));
+                run.observe(Event::Journal(history.facts(0).into()), 0);
+            }
+            Action::Checkpoint { .. } => run.observe(Event::Checkpointed(Err("full".into())), 0),
+            Action::Report => report = run.take_report(0),
+            Action::Close { is_stored } => break assert!(!is_stored),
+            _ => {}
+        }
+        run.observe(Event::Done(action.job().unwrap_or(Job::Look), Ok(())), 0);
+    }
+    assert_eq!(
+        report.map(|summary| (summary.closed, summary.problem)),
+        Some((true, "not stored: full".into()))
+    );
+}

@@ -5,5 +5,6 @@
 mod fuzz;
 mod leases;
 mod seeds;
+mod sessions;
 mod spending;
 mod steady;

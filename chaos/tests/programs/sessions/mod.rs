@@ -6,7 +6,9 @@ mod bad_input;
 mod continuing;
 mod deaths;
 mod laptop;
+mod messages;
 mod store;
+mod unsaved;
 
 use stratavore_chaos::farm::Lease;
 

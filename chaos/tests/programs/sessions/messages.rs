@@ -1,0 +1,121 @@
+//! Messages for chats and tasks are stored before they are acknowledged, and reach the model once (rule S11 in docs/protocol.md).
+
+use stratavore_chaos::eventually::{eventually, eventually_true};
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::inbox::ASKING_CLAUDE;
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
+
+use super::LEASE;
+
+/// A turn that lasts until the file `go` exists.
+const HELD: &str = "run: touch held; until test -e go; do sleep 0.1; done";
+
+fn farm() -> SessionFarm {
+    let farm = SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {hold: 20s}\n"), 2);
+    farm.repository();
+    farm
+}
+
+fn other_host(farm: &SessionFarm, name: &str) -> String {
+    format!("host-{}", 1 - farm.host_of(name))
+}
+
+/// The person's stored messages that begin with `word`, once the last of them is `last`.
+fn heard(farm: &SessionFarm, name: &str, last: &str) -> Vec<String> {
+    eventually("the last message", TIMEOUT, || {
+        let said = farm.said(name, "transcript", "person");
+        let words: Vec<_> = said
+            .iter()
+            .flat_map(|text| text.lines())
+            .filter(|line| line.starts_with("word"))
+            .map(String::from)
+            .collect();
+        if words.iter().any(|word| word == last) { Ok(words) } else { Err(format!("{said:?}")) }
+    })
+}
+
+#[test]
+fn s11_waiting_messages_are_listed_withdrawn_and_outlive_a_drain_and_a_dead_host() {
+    let mut farm = farm();
+    let name = farm.chat(&[]);
+    farm.say(&name, HELD);
+    farm.request_with("touch held");
+    let long = format!("word {}", "x".repeat(100_000));
+    farm.say(&name, "word 1\nword never");
+    assert!(farm.cli(&["send", &name, &long[..50_000]]).ok().stderr.contains("line end"));
+    farm.say(&name, &long[50_000..]);
+    for _ in 0..2 {
+        farm.cli(&["send", &name, "word 3\n", "--request-id", "0190c2f0-0000-7000-8000-000000000001"]).ok();
+    }
+    let list = |more: &[&str]| {
+        farm.cli(&[&["sessions", "messages", &name, "-o", "json"], more].concat()).ok().items("MessageList")
+    };
+    let never = list(&[]).into_iter().find(|message| message["text"] == "word never").unwrap();
+    let left = list(&["--withdraw", &text(&never, "id")[..6]]);
+    assert_eq!(left.iter().filter(|message| message["state"] == "waiting").count(), 3, "{left:?}");
+    assert_eq!(farm.cli(&["sessions", "messages", &name, "--withdraw", &text(&never, "id")]).code, Some(3));
+
+    let first = farm.host_of(&name);
+    farm.cli(&["hosts", "drain", &format!("host-{first}")]).ok();
+    farm.cli(&["send", &name, "word 4\n"]).ok();
+    assert_eq!(heard(&farm, &name, "word 4"), ["word 1", &long, "word 3", "word 4"]);
+
+    farm.cli(&["hosts", "uncordon", &format!("host-{first}")]).ok();
+    farm.destroy(1 - first);
+    farm.cli(&["send", &name, "word 5\n"]).ok();
+    assert_eq!(heard(&farm, &name, "word 5")[2..], ["word 3", "word 4", "word 5"]);
+    farm.await_session(&name, "without waiting messages", |session| session["waiting_messages"] == 0);
+}
+
+#[test]
+fn a_line_that_is_typed_during_a_turn_comes_along_in_a_move() {
+    let farm = farm();
+    let name = farm.chat(&[]);
+    farm.say(&name, HELD);
+    farm.request_with("touch held");
+    // Backspace makes these keystrokes, which go to the terminal.
+    farm.say(&name, "word typos\x7f");
+    farm.beside(&name, "until grep -q typo ../agent/run/mail-typed.jsonl; do sleep 0.1; done");
+    farm.cli(&["move", &name, "--now", "--to", &other_host(&farm, &name)]).ok();
+    assert_eq!(heard(&farm, &name, "word typo"), ["word typo"]);
+}
+
+#[test]
+fn the_message_of_a_resume_outlives_a_drain_during_the_setup_and_an_interrupted_setup_runs_again() {
+    let farm = farm();
+    farm.laptop("echo 'workspace: {setup: \"echo began >>$HOME/setups; while test -e $HOME/slow; do sleep 0.1; done\"}' >.stratavore.yaml");
+    let name =
+        text(&farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p", "word 1"]].concat()), "name");
+    farm.await_session(&name, "closed", |session| session["closed"] == true);
+    let (target, slow_home) = (other_host(&farm, &name), farm.disk(1 - farm.host_of(&name)).join("home"));
+    std::fs::write(slow_home.join("slow"), "").unwrap();
+    let await_setups = |count| {
+        eventually_true("the setup", TIMEOUT, || {
+            std::fs::read_to_string(slow_home.join("setups")).is_ok_and(|text| text.lines().count() == count)
+        });
+    };
+    farm.cli(&["resume", &name, "--host", &target, "-m", "word 2"]).ok();
+    await_setups(1);
+    farm.rest(&name);
+    assert_eq!(farm.session(&name)["waiting_messages"], 1);
+    farm.cli(&["resume", &name, "-m", "word 3"]).ok();
+    await_setups(2);
+    farm.cli(&["hosts", "drain", &target]).ok();
+    assert_eq!(heard(&farm, &name, "word 3"), ["word 1", "word 2", "word 3"]);
+}
+
+#[test]
+fn a_move_is_not_taken_for_a_refusal_and_a_late_answer_arrives_as_text_that_allows_nothing() {
+    let farm = farm();
+    let name = text(&farm.launch("web", &["--from", ".", "--chat"], &ASKING_CLAUDE), "name");
+    farm.say(&name, "run: touch allowed");
+    let question = farm.await_question(&name, "touch allowed");
+    farm.await_session(&name, "waiting", |session| session["state"] == "waiting");
+    farm.cli(&["move", &name, "--now", "--to", &other_host(&farm, &name)]).ok();
+    farm.request_with("nobody refused it");
+    let answered = farm.cli(&["inbox", "answer", &question, "allow"]).ok();
+    assert!(answered.stderr.contains("as text"), "{answered}");
+    assert!(farm.request_with("This text is not a permission").contains("It was: allow"));
+    farm.beside(&name, "test ! -e allowed");
+    assert!(farm.cli(&["inbox", "show", &question]).ok().stdout.contains("allow"));
+}

@@ -1,0 +1,141 @@
+//! Work that the store lacks is not left behind by choice, and a loss is told to person and model (rule S12 in docs/protocol.md).
+
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
+
+use super::LEASE;
+
+const TOO_MUCH: &str = "echo work >source; head -c 5000000 /dev/urandom >output";
+
+fn small_store() -> SessionFarm {
+    let farm =
+        SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {bytes_max: 4000000}\n"), 2);
+    farm.repository();
+    farm
+}
+
+#[test]
+fn s12_move_and_drain_refuse_to_leave_work_until_the_loss_is_accepted_and_then_all_are_told() {
+    let farm = small_store();
+    let name = farm.chat(&[]);
+    let from = farm.host_of(&name);
+    let (here, there) = (format!("host-{from}"), format!("host-{}", 1 - from));
+    farm.cli(&["hosts", "cordon", &there]).ok();
+    let other = farm.chat(&[]);
+    farm.cli(&["hosts", "uncordon", &there]).ok();
+    farm.say(&name, &format!("run: {TOO_MUCH}"));
+    let tree = farm.await_session(&name, "unsaved", |session| session["problem"].is_string())["tree"].clone();
+
+    for refused in [farm.cli(&["move", &name, "--to", &there]), farm.cli(&["hosts", "drain", &here])] {
+        assert!(
+            refused.code == Some(5)
+                && refused.stderr.contains(&name)
+                && refused.stderr.contains("--accept-loss"),
+            "{refused}"
+        );
+    }
+    farm.await_session(&other, "moved", |session| session["host"] == there.as_str());
+    assert!(farm.cli(&["pull", &name]).ok().stderr.contains("cannot store the current files"));
+
+    let moved = farm.cli(&["move", &name, "--to", &there, "--accept-loss"]).ok();
+    assert!(moved.stderr.contains("later changes are missing"), "{moved}");
+    assert!(text(&farm.session(&name), "missing").contains("after 0 of 1 turns"));
+    farm.say(&name, "what now");
+    assert!(farm.request_with("what now").contains("Your last changes to files may be missing"));
+    assert!(farm.cli(&["salvage", "list", &name]).ok().stdout.contains("unsaved"));
+
+    // The old host stores its tree as soon as that fits.
+    let inside = std::path::Path::new(tree.as_str().unwrap()).strip_prefix(farm.root()).unwrap();
+    std::fs::remove_file(farm.disk(from).join(inside).join("output")).unwrap();
+    let item = eventually("the late files", TIMEOUT, || {
+        let items = farm.cli(&["salvage", "list", "-o", "json"]).ok().items("SalvageList");
+        items.into_iter().find(|item| item["why"] == "late" && item["files_changed"] == 1).ok_or("none")
+    });
+    farm.cli(&["salvage", "export", &text(&item, "item"), "../rescued"]).ok();
+    assert_eq!(farm.laptop("cat ../rescued/source"), "work\n");
+}
+
+#[test]
+fn a_move_whose_last_checkpoint_is_refused_starts_the_session_again_where_it_was() {
+    let farm = small_store();
+    let script = format!("trap '{TOO_MUCH}; exit' INT TERM; touch ready; while :; do sleep 0.1; done");
+    let name = text(&farm.launch("web", &["--from", "."], &["sh", "-c", &script]), "name");
+    farm.await_session(&name, "running", |session| session["state"] == "running");
+    farm.beside(&name, "until test -e ready; do sleep 0.1; done");
+    let from = farm.host_of(&name);
+    let refused = farm.cli(&["move", &name, "--to", &format!("host-{}", 1 - from)]);
+    assert!(
+        refused.code == Some(5) && refused.stderr.contains(&format!("runs on host-{from} again")),
+        "{refused}"
+    );
+    assert_eq!(farm.beside(&name, "cat source"), "work\n");
+    farm.rest(&name);
+    assert!(farm.cli(&["pull", &name]).ok().stderr.contains("cannot store the current files"));
+    farm.beside(&name, "rm output");
+    assert!(!farm.cli(&["pull", &name]).ok().stderr.contains("cannot store"));
+}
+
+#[test]
+fn ignored_files_are_named_after_a_move_and_stop_nothing() {
+    let farm = small_store();
+    farm.laptop("echo node_modules >.gitignore");
+    let name = farm.chat(&[]);
+    farm.turn(&name, "run: mkdir node_modules; touch node_modules/left");
+    let moved = farm.cli(&["move", &name, "--to", &format!("host-{}", 1 - farm.host_of(&name))]).ok();
+    assert!(moved.stderr.contains("node_modules"), "{moved}");
+    farm.say(&name, "what now");
+    assert!(farm.request_with("what now").contains("did not come along to this machine: node_modules"));
+    assert!(farm.session(&name)["missing"].is_null());
+}
+
+#[test]
+fn a_transcript_with_a_gap_or_one_that_was_rewritten_gives_the_model_its_whole_conversation() {
+    let farm = small_store();
+    let name = farm.chat(&[]);
+    farm.turn(&name, "FIRST");
+    // Each line that the program writes meanwhile is dropped, as on a full disk.
+    farm.beside(&name, "f=$(ls ../agent/projects/*/*.jsonl); mv $f $HOME/kept; mkdir $f");
+    farm.say(&name, "SECOND");
+    farm.request_with("SECOND");
+    farm.await_session(&name, "through with it", |session| session["waiting_messages"] == 0);
+    farm.beside(&name, "f=$(ls -d ../agent/projects/*/*.jsonl); rmdir $f; mv $HOME/kept $f");
+    farm.turn(&name, "THIRD");
+    farm.beside(&name, "f=$(ls ../agent/projects/*/*.jsonl); tail -n 1 $f >$HOME/short; cat $HOME/short >$f");
+    assert_eq!(farm.turn(&name, "FOURTH")["turns"], 3);
+
+    let moved = farm.cli(&["move", &name, "--to", &format!("host-{}", 1 - farm.host_of(&name))]).ok();
+    assert!(moved.stderr.contains("never written down"), "{moved}");
+    farm.say(&name, "FIFTH");
+    let request = farm.request_with("FIFTH");
+    for word in
+        ["Heard: FIRST", "Heard: THIRD", "Heard: FOURTH", "a part of the conversation was never written down"]
+    {
+        assert_eq!(request.matches(word).count(), 1, "{word}: {request}");
+    }
+}
+
+#[test]
+fn a_task_that_has_finished_since_the_backup_is_not_run_again_but_restart_runs_it() {
+    let mut farm = SessionFarm::start(Plan::default().lease(LEASE), 1);
+    farm.repository();
+    farm.cli(&["hosts", "cordon", "host-0"]).ok();
+    let name = text(
+        &farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p", "run: echo ran >>$HOME/runs"]].concat()),
+        "name",
+    );
+    farm.cli(&["cluster", "snapshot", "../backup"]).ok();
+    farm.cli(&["hosts", "uncordon", "host-0"]).ok();
+    let runs = farm.disk(0).join("home/runs");
+    let await_end = |farm: &SessionFarm| {
+        farm.cli(&["wait", &name, "--propagate-exit", "--timeout", "240s"]).ok();
+        farm.await_session(&name, "closed", |session| session["closed"] == true);
+        std::fs::read_to_string(&runs).unwrap().lines().count()
+    };
+    assert_eq!(await_end(&farm), 1);
+    super::store::restore(&mut farm);
+    farm.cli_until_ok(&["hosts", "uncordon", "host-0"]);
+    assert_eq!(await_end(&farm), 1);
+    farm.cli(&["restart", &name]).ok();
+    assert_eq!(await_end(&farm), 2);
+}
