@@ -22,7 +22,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::VERSION_6;
+use crate::command::{VERSION_6, VERSION_7};
 use crate::host::{HostLease, HostRecord, HostState, KillMechanism, LeaseBound};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
@@ -208,11 +208,24 @@ pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option
     (runner.epoch < Some(reboot.at) && is_end_unproven).then_some(reboot.old)
 }
 
+/// Whether a new boot of the host may start a runner that was ordered before it and has not been reported. The new boot might be a
+/// copy of the machine, while the original has the order too. So from cluster version 7 on, the runner waits until the original's
+/// deadline has passed (rule P8). A host that sets no deadlines does not wait, since that would prove nothing.
+pub(crate) fn can_start_in_new_boot(state: &State, runner: &RunnerRecord) -> bool {
+    runner.state == RunnerState::Starting
+        && !(state.is_version_at_least(VERSION_7) && effective_policy(state, runner) == OnDisconnect::Stop)
+}
+
 /// How long the earlier boot must be silent: the runner's hold, plus any extension that this boot might have received during
-/// maintenance (rule P13).
+/// maintenance (rule P13). An unreported runner has a hold of one lease (rule P10), unless a restore might have lost its report.
 pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
+    let is_unreported = state.is_version_at_least(VERSION_7)
+        && runner.state == RunnerState::Starting
+        && runner.epoch.is_some_and(|epoch| epoch.incarnation == state.incarnation());
+    let lease_ms =
+        runner.host.filter(|_| is_unreported).and_then(|id| state.host(id)).map(|host| host.lease.ttl_ms);
     match runner.run_details.boot {
-        Some(boot) => runner.hold_ms.saturating_add(boot.max_extension_ms),
+        Some(boot) => lease_ms.unwrap_or(runner.hold_ms).saturating_add(boot.max_extension_ms),
         None => effective_hold_ms(state, runner).max(runner.hold_ms),
     }
 }

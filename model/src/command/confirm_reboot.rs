@@ -115,7 +115,7 @@ impl ConfirmReboot {
 mod tests {
     use super::*;
     use crate::OnDisconnect::{Keep, Stop};
-    use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_JUST_TOO_SHORT_MS};
+    use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS, WAIT_JUST_TOO_SHORT_MS};
     use crate::query::{self, RequiredHostAction};
     use crate::{Command, EventKind, Exit, LostReason, RunnerId, RunnerState};
 
@@ -171,7 +171,7 @@ mod tests {
         // According to the old disk, the last Raft log position that the host has seen is from before any runner started.
         let last_seen_by_host = Epoch { incarnation: 1, index: 1 };
         lab.connect_seen(host, "boot-a2", 2, Some(last_seen_by_host), vec![]);
-        for runner in [keep_runner, stop_runner] {
+        for runner in [keep_runner, stop_runner, starting_runner] {
             assert_eq!(lab.state.runner(runner).unwrap().lost, Some(LostReason::HostRebooted));
             let (_, desired) = query::host_and_desired_entry(&lab.state, runner).unwrap();
             assert_eq!(
@@ -180,13 +180,7 @@ mod tests {
                 "rule P2: the host must not start the same epoch again"
             );
         }
-        let (_, desired) = query::host_and_desired_entry(&lab.state, starting_runner).unwrap();
-        assert_eq!(
-            desired.want,
-            RequiredHostAction::Run,
-            "a runner that was never reported as running must still be started"
-        );
-        assert_eq!(lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap().len(), 2);
+        assert_eq!(lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap().len(), 3);
     }
 
     #[test]
@@ -250,5 +244,34 @@ mod tests {
         assert_eq!(lab.state.runner(stop_runner).unwrap().state, RunnerState::Failed);
         lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap();
         assert_eq!(lab.state.runner(stop_runner).unwrap().state, RunnerState::Failed);
+    }
+
+    #[test]
+    fn p8_a_copy_does_not_start_a_runner_that_the_original_might_be_starting() {
+        for (policy, has_order) in [(Keep, false), (Keep, true), (Stop, false), (Stop, true)] {
+            let (mut lab, host, ..) = setup();
+            let (runner, epoch) = lab.place_runner(host, policy, false);
+            let unstarted = lab.build_observation(runner, epoch, 0, RunnerState::Starting);
+            let list = Vec::from_iter(has_order.then_some(unstarted));
+            lab.connect_seen(host, "boot-copy", 2, has_order.then_some(epoch), list);
+            let order = query::host_and_desired_entry(&lab.state, runner).unwrap().1;
+            assert_eq!((order.epoch, order.want), (epoch, RequiredHostAction::Gone));
+            assert_eq!(lab.confirm_reboot(host, WAIT_FOR_LEASE_MS - 1).unwrap(), []);
+            assert_eq!(lab.confirm_reboot(host, WAIT_FOR_LEASE_MS).unwrap(), [runner]);
+            lab.assign(runner, host).unwrap();
+        }
+    }
+
+    #[test]
+    fn p8_the_only_host_starts_an_unreported_runner_in_its_new_boot() {
+        let mut lab = Lab::new();
+        lab.create_project("web", 9).unwrap();
+        let host = lab.add_connected_host("a", 4);
+        let (runner, _) = lab.place_runner(host, Stop, false);
+        lab.connect_seen(host, "boot-a2", 2, None, vec![]);
+        assert_eq!(
+            query::host_and_desired_entry(&lab.state, runner).unwrap().1.want,
+            RequiredHostAction::Run
+        );
     }
 }

@@ -2,7 +2,7 @@
 //! cluster version 6. An epoch is one start of a runner. A runner is settled when it has ended and none of
 //! its processes is left. `at` is a runner's index in `runners`.
 
-use stratavore_model::{LostReason, RestartPolicy, RunnerState};
+use stratavore_model::{LeaseBound, LostReason, RestartPolicy, RunnerState};
 
 use super::restarts::WAITS;
 use super::{Reference, Reported, ended};
@@ -133,7 +133,8 @@ impl Reference {
         let report = list.iter().rfind(|seen| seen.runner == runner.id && seen.epoch == epoch);
         let not_started = report.is_some_and(|seen| seen.rev == 0 && !ended(seen.state));
         let order_unseen = report.is_none() && epoch > upto;
-        let starting = runner.state == RunnerState::Starting;
+        let has_deadlines = self.hosts[host].bound == LeaseBound::Bounded && !self.hosts[host].weak;
+        let starting = runner.state == RunnerState::Starting && !(self.since_v7 && has_deadlines);
         let lost_otherwise = runner.lost.is_some_and(|lost| lost != LostReason::HostUnreachable);
         let killed = runner.stop.is_some() && !runner.again;
         let (boot, host_epoch) = (runner.boot, self.hosts[host].epoch);

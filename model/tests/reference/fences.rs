@@ -182,6 +182,9 @@ impl Reference {
                 continue;
             }
             let hold = match boot {
+                Some((_, widened)) if self.since_v7 && self.runners[at].state == RunnerState::Starting => {
+                    15_000 + widened
+                }
                 Some((_, widened)) => self.runners[at].hold + widened,
                 None => self.hold(at).max(self.runners[at].hold),
             };

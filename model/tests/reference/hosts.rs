@@ -1,7 +1,7 @@
 //! The part of the naive reference model for hosts that connect or become unresponsive. A host that connects
 //! lists its runners, and says up to which log index (`upto`) it has seen start orders.
 
-use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState, VERSION_6};
+use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState, VERSION_6, VERSION_7};
 
 use super::{Reference, Reported, ended, placed};
 
@@ -96,7 +96,7 @@ impl Reference {
                 }
             }
         }
-        self.since_v6 = version >= VERSION_6;
+        (self.since_v6, self.since_v7) = (version >= VERSION_6, version >= VERSION_7);
     }
 
     fn reconcile_v5(&mut self, host: usize, at: usize, upto: u64, list: &[Reported], rebooted: bool) {

@@ -15,6 +15,7 @@ mod room;
 use ends::Cause;
 use stratavore_model::{
     Code, HostId, HostState, LeaseBound, LostReason, RestartPolicy, RunnerId, RunnerState, VERSION_6,
+    VERSION_7,
 };
 
 #[derive(Debug, Clone)]
@@ -104,6 +105,7 @@ pub(crate) struct Reported {
 pub(crate) struct Reference {
     /// Whether the cluster version is 6 or later.
     pub(crate) since_v6: bool,
+    since_v7: bool,
     pub(crate) projects: Vec<Project>,
     pub(crate) runners: Vec<Runner>,
     pub(crate) hosts: Vec<Host>,
@@ -123,7 +125,7 @@ fn placed(runner: &Runner) -> bool {
 impl Reference {
     /// An empty model for a cluster of this version.
     pub(crate) fn of(version: u32) -> Self {
-        Self { since_v6: version >= VERSION_6, ..Self::default() }
+        Self { since_v6: version >= VERSION_6, since_v7: version >= VERSION_7, ..Self::default() }
     }
 
     fn ticket(&mut self) -> u64 {

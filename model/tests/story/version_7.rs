@@ -3,7 +3,7 @@
 use stratavore_model::{Code, Command, Exit, HostId, OnDisconnect, RestartPolicy, RunnerSpec, RunnerState};
 use uuid::Uuid;
 
-use super::super::lab::{Lab, admin};
+use super::super::lab::{Lab, WAIT_FOR_LEASE_MS, admin};
 use super::ends::place;
 use super::time::joined;
 
@@ -22,6 +22,7 @@ pub(super) fn story(lab: &mut Lab, outstanding: Uuid) {
     }
     let host = joined(lab, "seventh");
     first_deadline(lab, host);
+    copied(lab, host);
 }
 
 /// A request is retried across the upgrade, and an id is reused with an option that version 6 could not tell from the first.
@@ -44,4 +45,12 @@ fn first_deadline(lab: &mut Lab, host: HostId) {
     ended.exit = Some(Exit { reason: "lease_expired".into(), ..Exit::default() });
     lab.report(host, vec![ended]).unwrap();
     assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Pending);
+}
+
+/// A copy of the host boots between an order and its first report.
+fn copied(lab: &mut Lab, host: HostId) {
+    let runner = lab.launch("seven", 1)[0];
+    lab.assign(runner, host).unwrap();
+    lab.connect_seen(host, "boot-copy", 2, None, vec![]);
+    assert_eq!(lab.confirm_reboot(host, WAIT_FOR_LEASE_MS).unwrap(), [runner]);
 }

@@ -4,10 +4,13 @@
 //! supervises one runner and outlives the agent.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_model::{Epoch, HostState, OnDisconnect, PastStart, RunnerRecord, State};
+use stratavore_model::{
+    Epoch, HostState, LeaseBound, OnDisconnect, PastStart, RunnerRecord, RunnerState, State, VERSION_7,
+};
 
 use super::super::clock::MS;
 use super::super::shim::Shim;
+use super::super::taken::named;
 use super::super::world::World;
 use super::{Found, Pair};
 
@@ -26,6 +29,20 @@ pub(super) fn is_given_up(state: &State, before: Option<&RunnerRecord>, after: &
 /// Whether an earlier start of a runner was given up together with its host.
 pub(super) fn is_start_given_up(start: &PastStart) -> bool {
     start.exit.reason == "lost_with_host"
+}
+
+/// The epoch that this step replaces because a new boot starts the runner at once. If that boot is a copy, the original can start
+/// the old epoch too. That is a known limit before cluster version 7, and on a host that sets no deadlines (rule P8).
+pub(super) fn start_left_to_original(
+    state: &State,
+    before: &RunnerRecord,
+    after: &RunnerRecord,
+) -> Option<Epoch> {
+    let is_replaced =
+        [before.state, after.state] == [RunnerState::Starting; 2] && before.epoch != after.epoch;
+    let host = state.host(after.host?)?;
+    let has_deadlines = host.lease.bound == LeaseBound::Bounded && host.kill_mechanism.is_strong();
+    before.epoch.filter(|_| is_replaced && !(has_deadlines && state.is_version_at_least(VERSION_7)))
 }
 
 /// Returns the runner's previous record if this step frees the slot that its epoch occupied.
@@ -74,7 +91,17 @@ fn is_brief(world: &World, machine: usize, key: &RunnerKey) -> bool {
 pub(super) fn check_start(world: &World, machine: usize, key: &RunnerKey, found: &mut Found) {
     let Ok(runner) = key.runner_id().parse() else { return };
     let record = world.log.mirror.runner(runner);
+    let is_left_to_original = |machine: usize, key: &RunnerKey| {
+        world.machines[machine].cloned
+            && named(key).is_some_and(|start| world.checks.left_to_original.contains(&start))
+    };
+    if is_left_to_original(machine, key) {
+        return;
+    }
     for (there, other) in world.running_epochs(runner) {
+        if is_left_to_original(there, &other) {
+            continue;
+        }
         let epoch = Epoch { incarnation: other.epoch().incarnation, index: other.epoch().index };
         let given_up = world.checks.given_up.contains(&(runner, epoch));
         let stuck = world.machines[there].shims.get(&other).is_some_and(|shim| shim.is_stuck());

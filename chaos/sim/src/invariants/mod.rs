@@ -104,6 +104,8 @@ pub(super) struct CheckState {
     /// Epochs that an operator abandoned with their host; these runners may restart although they may still
     /// be running there (rule P18).
     pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
+    /// See [`i01_fenced_is_dead::start_left_to_original`].
+    left_to_original: BTreeSet<(RunnerId, Epoch)>,
     /// Runners that a person has killed and that have not been restarted since (rule I19).
     killed: BTreeSet<RunnerId>,
     /// The log index at which each request launched its runners (rule P25).
@@ -234,6 +236,10 @@ impl World {
             {
                 self.checks.given_up.insert((*id, last.epoch));
             }
+            let left = |before| i01_fenced_is_dead::start_left_to_original(&self.log.mirror, before, after);
+            self.checks
+                .left_to_original
+                .extend(step.before.runner(*id).and_then(left).map(|epoch| (*id, epoch)));
             let Some(epoch) = after.epoch else { continue };
             let newest = self.checks.newest.entry(*id).or_insert(epoch);
             *newest = (*newest).max(epoch);

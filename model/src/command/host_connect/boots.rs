@@ -17,6 +17,7 @@ use super::{HostConnect, Observation, mark_not_listed};
 use crate::end::Requested;
 use crate::event::EventKind;
 use crate::host::HostRecord;
+use crate::lease::can_start_in_new_boot;
 use crate::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
 use crate::runner::{EarlierBoot, Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
 use crate::tx::Tx;
@@ -70,7 +71,7 @@ impl HostConnect {
             // The host has received all start requests up to the log position `seen`.
             let if_absent =
                 if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::NotYetReceived };
-            let starting = runner.state == RunnerState::Starting;
+            let starting = can_start_in_new_boot(tx.state(), &runner);
             // `run_details.boot` is `Some` if the runner belongs to an earlier boot.
             match (runner.run_details.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(if_absent)) {
                 // The host builds its list from records on its disk, which survive a reboot. They show that the earlier boot

@@ -74,7 +74,8 @@ fn p14_an_unlisted_runner_is_not_lost_if_the_host_never_got_its_start_request() 
 
 #[test]
 fn p8_a_runner_sent_after_a_reboot_is_not_ended_by_it() {
-    let mut lab = Lab::new();
+    // From version 7 on, such a runner waits for the earlier boot instead.
+    let mut lab = crate::lab::lab_at_cluster_version(VERSION_6);
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
     let (ran, ran_epoch) = lab.place_runner(a, OnDisconnect::Stop, true);
