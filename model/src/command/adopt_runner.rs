@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::host_connect::ORPHANED;
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_payload};
+use crate::canonical::Format;
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::id::{ProjectName, RunnerName};
@@ -33,8 +34,8 @@ impl CommandHandler for AdoptRunner {
     // This command is refused while the backlog is full. The backlog holds the events that await export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn project(&self) -> Option<&ProjectName> {

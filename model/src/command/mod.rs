@@ -125,11 +125,6 @@ pub(crate) trait CommandHandler {
     /// must have the same hash (rule P25). The hash leaves out ids that the receiving node generates, since those differ in
     /// each attempt.
     fn request_hash(&self, _: Format) -> Option<[u8; 32]> {
-        self.payload_hash()
-    }
-
-    /// Instead of [`Self::request_hash`], for a command whose hash is the same in every cluster version.
-    fn payload_hash(&self) -> Option<[u8; 32]> {
         None
     }
 
@@ -408,11 +403,6 @@ pub const BATCH_MAX: usize = 1024;
 /// The hash of a command's name and content (rule P25). It is always `Some`, so that `request_hash` can return it directly.
 pub(crate) fn hash_request<C: CommandHandler>(format: Format, content: &impl Serialize) -> Option<[u8; 32]> {
     Some(format.hash(&(C::NAME, content)))
-}
-
-/// [`hash_request`] for `payload_hash`.
-pub(crate) fn hash_payload<C: CommandHandler>(content: &impl Serialize) -> Option<[u8; 32]> {
-    hash_request::<C>(Format::Untagged, content)
 }
 
 /// The result of a successful command: the reply, and the short form of it that is remembered for retries (rule P25).

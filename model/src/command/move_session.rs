@@ -10,8 +10,9 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
+use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop};
@@ -40,8 +41,8 @@ impl CommandHandler for MoveSession {
     // The command is also refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

@@ -3,7 +3,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::query::require_project;
@@ -25,8 +26,8 @@ impl CommandHandler for RemoveProject {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn project(&self) -> Option<&ProjectName> {
