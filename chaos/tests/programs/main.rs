@@ -10,6 +10,7 @@ mod bad_input;
 mod budgets;
 mod changed_ca;
 mod cli_contract;
+mod clock_steps;
 mod clocks;
 mod cluster;
 mod command_line;
