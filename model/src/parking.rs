@@ -16,7 +16,7 @@ use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::lifecycle::{AfterStop, EpochEnd, ask_to_stop};
 use crate::runner::{RunDetails, RunnerRecord, RunnerState, Want};
-use crate::session::session_of_runner;
+use crate::session::{SessionState, session_of_runner};
 use crate::spending::{Cost, blocking_budget, find_meter};
 use crate::state::State;
 use crate::time::Millis;
@@ -96,7 +96,8 @@ impl Preemptibility {
         let is_blocked = |request: &Cost| blocking_budget(state, runner, *request).is_some();
         // Users see "parked" not only for a session in the queue, but also for one that keeps its host while such a request is
         // held back. This runner is still running, so here "parked" means the latter.
-        if let Some(request) = refused_cost.filter(|_| shown_state == "parked").filter(is_blocked) {
+        if let Some(request) = refused_cost.filter(|_| shown_state == SessionState::Parked).filter(is_blocked)
+        {
             return Some(Self::OutOfBudget(request));
         }
         // See `PROTECTED_MS`. `retry.last` is the runner's previous start, and `retry.placed_at` is when it got its current host.
@@ -109,10 +110,12 @@ impl Preemptibility {
             return None;
         }
         match shown_state {
-            "idle" | "failed" if now.since(session.active_at) >= QUIET_MS => Some(Self::Idle),
+            SessionState::Idle | SessionState::Failed if now.since(session.active_at) >= QUIET_MS => {
+                Some(Self::Idle)
+            }
             // "running" means that the coding agent does not report its activity. "lost" means that nobody knows whether it still
             // runs.
-            "running" | "lost" => None,
+            SessionState::Running | SessionState::Lost => None,
             _ => Some(Self::Busy),
         }
     }
@@ -186,8 +189,8 @@ pub(crate) fn emit_parked_events(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     tx.emit_runner_event(EventKind::RunnerParked, runner, &description);
     // A host that holds back a model request for lack of budget reports the session's activity as "parked". If it has done so,
     // that report has already emitted the session's event.
-    let session =
-        session_of_runner(tx.state(), runner).filter(|session| session.summary.activity != "parked");
+    let session = session_of_runner(tx.state(), runner)
+        .filter(|session| session.summary.state() != SessionState::Parked);
     if let Some(session) = session.cloned() {
         tx.emit_session_event(EventKind::SessionParked, &session);
     }

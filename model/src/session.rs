@@ -16,6 +16,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
+pub use self::state::SessionState;
 use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
@@ -229,23 +230,6 @@ pub struct SessionRecord {
     pub loss_accepted_for: Option<Epoch>,
 }
 
-/// Every value that [`SessionRecord::shown_state`] can return. `lost` means that it is unknown whether the owner's processes
-/// still run. `resting` means that the session has no owner and can be resumed.
-pub const SHOWN_STATES: [&str; 12] = [
-    "pending",
-    "starting",
-    "running",
-    "working",
-    "waiting",
-    "idle",
-    "throttled",
-    "parked",
-    "lost",
-    "failed",
-    "storing",
-    "resting",
-];
-
 impl SessionRecord {
     /// The runner that owns the session. A runner owns its session from its launch until it is *settled*, which means that it has
     /// ended and none of its processes is left (rule S1).
@@ -283,34 +267,37 @@ impl SessionRecord {
     /// The session's state as it is shown to users. The runner's state takes precedence over the activity that the coding agent
     /// reported.
     #[must_use]
-    pub fn shown_state(&self, state: &State) -> &'static str {
+    pub fn shown_state(&self, state: &State) -> SessionState {
         let Some(owner) = self.owning_runner(state) else {
             if self.is_being_stored(state) {
-                return "storing";
+                return SessionState::Storing;
             }
             let last_runner = self.runner.and_then(|id| state.runner(id));
             let failed = last_runner.is_some_and(|runner| runner.state == RunnerState::Failed);
-            return if failed || self.summary.activity == "failed" { "failed" } else { "resting" };
+            return if failed || self.summary.state() == SessionState::Failed {
+                SessionState::Failed
+            } else {
+                SessionState::Resting
+            };
         };
         // An owner that is not live has ended, but there is no proof yet that its processes are gone.
         if owner.lost.is_some() || !owner.is_live() {
-            "lost"
+            SessionState::Lost
         } else if owner.state == RunnerState::Pending {
             // Parking a session stops its runner, sets `run_details.parked`, and puts the runner back in the queue as `Pending`.
-            if owner.run_details.parked.is_some() { "parked" } else { "pending" }
+            if owner.run_details.parked.is_some() { SessionState::Parked } else { SessionState::Pending }
         } else if owner.epoch != self.resume_point.map(|point| point.epoch) {
             // The owner's current epoch has not recorded its resume point yet.
-            "starting"
-        } else if self.summary.activity == "idle"
+            SessionState::Starting
+        } else if self.summary.state() == SessionState::Idle
             && self.summary.takes_messages
             && self.summary.problem.is_empty()
             && mailbox::waiting_count(state, self.id) > 0
         {
             // Its next turn is about to begin.
-            "working"
+            SessionState::Working
         } else {
-            let activities = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
-            activities.into_iter().find(|word| *word == self.summary.activity).unwrap_or("running")
+            self.summary.state()
         }
     }
 
@@ -329,7 +316,7 @@ impl SessionRecord {
     pub(crate) fn check_no_owner(&self, state: &State) -> Result<(), Rejected> {
         let Some(owner) = self.owning_runner(state) else { return Ok(()) };
         let (name, id) = (&self.name, owner.id);
-        Err(if self.shown_state(state) == "lost" {
+        Err(if self.shown_state(state) == SessionState::Lost {
             let message = format!("session {name} may still run: its host does not answer");
             let advice = format!(
                 "wait for the host; or run `stratavore fork {name}` to continue from the last checkpoint; or run \
@@ -394,6 +381,7 @@ pub(crate) fn require_session(state: &State, id: Uuid) -> Result<&SessionRecord,
 }
 
 pub(crate) mod owner;
+mod state;
 #[cfg(test)]
 mod tests;
 pub mod unsaved;

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use stratavore_proto::SessionState;
 use stratavore_proto::v1;
 
 use super::launch::{self, LaunchArgs};
@@ -122,7 +123,9 @@ async fn choose_resting_session(app: &App, project: &str) -> Result<Option<Strin
         project: project.into(),
         // `storing` and `failed` sessions can be resumed too. A `storing` session is still being saved after its runner ended. A
         // `failed` session is filtered out below unless it has at least one turn (a prompt and its answer).
-        states: vec!["resting".into(), "storing".into(), "failed".into()],
+        states: [SessionState::Resting, SessionState::Storing, SessionState::Failed]
+            .map(|state| state.as_str().into())
+            .into(),
         ..Default::default()
     };
     // An error counts as an empty list, so the caller launches a new runner. That is right for nodes that are too old to support

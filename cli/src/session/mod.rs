@@ -11,6 +11,7 @@ pub(crate) mod tree;
 pub(crate) mod tunnel;
 
 use stratavore_adapter::Kind;
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
     AdoptSessionRequest, GetSessionRequest, ListSessionsRequest, Session, SessionSpec, SessionSummary,
 };
@@ -30,7 +31,7 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
 /// Like [`get`], but if the session is `found`, also *adopts* it: the cluster adds it to the replicated state.
 pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
     let session = get(app, name).await?;
-    if session.state != "found" {
+    if session.state() != SessionState::Found {
         return Ok(session);
     }
     let call = async |channel, request_id| {

@@ -96,6 +96,7 @@ pub(crate) fn describe_outcome(question: &Question) -> String {
     let parts = [&question.choice, &question.answer_text].into_iter().filter(|part| !part.is_empty());
     let answer = parts.fold(format!("answered {answer_source}"), |text, part| format!("{text}: {part}"));
     one_line(&match question.state.as_str() {
+        "closed" if question.passed_on => format!("closed: {}; {answer}", question.closed_because),
         "closed" => format!("closed: {}", question.closed_because),
         "sent" => format!("{answer}; sent, but the coding agent has not confirmed it yet"),
         _ => answer,

@@ -8,6 +8,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 use stratavore_journal::progress::format_size;
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 
 use super::json::{self, Object, non_empty};
@@ -122,12 +123,12 @@ pub(crate) fn status_line(session: &Session) -> String {
 /// Explains the state: what the session waits for, why it failed, or when it continues. Empty if there is nothing to explain.
 fn state_detail(session: &Session) -> String {
     let report = latest_report(session);
-    match session.state.as_str() {
+    match session.state() {
         // A parked session is held up by a budget, a higher priority or lack of memory. A throttled one is held up by a rate
         // limit.
-        "waiting" | "parked" | "failed" => report.detail,
-        "starting" if !session.unsaved_on.is_empty() => report.detail,
-        "throttled" if report.until_ms != 0 => {
+        SessionState::Waiting | SessionState::Parked | SessionState::Failed => report.detail,
+        SessionState::Starting if !session.unsaved_on.is_empty() => report.detail,
+        SessionState::Throttled if report.until_ms != 0 => {
             let until = report.until_ms.try_into().unwrap_or(0);
             format!(
                 "until {}, resumes in {}",
@@ -140,11 +141,15 @@ fn state_detail(session: &Session) -> String {
 }
 
 fn state_cell(session: &Session) -> Cell {
-    let style = match session.state.as_str() {
-        "working" | "running" => GOOD,
-        "waiting" | "parked" | "throttled" | "pending" | "starting" => CAUTION,
-        "failed" | "lost" => BAD,
-        "idle" => PLAIN,
+    let style = match session.state() {
+        SessionState::Working | SessionState::Running => GOOD,
+        SessionState::Waiting
+        | SessionState::Parked
+        | SessionState::Throttled
+        | SessionState::Pending
+        | SessionState::Starting => CAUTION,
+        SessionState::Failed | SessionState::Lost => BAD,
+        SessionState::Idle => PLAIN,
         _ => QUIET,
     };
     Cell::styled(style, &session.state)

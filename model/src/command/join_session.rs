@@ -11,7 +11,7 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6,
 use crate::id::{Epoch, HostId};
 use crate::mailbox;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{JournalPosition, ResumePoint, SessionRecord, require_session};
+use crate::session::{JournalPosition, ResumePoint, SessionRecord, SessionState, require_session};
 use crate::tx::Tx;
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
@@ -63,7 +63,7 @@ impl CommandHandler for JoinSession {
             // Reset `summary`, which still holds the status that the previous epoch reported. `closed` would mean that the session's
             // latest epoch has ended and all of its data is saved.
             session.summary.closed = false;
-            session.summary.activity = "starting".into();
+            session.summary.activity = SessionState::Starting.as_str().into();
             session.summary.detail.clear();
             tx.put(session.into());
         }

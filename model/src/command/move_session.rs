@@ -19,7 +19,7 @@ use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::Want;
-use crate::session::{owner, require_session};
+use crate::session::{SessionState, owner, require_session};
 use crate::tx::Tx;
 
 /// Moves a running session to `host`.
@@ -59,7 +59,7 @@ impl CommandHandler for MoveSession {
         let host = resolve_host(state, &self.host)?;
         // A session is lost if its host does not answer. The session might still be running there, so it must not start
         // elsewhere. `check_no_owner` is called only for its error message, which explains this to the user.
-        if session.shown_state(state) == "lost" {
+        if session.shown_state(state) == SessionState::Lost {
             session.check_no_owner(state)?;
         }
         // The session can move only if its owner is meant to keep running or to restart.

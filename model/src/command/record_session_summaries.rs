@@ -13,7 +13,7 @@ use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::reply::Reply;
-use crate::session::{Summary, require_session};
+use crate::session::{SessionState, Summary, require_session};
 use crate::tx::Tx;
 
 /// A host's summary of one session, with the epoch that the summary describes.
@@ -75,15 +75,15 @@ impl RecordSessionSummaries {
         }
         let before = std::mem::replace(&mut session.summary, summary);
         let after = &session.summary;
-        let became = |activity: &str| after.activity == activity && before.activity != activity;
+        let became = |state| after.state() == state && before.state() != state;
         for (happened, kind) in [
             // A turn is one message to the coding agent, and all its work on that message.
             (after.turns > before.turns, EventKind::SessionTurnEnded),
             // The coding agent waits for an answer from a person.
-            (became("waiting"), EventKind::SessionWaited),
-            (became("failed"), EventKind::SessionFailed),
+            (became(SessionState::Waiting), EventKind::SessionWaited),
+            (became(SessionState::Failed), EventKind::SessionFailed),
             // The session is paused, for example because its budget is used up.
-            (became("parked"), EventKind::SessionParked),
+            (became(SessionState::Parked), EventKind::SessionParked),
             // `closed` means that the epoch has ended and the host has saved all its data.
             (after.closed && !before.closed, EventKind::SessionStored),
         ] {

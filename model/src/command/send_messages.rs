@@ -3,7 +3,8 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::mailbox::{self, Piece};
@@ -24,8 +25,8 @@ impl CommandHandler for SendMessages {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

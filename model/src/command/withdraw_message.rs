@@ -6,7 +6,8 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_payload};
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
 use crate::mailbox::{self, MessageKind};
 use crate::reply::{Code, Rejected, Reply};
 use crate::session::require_session;
@@ -24,8 +25,8 @@ impl CommandHandler for WithdrawMessage {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
-    fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash_payload::<Self>(self)
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {

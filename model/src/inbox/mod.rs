@@ -175,6 +175,13 @@ impl QuestionRecord {
         }
     }
 
+    /// Whether the end of its epoch has closed the question, and a person's answer has not been confirmed.
+    #[must_use]
+    pub fn has_late_answer(&self) -> bool {
+        self.closed.as_ref().is_some_and(|closed| closed.because == EPOCH_OVER)
+            && self.answer.as_ref().is_some_and(|answer| answer.by.is_some() && answer.through != POLICY)
+    }
+
     pub(crate) fn is_epoch_live(&self, state: &State) -> bool {
         state.runner(self.runner).is_some_and(|runner| self.belongs_to_live_epoch(runner))
     }

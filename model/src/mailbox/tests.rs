@@ -120,7 +120,7 @@ fn s11_a_message_waits_through_a_move_until_the_newest_epoch_confirms_it() {
     let mut chat = Chat::start("first");
     chat.send("sec", false).unwrap();
     chat.send("ond", true).unwrap();
-    assert_eq!(chat.row().shown_state(&chat.lab.state), "working");
+    assert_eq!(chat.row().shown_state(&chat.lab.state).as_str(), "working");
     let (old, first) = (chat.run, chat.runner.to_string());
     chat.collect(old, take(Take::Next), false).unwrap();
     chat.move_to_b(false).unwrap();

@@ -145,7 +145,7 @@ fn a_session_is_not_resumed_after_three_host_failures_in_an_hour() {
             lab.assign(runner, host).unwrap();
             fail_host(&mut lab, host, runner);
         }
-        assert_eq!(lab.state.session(session).unwrap().shown_state(&lab.state), state);
+        assert_eq!(lab.state.session(session).unwrap().shown_state(&lab.state).as_str(), state);
     }
 }
 

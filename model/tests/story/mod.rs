@@ -9,6 +9,7 @@
 mod channels;
 mod ends;
 mod inbox;
+mod messages;
 mod placement;
 mod rest;
 mod sessions;

@@ -23,6 +23,7 @@ pub(super) fn story(lab: &mut Lab, outstanding: Uuid) {
     let host = joined(lab, "seventh");
     first_deadline(lab, host);
     copied(lab, host);
+    super::messages::life(lab);
 }
 
 /// A request is retried across the upgrade, and an id is reused with an option that version 6 could not tell from the first.

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use stratavore_journal::{names, remote};
 use stratavore_model::command::{SendMessages, WithdrawMessage};
 use stratavore_model::mailbox::{self, INLINE_BYTES_MAX, Message, MessageKind, Part, Piece};
-use stratavore_model::session::{resolve, session_of_runner};
+use stratavore_model::session::{SessionState, resolve, session_of_runner};
 use stratavore_model::{Code, Command, Rejected, RunnerId, State, VERSION_7};
 use stratavore_proto::v1::{
     ListMessagesRequest, ListMessagesResponse, SendInputRequest, SendInputResponse, WaitingMessage,
@@ -88,7 +88,7 @@ fn destination(state: &State, caller: &Authorized<Operate>, runner: &str) -> Res
     };
     if !mailbox::takes_messages(state, session) {
         let is_starting = runner.spec.session.as_ref().is_some_and(|spec| spec.has_conversation())
-            && matches!(session.shown_state(state), "pending" | "starting")
+            && matches!(session.shown_state(state), SessionState::Pending | SessionState::Starting)
             && runner.reason.is_empty();
         return Ok(if is_starting { Destination::Undecided } else { Destination::Terminal });
     }
@@ -97,7 +97,8 @@ fn destination(state: &State, caller: &Authorized<Operate>, runner: &str) -> Res
         runner: runner.id,
         session: session.id,
         has_begun: state.mailbox(session.id).is_some_and(|row| row.unfinished_of(caller.actor()).is_some()),
-        is_asking: (has_question || session.shown_state(state) != "waiting").then_some(has_question),
+        is_asking: (has_question || session.shown_state(state) != SessionState::Waiting)
+            .then_some(has_question),
     }))
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use stratavore_journal::{Remote, names};
 use stratavore_model::command::{AdoptSession, DeleteSession, MoveSession};
-use stratavore_model::session::{SHOWN_STATES, not_found, resolve};
+use stratavore_model::session::{SessionState, not_found, resolve};
 use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{
@@ -53,12 +53,13 @@ impl Api {
     ) -> Result<ListSessionsResponse, ApiError> {
         // `prepare_read` waits until this node's copy of the replicated state is up to date.
         self.prepare_read(None).await?;
-        if let Some(invalid) = request
-            .states
-            .iter()
-            .find(|status| *status != FOUND_STATUS && !SHOWN_STATES.contains(&status.as_str()))
-        {
-            let advice = format!("use one of {}, {FOUND_STATUS}", SHOWN_STATES.join(", "));
+        if let Some(invalid) = request.states.iter().find(|status| {
+            *status != FOUND_STATUS && !SessionState::ALL.map(SessionState::as_str).contains(&status.as_str())
+        }) {
+            let advice = format!(
+                "use one of {}, {FOUND_STATUS}",
+                SessionState::ALL.map(SessionState::as_str).join(", ")
+            );
             return Err(Rejected::bad_argument(
                 "states",
                 format!("{invalid:?} is not a valid session state"),

@@ -7,7 +7,7 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 
-pub(crate) fn question_to_proto(record: &QuestionRecord) -> v1::Question {
+pub(crate) fn question_to_proto(record: &QuestionRecord, state: &State) -> v1::Question {
     let (asked, answer) = (record.asked.clone(), record.answer.as_ref());
     v1::Question {
         id: record.id.clone(),
@@ -38,6 +38,7 @@ pub(crate) fn question_to_proto(record: &QuestionRecord) -> v1::Question {
         started_by: record.started_by.to_string(),
         // True if the question does not appear on the coding agent's own screen.
         hidden: asked.hidden,
+        passed_on: record.has_late_answer() && state.is_version_at_least(stratavore_model::VERSION_7),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
-        state: state.session(record.id).map_or("found", |_| record.shown_state(state)).into(),
+        state: state.session(record.id).map_or("found", |_| record.shown_state(state).as_str()).into(),
         runner: record.runner.map(|id| id.to_string()).unwrap_or_default(),
         live: owning_runner.is_some(),
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
@@ -126,4 +126,14 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
 /// Parses a session id. Text that is not an id is reported as an unknown session.
 pub(crate) fn parse_session_id(text: &str) -> Result<Uuid, Rejected> {
     text.parse().map_err(|_| session::not_found(text))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn clients_know_every_state_of_the_model_and_found() {
+        let known = stratavore_proto::SessionState::ALL.map(stratavore_proto::SessionState::as_str);
+        let shown = super::session::SessionState::ALL.map(super::session::SessionState::as_str);
+        assert_eq!(known[..], [&shown[..], &["found"]].concat());
+    }
 }

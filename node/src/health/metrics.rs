@@ -258,10 +258,11 @@ impl MetricSources {
 }
 
 fn sessions_family(raft: &Handle) -> MetricFamily {
-    let mut counts = BTreeMap::from(stratavore_model::session::SHOWN_STATES.map(|name| (name, 0)));
+    let mut counts =
+        BTreeMap::from(stratavore_model::session::SessionState::ALL.map(|state| (state.as_str(), 0)));
     crate::paged::for_each_session(raft, |session, state| {
         if !session.deleted {
-            *counts.entry(session.shown_state(state)).or_default() += 1;
+            *counts.entry(session.shown_state(state).as_str()).or_default() += 1;
         }
     });
     let samples = counts.into_iter().map(|(name, n)| (label_pairs(&[("state", name)]), usize_to_f64(n)));

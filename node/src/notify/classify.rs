@@ -211,7 +211,8 @@ fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
         question.runner == runner.id
             && question.closed.as_ref().is_none_or(|closed| closed.at.plus(REPORT_DELAY_MS) >= event.at)
     };
-    session::session_of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
+    session::session_of_runner(state, runner)
+        .is_some_and(|row| row.shown_state(state) == session::SessionState::Waiting)
         && !state.questions().any(explains_wait)
 }
 

@@ -17,6 +17,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use stratavore_journal::{Remote, conversation, names};
 use stratavore_model::command::{RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote};
+use stratavore_model::session::SessionState;
 use stratavore_model::{Actor, Command, Epoch, HostId, State, secret};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::host_call::Call;
@@ -264,7 +265,7 @@ fn access_from_state(state: &State, session_run: SessionRun) -> Option<StoreAcce
     let session = state.session(session_run.session)?;
     let ownership = match session.resume_point.filter(|point| point.epoch == session_run.epoch)? {
         point if point.host == session_run.host => Ownership::Current,
-        _ if session.summary.activity == "starting" && session.summary.checkpoint.is_empty() => {
+        _ if session.summary.state() == SessionState::Starting && session.summary.checkpoint.is_empty() => {
             Ownership::Lender
         }
         _ => return None,

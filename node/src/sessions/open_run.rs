@@ -12,7 +12,7 @@ use bytes::Bytes;
 use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
 use stratavore_model::command::JoinSession;
 use stratavore_model::session::unsaved::Handover;
-use stratavore_model::session::{self, ResumePoint};
+use stratavore_model::session::{self, ResumePoint, SessionState};
 use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
 use stratavore_store::Error;
 
@@ -100,7 +100,7 @@ impl Sessions {
             // `summary` is what the previous run's host last reported. Its working directory (`tree`) is empty until a host has
             // loaded the session's saved data. If it is empty, or the run was still starting, the run's own journal might never
             // have been stored. Then expect only the journal that the run resumed from.
-            if session.summary.tree.is_empty() || session.summary.activity == "starting" {
+            if session.summary.tree.is_empty() || session.summary.state() == SessionState::Starting {
                 previous.after.map(|after| after.epoch)
             } else {
                 Some(names::pack_epoch(id::epoch_to_proto(previous.epoch)))

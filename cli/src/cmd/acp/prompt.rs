@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use agent_client_protocol_schema::v1::{AvailableCommand, StopReason};
 use stratavore_adapter::ChatCommand;
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{GetRunnerResponse, RunnerState, Session};
 
@@ -249,16 +250,18 @@ async fn is_runner_stopping(app: &App, session: &Session) -> bool {
 /// Why the session is blocked, or an empty string if it is not.
 fn blocked_reason(session: &Session) -> String {
     let name = &session.name;
-    match session.state.as_str() {
-        "pending" => {
+    match session.state() {
+        SessionState::Pending => {
             format!(
                 "{name} waits for a host or a place in the quota; run `stratavore explain {name}` for details"
             )
         }
-        "lost" => format!("{name} lost its host; it continues when that host is back, or on another host"),
+        SessionState::Lost => {
+            format!("{name} lost its host; it continues when that host is back, or on another host")
+        }
         // A parked session is suspended, for example because its spending budget is used up.
-        "parked" => format!("{name} is parked: {}", session::latest_report(session).detail),
-        "throttled" => format!("{name} waits for the rate limit of its model provider"),
+        SessionState::Parked => format!("{name} is parked: {}", session::latest_report(session).detail),
+        SessionState::Throttled => format!("{name} waits for the rate limit of its model provider"),
         _ => String::new(),
     }
 }
@@ -266,7 +269,7 @@ fn blocked_reason(session: &Session) -> String {
 /// Fails if the session has failed, or if the coding agent has not handled the message. The latter happens if the message was
 /// lost in a host failure, or if the coding agent exited first.
 fn check_finished(turn: &Turn, session: &Session) -> Result<()> {
-    if session.state == "failed" || !turn.was_handled(session) {
+    if session.state() == SessionState::Failed || !turn.was_handled(session) {
         Err(unfinished_turn_error(session))
     } else {
         Ok(())
@@ -274,9 +277,11 @@ fn check_finished(turn: &Turn, session: &Session) -> Result<()> {
 }
 
 fn unfinished_turn_error(session: &Session) -> Failure {
-    let cause = match session.state.as_str() {
-        "failed" => session::latest_report(session).detail,
-        "idle" => "the message has not reached the session, or was lost when the host failed".into(),
+    let cause = match session.state() {
+        SessionState::Failed => session::latest_report(session).detail,
+        SessionState::Idle => {
+            "the message has not reached the session, or was lost when the host failed".into()
+        }
         _ => "the session was stopped".into(),
     };
     Failure::new(Exit::Generic, format!("{} has not finished the turn", session.name))

@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 
 use crate::session::latest_report;
@@ -21,7 +22,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Whether the session is starting, working, stopping or waiting for something, and so cannot take a new message.
 pub(crate) fn is_busy(session: &Session) -> bool {
     // A `resting` session has no runner. A `found` session has none either, and exists only as stored files.
-    !matches!(session.state.as_str(), "idle" | "failed" | "resting" | "found")
+    !matches!(
+        session.state(),
+        SessionState::Idle | SessionState::Failed | SessionState::Resting | SessionState::Found
+    )
 }
 
 /// A turn whose end is awaited. The default value waits for the end of whatever the session is doing now.

@@ -141,7 +141,11 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     Box::pin(tokio::time::timeout(RECEIPT_TIMEOUT, wait_for_receipt)).await.ok();
     // The answer came too late if the coding agent had stopped waiting (`closed`), or if somebody had already answered in the
     // coding agent's terminal.
-    if question.state == "closed" || question.answered_through == "terminal" {
+    if question.passed_on {
+        view::print_message(
+            "the session has moved since it asked: the model gets your answer as text, which allows nothing",
+        );
+    } else if question.state == "closed" || question.answered_through == "terminal" {
         return Err(Failure::new(Exit::Conflict, "your answer did not count")
             .cause(format!("question {} is {}", question.id, view::inbox::describe_outcome(&question)))
             .advise(format!("stratavore attach {}", question.session_name)));

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 
 use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
@@ -223,7 +224,7 @@ impl<'a> Tools<'a> {
     /// Returns whether the session has a blocker that the caller has not been told about. Also records the blocker as reported. A
     /// session is blocked if it is `waiting` for a person, or is `parked` (suspended for lack of budget or capacity).
     fn is_newly_blocked(&self, session: &Session) -> bool {
-        let is_blocked = matches!(session.state.as_str(), "waiting" | "parked");
+        let is_blocked = matches!(session.state(), SessionState::Waiting | SessionState::Parked);
         let blocker = if is_blocked {
             session.state.clone() + &session::latest_report(session).detail
         } else {

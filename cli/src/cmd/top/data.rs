@@ -7,6 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
     AuditEntry, BillLine, Budget, Host, Node, Question, Runner, RunnerState, Session, WatchRunnersResponse,
 };
@@ -65,13 +66,18 @@ impl Entry {
         let (state, activity) = (runner.state(), runner.activity.as_str());
         let exit = runner.exit.as_ref();
         let exited_nonzero = exit.is_some_and(|exit| exit.reason == "exited" && exit.code != Some(0));
-        let group = match (state, activity) {
-            (RunnerState::Failed | RunnerState::Lost, _) | (RunnerState::Running, "failed") => Group::Failed,
+        let group = match (state, SessionState::parse(activity)) {
+            (RunnerState::Failed | RunnerState::Lost, _) | (RunnerState::Running, SessionState::Failed) => {
+                Group::Failed
+            }
             (RunnerState::Terminated, _) if exited_nonzero => Group::Failed,
             (RunnerState::Terminated, _) => Group::Resting,
             (RunnerState::Pending, _) => Group::Queued,
-            (RunnerState::Running, "waiting") => Group::Waiting,
-            (RunnerState::Paused, _) | (RunnerState::Running, "idle" | "throttled" | "parked") => Group::Idle,
+            (RunnerState::Running, SessionState::Waiting) => Group::Waiting,
+            (RunnerState::Paused, _)
+            | (RunnerState::Running, SessionState::Idle | SessionState::Throttled | SessionState::Parked) => {
+                Group::Idle
+            }
             _ => Group::Working,
         };
         // For a running or parked runner, the list shows the activity instead of the runner's state.

@@ -12,6 +12,7 @@ use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointRecord, Record, progress};
 use stratavore_model::{Code, Millis, Rejected};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
     self, ChangedFile, GetDiffRequest, GetDiffResponse, Session, attach_response, tunnel_open, tunnel_request,
 };
@@ -86,7 +87,9 @@ impl Api {
         // The host of a running (`live`) session might have files that are newer than the last checkpoint. So might the host of an
         // ended session, until that host has stored everything and reported the session as `closed`. The state "found" means that
         // only the session store knows the session, so there is no host to ask.
-        let might_have_newer_files = session.live || (!summary.closed && session.state != "found");
+        let might_have_newer_files = session.live
+            || !summary.problem.is_empty()
+            || (!summary.closed && session.state() != SessionState::Found);
         // With `fresh`, the caller asks that the host first stores the current files.
         if request.fresh && might_have_newer_files && !session.host.is_empty() {
             let was_stored =
@@ -99,7 +102,7 @@ impl Api {
             }
         }
         // `problem` says why the session cannot be stored at the moment.
-        response.notes.extend(Some(summary.problem).filter(|problem| !problem.is_empty()));
+        response.notes.extend([summary.problem, summary.missing].into_iter().filter(|text| !text.is_empty()));
         let Some(comparison) = Box::pin(self.find_checkpoints(&session.id, request.turn)).await? else {
             response.notes.push("No files are stored for this session or turn yet.".into());
             return Ok(response);

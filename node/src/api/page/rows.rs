@@ -57,7 +57,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         runner: record.runner.map(|id| id.to_string()).unwrap_or_default(),
         name: record.name.to_string(),
         project: record.project.to_string(),
-        state: record.shown_state(state).into(),
+        state: record.shown_state(state).as_str().into(),
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
         title: if summary.title.is_empty() { command.clone() } else { truncate(&summary.title) },
         detail: details.into_iter().find(|text| !text.is_empty()).map(truncate).unwrap_or_default(),

@@ -1,0 +1,63 @@
+//! The states of a session. Rows and messages hold them as words.
+
+/// What a session is doing. docs/sessions.md explains each state. Programs that cannot know this crate use the type of the same name
+/// in `stratavore_proto`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SessionState {
+    Pending,
+    Starting,
+    /// The program does not report what it is doing.
+    Running,
+    Working,
+    Waiting,
+    Idle,
+    Throttled,
+    Parked,
+    /// Nobody knows whether the owner's processes still run.
+    Lost,
+    Failed,
+    Storing,
+    /// It has no owner, and can be resumed.
+    Resting,
+}
+
+impl SessionState {
+    pub const ALL: [Self; 12] = {
+        use SessionState::{
+            Failed, Idle, Lost, Parked, Pending, Resting, Running, Starting, Storing, Throttled, Waiting,
+            Working,
+        };
+        [
+            Pending, Starting, Running, Working, Waiting, Idle, Throttled, Parked, Lost, Failed, Storing,
+            Resting,
+        ]
+    };
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Working => "working",
+            Self::Waiting => "waiting",
+            Self::Idle => "idle",
+            Self::Throttled => "throttled",
+            Self::Parked => "parked",
+            Self::Lost => "lost",
+            Self::Failed => "failed",
+            Self::Storing => "storing",
+            Self::Resting => "resting",
+        }
+    }
+}
+
+impl super::Summary {
+    /// The state that the host has reported. A host cannot claim those that only the cluster knows.
+    #[must_use]
+    pub fn state(&self) -> SessionState {
+        use SessionState::{Failed, Idle, Parked, Running, Starting, Throttled, Waiting, Working};
+        let reported = [Starting, Working, Waiting, Idle, Throttled, Parked, Failed];
+        reported.into_iter().find(|state| state.as_str() == self.activity).unwrap_or(Running)
+    }
+}

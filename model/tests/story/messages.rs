@@ -1,0 +1,63 @@
+//! The part of the fixed history (see `mod.rs`) in which messages wait for a chat, and a move leaves work behind.
+
+use stratavore_model::command::{
+    CollectMessages, JoinSession, MoveSession, RecordPrograms, RecordSessionSummaries, SendMessages,
+    SessionNote, WithdrawMessage,
+};
+use stratavore_model::mailbox::{Collection, MESSAGES_FEATURE, Part, Piece, Take};
+use stratavore_model::session::Summary;
+use stratavore_model::{Actor, Command, SessionSpec};
+
+use super::Lab;
+
+pub(super) fn life(lab: &mut Lab) {
+    let [host, _] = ["east", "west"].map(|name| {
+        let host = super::time::joined(lab, name);
+        let features = vec!["program:claude".into(), MESSAGES_FEATURE.into()];
+        lab.as_host(host, Command::RecordPrograms(RecordPrograms { host, features })).unwrap();
+        host
+    });
+    let mut launch = lab.launch_command("seven", 1);
+    let spec = SessionSpec {
+        chat: true,
+        needs: "program:claude".into(),
+        message: "first".into(),
+        ..SessionSpec::default()
+    };
+    launch.spec.session = Some(Box::new(spec));
+    let runner = launch.ids[0];
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
+    let epoch = lab.assign(runner, host).unwrap();
+    let session = lab.state.runner(runner).unwrap().spec.session.as_ref().unwrap().id;
+    let node = Actor::Node(lab.state.nodes().find(|node| !node.removed).unwrap().id);
+    lab.apply(node, None, Command::JoinSession(JoinSession { session, epoch, after: None }))
+        .reply
+        .into_result()
+        .unwrap();
+    let pieces = ["a", "b"]
+        .map(|id| Piece { id: id.repeat(12), part: Part::inline(id.into()), ends_line: true })
+        .into();
+    lab.apply_as_admin(Command::SendMessages(SendMessages { runner, pieces, how: "send".into() })).unwrap();
+    let call = Collection { delivered: vec![runner.to_string()], take: Take::Next, ..Collection::default() };
+    lab.as_host(
+        host,
+        Command::CollectMessages(CollectMessages { host, session, epoch, call, is_last: false }),
+    )
+    .unwrap();
+    let withdraw = |id: &str| Command::WithdrawMessage(WithdrawMessage { session, id: id.into() });
+    lab.apply_as_admin(withdraw("aaa")).expect_err("the host has taken it");
+    lab.apply_as_admin(withdraw("bbb")).unwrap();
+    let summary = Summary {
+        tree: "/srv".into(),
+        problem: "full".into(),
+        takes_messages: true,
+        missing: "a turn".into(),
+        ..Summary::default()
+    };
+    let notes = vec![SessionNote { session, epoch, summary }];
+    lab.as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes })).unwrap();
+    let to_west =
+        |accept_loss| Command::MoveSession(MoveSession { session, host: "west".into(), accept_loss });
+    lab.apply_as_admin(to_west(false)).expect_err("only its host has its work");
+    lab.apply_as_admin(to_west(true)).unwrap();
+}
