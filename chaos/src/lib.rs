@@ -2,12 +2,12 @@
 //! terminals, and measures them. It uses only the command line, the network protocols and `/proc`. The simulator in
 //! `chaos/sim` is a separate package, which runs the decision logic without real processes.
 //!
+//! `bench`, `etcd` and `swarm` beside this file belong to the program `stratavore-chaos`, since no test needs them.
+//!
 //! Because this is a test library, a failed check panics with a message that says what was expected.
 
 pub mod api;
-pub mod bench;
 pub mod binaries;
-pub mod etcd;
 pub mod eventually;
 pub mod farm;
 pub mod http;
@@ -23,12 +23,12 @@ pub mod ran;
 pub mod receivers;
 pub mod release;
 pub mod rest;
+pub mod samples;
 pub mod services;
 pub mod sessions;
 pub mod spawned;
 pub mod spending;
 pub mod survival;
-pub mod swarm;
 pub mod terminal;
 pub mod tmpfs;
 pub mod tmux;

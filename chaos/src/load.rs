@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::bench::samples::Samples;
+use crate::samples::Samples;
 
 /// How long a request may take after the measured period before it counts as failed.
 const GRACE: Duration = Duration::from_secs(30);

@@ -1,6 +1,10 @@
 //! The `stratavore-chaos` program. It runs benchmarks on the executables in its own directory, records a release for
 //! compatibility tests, provides helpers for demos, and forwards simulator commands to `stratavore-sim`.
 
+pub mod bench;
+pub mod etcd;
+pub mod swarm;
+
 use std::ffi::OsString;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -9,7 +13,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-use stratavore_chaos::bench::{ALL, Benchmark, Effort, Figure};
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::processes::kill_descendants;
 use stratavore_chaos::receivers::Telegram;
@@ -17,6 +20,8 @@ use stratavore_chaos::release::record::record;
 use stratavore_chaos::services::{Consumer, Vhost, shared};
 use stratavore_chaos::spawned::lock_spawning;
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::bench::{ALL, Benchmark, Effort, Figure};
 
 /// A fast allocator keeps the load generator cheap, since it shares the processors with the servers.
 #[global_allocator]

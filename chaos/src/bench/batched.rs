@@ -6,17 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Node, Plan};
+use stratavore_chaos::load::{Operation, Span};
 use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message as Up;
 use stratavore_proto::v1::node_message::Message as Down;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::api;
 use crate::bench::sides::{REPETITIONS, Runs, SET_UP, Targets, compared, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure, launch};
-use crate::farm::{LocalFarm, Node, Plan};
-use crate::load::{Operation, Span};
 use crate::swarm::join;
 use crate::swarm::link::{Host, Link, running};
 use crate::swarm::socket;
@@ -69,7 +69,7 @@ async fn reporters(farm: &LocalFarm) -> anyhow::Result<Vec<Shared>> {
     launch::submit(&channel, u32::try_from(AGENTS)? * RUNNERS, RUNNERS).await;
     let mut reporters = Vec::new();
     for link in links {
-        reporters.push(Arc::new(Mutex::new(Reporter::start(link).await?)));
+        reporters.push(Shared(Arc::new(Mutex::new(Reporter::start(link).await?))));
     }
     Ok(reporters)
 }
@@ -135,11 +135,12 @@ impl Reporter {
 }
 
 /// A reporter is shared because several load runs reuse it.
-type Shared = Arc<Mutex<Reporter>>;
+#[derive(Clone, Debug)]
+struct Shared(Arc<Mutex<Reporter>>);
 
 impl Operation for Shared {
     async fn once(&mut self) -> Result<u64, String> {
-        self.lock().await.report().await.map_err(|error| error.to_string())?;
+        self.0.lock().await.report().await.map_err(|error| error.to_string())?;
         Ok(u64::from(RUNNERS))
     }
 }

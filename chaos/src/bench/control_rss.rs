@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use stratavore_chaos::load::requests;
+use stratavore_chaos::processes::memory_kib;
+
 use crate::bench::sides::{OurCluster, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
-use crate::load::requests;
-use crate::processes::memory_kib;
 
 /// The number of writes in a short run.
 const WRITES: u64 = 100_000;

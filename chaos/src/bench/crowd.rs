@@ -2,16 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use crate::api;
-use crate::bench::samples::Samples;
+use stratavore_chaos::api;
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::farm::{LocalFarm, Node, Plan};
+use stratavore_chaos::processes::memory_kib;
+use stratavore_chaos::ran::run;
+use stratavore_chaos::samples::Samples;
+use stratavore_chaos::terminal::Terminal;
+
 use crate::bench::sides::{SET_UP, runtime};
 use crate::bench::{Figure, launch};
-use crate::eventually::{SOON, eventually_true};
-use crate::farm::{LocalFarm, Node, Plan};
-use crate::processes::memory_kib;
-use crate::ran::run;
 use crate::swarm::{Behaviour, Settings, Swarm, join};
-use crate::terminal::Terminal;
 
 const RUNNERS: u32 = 10_000;
 const HOSTS: usize = 100;

@@ -1,8 +1,9 @@
 //! Benchmarks durable, unbatched writes to three nodes with fsync and mTLS, compared with etcd in the same run.
 
+use stratavore_chaos::load::Span;
+
 use crate::bench::sides::{OurCluster, REPETITIONS, Runs, Targets, compared, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
-use crate::load::Span;
 
 const CLIENTS: [(usize, Targets); 3] = [
     (1, Targets { rate: "", p50: "<= 0.75x", p99: "" }),

@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::samples::Samples;
 use stratavore_proto::v1;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use tokio::runtime::Runtime;
@@ -13,13 +16,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::api;
-use crate::bench::samples::Samples;
 use crate::bench::sides::{project, runtime};
 use crate::bench::{Effort, Figure};
 use crate::etcd::EtcdCluster;
 use crate::etcd::wire::EtcdClient;
-use crate::farm::{LocalFarm, Plan};
 
 const KILLS: u64 = 15;
 /// The interval between trial writes (probes) to each surviving node.
@@ -177,7 +177,7 @@ impl Cluster for LocalFarm {
 
     fn writers(&self, runtime: &Runtime) -> Vec<ProjectWriter> {
         let context = self.admin_context();
-        let dial = |node: &crate::farm::Node| {
+        let dial = |node: &stratavore_chaos::farm::Node| {
             let channel = runtime.block_on(api::connect_to(&context, node.endpoint()));
             ProjectWriter(ProjectServiceClient::new(channel.expect("connect to a node")))
         };

@@ -3,19 +3,19 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use stratavore_chaos::api;
+use stratavore_chaos::load::Operation;
+use stratavore_chaos::samples::Samples;
 use stratavore_proto::v1;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::api;
-use crate::bench::samples::Samples;
 use crate::bench::sides::{OurCluster, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
 use crate::etcd::EtcdCluster;
 use crate::etcd::wire::EtcdClient;
-use crate::load::Operation;
 
 const HANDOVERS: u64 = 9;
 /// The number of writing clients per node.

@@ -3,6 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Node, Plan};
+use stratavore_chaos::processes::{cpu_time, memory_kib};
+use stratavore_chaos::samples::Samples;
 use stratavore_proto::v1;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
@@ -10,12 +14,8 @@ use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
-use crate::api;
-use crate::bench::samples::Samples;
 use crate::bench::sides::runtime;
 use crate::bench::{Effort, Figure, launch};
-use crate::farm::{LocalFarm, Node, Plan};
-use crate::processes::{cpu_time, memory_kib};
 use crate::swarm::{Behaviour, Counters, Settings, Swarm, join};
 
 /// The most hosts that a cluster accepts.

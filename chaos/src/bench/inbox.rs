@@ -3,15 +3,15 @@
 
 use std::time::{Duration, SystemTime};
 
+use stratavore_chaos::api;
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::inbox::ASKING_CLAUDE;
+use stratavore_chaos::samples::Samples;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
 use stratavore_proto::v1::{AnswerQuestionRequest, WatchQuestionsRequest};
 
-use crate::api;
 use crate::bench::Figure;
-use crate::bench::samples::Samples;
-use crate::farm::Plan;
-use crate::inbox::ASKING_CLAUDE;
-use crate::sessions::{SessionFarm, TIMEOUT};
 
 const QUESTIONS: usize = 30;
 
@@ -31,7 +31,8 @@ pub fn answers() -> Vec<Figure> {
     farm.project("web");
     farm.running("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[&script]].concat());
     let session = farm.session("web-1");
-    let tree = farm.agents[0].data.join("sessions").join(crate::farm::text(&session, "id")).join("tree");
+    let tree =
+        farm.agents[0].data.join("sessions").join(stratavore_chaos::farm::text(&session, "id")).join("tree");
     for n in 0..=QUESTIONS {
         let question = loop {
             let next = runtime.block_on(async { tokio::time::timeout(TIMEOUT, watch.message()).await });

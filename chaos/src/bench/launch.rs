@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use stratavore_chaos::api;
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::ran::run;
+use stratavore_chaos::samples::{Samples, monotonic};
 use stratavore_proto::v1;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use tonic::transport::Channel;
 
-use crate::api;
 use crate::bench::Figure;
-use crate::bench::samples::{Samples, monotonic};
-use crate::eventually::{SOON, eventually};
-use crate::farm::{LocalFarm, Plan};
-use crate::ran::run;
 
 /// Single launches per figure: enough that a single outlier does not determine the p99.
 const LAUNCHES: usize = 200;

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::processes::memory_kib;
+
 use crate::bench::Figure;
-use crate::eventually::{SOON, eventually};
-use crate::farm::LocalFarm;
-use crate::processes::memory_kib;
 
 /// The number of idle runners in the per-runner benchmark.
 const RUNNERS: u32 = 200;

@@ -20,7 +20,6 @@ pub mod placed;
 pub mod proxy;
 pub mod reads;
 pub mod rehome;
-pub mod samples;
 pub mod scheduler;
 pub mod sessions;
 pub mod sides;

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::processes::{cpu_time, memory_kib};
+use stratavore_chaos::{api, rest};
 
 use crate::bench::{Effort, Figure};
-use crate::eventually::{SOON, eventually_true};
-use crate::farm::Plan;
-use crate::processes::{cpu_time, memory_kib};
-use crate::{api, rest};
 
 const PAGES: u64 = 1000;
 const DEVICES: usize = 20;

@@ -6,11 +6,12 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use stratavore_chaos::eventually::SOON;
+use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::samples::Samples;
+use stratavore_chaos::terminal::{self, Terminal};
+
 use crate::bench::Figure;
-use crate::bench::samples::Samples;
-use crate::eventually::SOON;
-use crate::farm::LocalFarm;
-use crate::terminal::{self, Terminal};
 
 /// Keystrokes per figure.
 const KEYS: usize = 2000;

@@ -2,10 +2,10 @@
 //! measurements.
 
 use serde_json::Value;
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::sessions::SessionFarm;
 
 use crate::bench::{Figure, launch, output};
-use crate::farm::Plan;
-use crate::sessions::SessionFarm;
 
 /// Measures page load, key echo, the display of an agent's question, and a list of 10,000 runners.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn in_a_browser() -> Vec<Figure> {
     };
     // The page waits for `ready` on the screen. Sending it succeeds once the last client has released the keyboard.
     farm.cli_until_ok(&["send", &runner, "ready"]);
-    let printed = crate::page::drive(&farm, &farm.endpoints(), "bench", &[&runner, &chat]);
+    let printed = stratavore_chaos::page::drive(&farm, &farm.endpoints(), "bench", &[&runner, &chat]);
     let figures: Value =
         printed.lines().find_map(|line| serde_json::from_str(line).ok()).expect("a line of figures");
     let of = |name: &str| figures[name].as_f64().expect("a figure");

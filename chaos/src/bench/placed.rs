@@ -4,15 +4,15 @@
 
 use std::time::{Duration, Instant};
 
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Node, Plan};
 use stratavore_proto::v1;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use tonic::transport::Channel;
 
-use crate::api;
 use crate::bench::idle_agents::nodes_cpu;
 use crate::bench::sides::{SET_UP, runtime};
 use crate::bench::{Effort, Figure, launch};
-use crate::farm::{LocalFarm, Node, Plan};
 use crate::swarm::{Behaviour, Counters, Settings, Swarm, join};
 
 const HOSTS: usize = 100;

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::processes::{cpu_time, memory_kib};
+use stratavore_chaos::samples::Samples;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use crate::bench::Figure;
-use crate::bench::samples::Samples;
-use crate::farm::Plan;
-use crate::processes::{cpu_time, memory_kib};
-use crate::sessions::{SessionFarm, TIMEOUT};
 
 const STREAMS: u32 = 1000;
 const CHUNKS: u32 = 20;

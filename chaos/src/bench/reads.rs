@@ -1,8 +1,9 @@
 //! Benchmarks linearizable reads of one record, compared with etcd in the same run.
 
+use stratavore_chaos::load::Span;
+
 use crate::bench::sides::{OurCluster, REPETITIONS, Runs, Targets, compared, etcd, etcd_readers, runtime};
 use crate::bench::{Effort, Figure};
-use crate::load::Span;
 
 const AIMS: Targets = Targets { rate: ">= 6x", p50: "", p99: "<= 0.5x" };
 

@@ -4,12 +4,13 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use stratavore_chaos::farm::{LocalFarm, Node, Plan};
+use stratavore_chaos::processes::{udp_drops, udp_drops_at};
+use stratavore_chaos::samples::{Samples, median};
+
 use crate::bench::idle_agents::nodes_cpu;
-use crate::bench::samples::{Samples, median};
 use crate::bench::sides::{SET_UP, runtime};
 use crate::bench::{Effort, Figure};
-use crate::farm::{LocalFarm, Node, Plan};
-use crate::processes::{udp_drops, udp_drops_at};
 use crate::swarm::{Behaviour, Counters, Settings, Swarm, join};
 
 const AGENTS: usize = 2000;

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use stratavore_chaos::binaries::Binaries;
+use stratavore_chaos::ran::run;
+
 use crate::bench::Figure;
-use crate::binaries::Binaries;
-use crate::ran::run;
 
 /// The name, unit and target of each figure that the simulator prints.
 const FIGURES: [(&str, &str, &str); 9] = [

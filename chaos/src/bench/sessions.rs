@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::processes;
+use stratavore_chaos::samples::Samples;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_checkpoint::{CheckpointRequest, Vault};
 
 use crate::bench::Figure;
-use crate::bench::samples::Samples;
-use crate::eventually::eventually_true;
-use crate::farm::{Plan, text};
-use crate::processes;
-use crate::sessions::{SessionFarm, TIMEOUT};
 
 const IDLE: [&str; 2] = ["sleep", "100000"];
 

@@ -9,20 +9,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::load::{Load, Operation, Span, closed_loop};
+use stratavore_chaos::processes;
+use stratavore_chaos::samples::median;
 use stratavore_proto::v1;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
-use crate::api;
 use crate::bench::Figure;
-use crate::bench::samples::median;
 use crate::etcd::EtcdCluster;
 use crate::etcd::wire::EtcdClient;
-use crate::farm::{LocalFarm, Plan};
-use crate::load::{Load, Operation, Span, closed_loop};
-use crate::processes;
 use crate::swarm::join;
 
 /// The number of keys in each system.
@@ -66,7 +66,7 @@ impl OurCluster {
     #[must_use]
     pub fn start(runtime: &Runtime) -> Self {
         let farm = Plan::default().nodes(3).agents(0).start();
-        let servers: Vec<String> = farm.nodes.iter().map(crate::farm::Node::join_server).collect();
+        let servers: Vec<String> = farm.nodes.iter().map(stratavore_chaos::farm::Node::join_server).collect();
         let context = farm.admin_context();
         let create_keys = async {
             let joined = join::hosts(&context, &servers, "key", KEYS, 1).await?;

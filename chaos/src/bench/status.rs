@@ -1,9 +1,10 @@
 //! Measures how long `stratavore status` takes.
 
+use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::ran::run;
+use stratavore_chaos::samples::{Samples, monotonic};
+
 use crate::bench::Figure;
-use crate::bench::samples::{Samples, monotonic};
-use crate::farm::LocalFarm;
-use crate::ran::run;
 
 /// Runs of the command.
 const RUNS: usize = 100;

@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
-use crate::api;
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::processes::memory_kib;
+
 use crate::bench::{Figure, launch};
-use crate::farm::{LocalFarm, Plan};
-use crate::processes::memory_kib;
 
 const WAITING: u32 = 1_000_000;
 /// Runners per request: as many as a request allows.

@@ -10,15 +10,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hyper_util::rt::TokioIo;
 use stratavore_certs::validity::LEAF_LIFETIME_S;
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, Validity, tls};
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::ports::Ports;
+use stratavore_chaos::processes;
+use stratavore_chaos::spawned::Spawned;
 use stratavore_proto::gather::Gather;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::eventually::{SOON, eventually};
-use crate::ports::Ports;
-use crate::processes;
-use crate::spawned::Spawned;
 use wire::EtcdClient;
 
 const MEMBERS: usize = 3;

@@ -15,7 +15,7 @@ use lapin::uri::AMQPUri;
 use lapin::{Connection, ConnectionProperties, Consumer as Deliveries, ExchangeKind};
 use tokio::sync::oneshot;
 
-use crate::bench::samples::Samples;
+use crate::samples::Samples;
 use crate::services::{PASSWORD, Vhost};
 
 /// The delay between attempts to reconnect to the broker.

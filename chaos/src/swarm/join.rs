@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role};
+use stratavore_chaos::api;
 use stratavore_join::JoinError;
 use stratavore_proto::v1;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
-
-use crate::api;
 
 /// The number of concurrent joins per node.
 const WORKERS_PER_NODE: usize = 6;

@@ -1,9 +1,10 @@
 //! Compares launch latency with and without history, which is the export of events to Postgres and RabbitMQ.
 
+use stratavore_chaos::samples::Samples;
+use stratavore_chaos::services::{Consumer, Postgres, Rabbitmq};
+
 use crate::bench::Figure;
 use crate::bench::launch::{farm_with, through};
-use crate::bench::samples::Samples;
-use crate::services::{Consumer, Postgres, Rabbitmq};
 
 /// The two clusters take this many turns each, so that noise on the machine affects both.
 const TURNS: usize = 4;

@@ -3,15 +3,15 @@
 
 use std::time::{Duration, Instant};
 
+use stratavore_chaos::api;
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_proto::v1;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
-use crate::api;
 use crate::bench::launch;
-use crate::eventually::eventually;
-use crate::farm::{LocalFarm, Plan};
 
 /// `runner.launched` and `runner.queued`.
 pub(super) const EVENTS_PER_RUNNER: u32 = 2;

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{ConnectOptions, Connection, Executor, PgConnection};
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::services::{DATABASE, PASSWORD, Postgres, USER};
 
 use super::load;
 use crate::bench::sides::runtime;
 use crate::bench::{Effort, Figure};
-use crate::eventually::{SOON, eventually_true};
-use crate::services::{DATABASE, PASSWORD, Postgres, USER};
 
 /// Rows per transaction, in both the projection and the plain loop.
 const BATCH: u32 = 1_000;

@@ -7,13 +7,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::{BasicProperties, Connection, ConnectionProperties};
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::services::consumer::EXCHANGE;
+use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, USER};
 
 use super::load;
 use crate::bench::sides::runtime;
 use crate::bench::{Effort, Figure};
-use crate::eventually::{SOON, eventually_true};
-use crate::services::consumer::EXCHANGE;
-use crate::services::{Consumer, PASSWORD, Postgres, Rabbitmq, USER};
 
 /// The number of messages in a short run. Each launched runner produces two.
 const MESSAGES: u64 = 50_000;
@@ -103,7 +103,7 @@ pub(super) fn lateness(effort: Effort) -> Vec<Figure> {
 }
 
 /// Estimates the 99th percentile in milliseconds from the node's histogram, interpolating linearly within a bucket.
-fn confirm_p99(farm: &crate::farm::LocalFarm) -> f64 {
+fn confirm_p99(farm: &stratavore_chaos::farm::LocalFarm) -> f64 {
     const BOUNDS: [&str; 9] = ["0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "0.5", "1", "5"];
     let name = "stratavore_outbox_confirm_seconds";
     let wanted = 0.99 * load::metric(farm, &format!("{name}_count"));
