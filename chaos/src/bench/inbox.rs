@@ -19,7 +19,7 @@ const QUESTIONS: usize = 30;
 /// until the command runs. Both include Claude Code's own processing time.
 #[must_use]
 pub fn answers() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default().nodes(3), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default().nodes(3), 1);
     let (runtime, mut asked, mut answered) = (api::runtime(), Samples::default(), Samples::default());
     let mut inbox =
         InboxServiceClient::new(runtime.block_on(api::connect(&farm.admin_context())).expect("connect"));

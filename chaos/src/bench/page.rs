@@ -10,7 +10,7 @@ use crate::bench::{Figure, launch, output};
 /// Measures page load, key echo, the display of an agent's question, and a list of 10,000 runners.
 #[must_use]
 pub fn in_a_browser() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     let chat = farm.asking_script();
     farm.cli(&["new", "bench", "--path", "/", "--max-runners", launch::MAX_RUNNERS]).ok();
     let runner = farm.running("bench", &[], &["sh", "-c", "stty raw -echo; echo ready; exec cat"]);

@@ -122,8 +122,10 @@ fn sync(path: &Path) -> f64 {
 pub fn overhead() -> Vec<Figure> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the open file limit");
-    let (farm, provider) =
-        (SessionFarm::start(Plan::default(), 1), TcpListener::bind("127.0.0.1:0").expect("listen"));
+    let (farm, provider) = (
+        SessionFarm::with_real_agents(Plan::default(), 1),
+        TcpListener::bind("127.0.0.1:0").expect("listen"),
+    );
     let direct = format!("http://{}/v1", provider.local_addr().expect("its address"));
     farm.secret("ANTHROPIC_BASE_URL", &direct);
     farm.project("web");

@@ -37,7 +37,7 @@ fn answer(session: &str, n: u64, words: &str) -> Value {
 /// line is shown only after it is durably stored (rule S6 in docs/protocol.md).
 #[must_use]
 pub fn conversation() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default().nodes(3), 2);
+    let farm = SessionFarm::with_real_agents(Plan::default().nodes(3), 2);
     farm.repository();
     farm.project("web");
     let name = farm.chat(&[]);
@@ -89,7 +89,7 @@ pub fn conversation() -> Vec<Figure> {
 /// hundred sessions of one repository.
 #[must_use]
 pub fn checkpoints() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default().nodes(3), 2);
+    let farm = SessionFarm::with_real_agents(Plan::default().nodes(3), 2);
     farm.laptop("git config --global gc.auto 0; for d in $(seq 500); do mkdir d$d; for f in $(seq 100); do echo $d $f >d$d/f$f; done; done");
     farm.repository();
     farm.running("web", &["--from", "."], &IDLE);
@@ -125,7 +125,7 @@ pub fn checkpoints() -> Vec<Figure> {
 /// Compares the first checkpoint of a packed 500 MB repository (ten versions of 2,500 files) with `git bundle`.
 #[must_use]
 pub fn first_checkpoint() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default().nodes(3), 0);
+    let farm = SessionFarm::with_real_agents(Plan::default().nodes(3), 0);
     farm.repository();
     for _ in 0..10 {
         farm.laptop("head -c 50000000 /dev/urandom | split -a 4 -b 20000; git -c core.compression=0 add .; git -c gc.auto=0 commit -qm next");
@@ -161,7 +161,7 @@ pub fn first_checkpoint() -> Vec<Figure> {
 /// Measures search in a hundred imported conversations of 10,000 lines each, with frequent and rare words.
 #[must_use]
 pub fn search() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default(), 0);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 0);
     let mut random_state = 1_u64;
     let mut word = || {
         random_state = random_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
