@@ -32,5 +32,6 @@ pub mod survival;
 pub mod terminal;
 pub mod tmpfs;
 pub mod tmux;
+pub mod trial;
 pub mod wall_clock;
 pub mod wire;

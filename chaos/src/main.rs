@@ -1,5 +1,5 @@
-//! The `stratavore-chaos` program. It runs benchmarks on the executables in its own directory, records a release for
-//! compatibility tests, provides helpers for demos, and forwards simulator commands to `stratavore-sim`.
+//! The `stratavore-chaos` program. It runs benchmarks and trials on the executables in its own directory, records a
+//! release for compatibility tests, provides helpers for demos, and forwards simulator commands to `stratavore-sim`.
 
 pub mod bench;
 pub mod etcd;
@@ -19,6 +19,7 @@ use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::release::record::record;
 use stratavore_chaos::services::{Consumer, Vhost, shared};
 use stratavore_chaos::spawned::lock_spawning;
+use stratavore_chaos::trial;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bench::{ALL, Benchmark, Effort, Figure};
@@ -48,6 +49,8 @@ enum Command {
         #[arg(long)]
         long: bool,
     },
+    /// Let scripted sessions work under seeded faults, and print what held: see docs/chaos.md.
+    Trial(trial::Options),
     /// `stratavore-sim`: run the cluster's decision logic in a simulation with random faults, one seed at a time.
     #[command(disable_help_flag = true)]
     Sim(ForwardedArguments),
@@ -103,7 +106,7 @@ fn names() -> Vec<&'static str> {
     ALL.iter().map(|b| b.name).collect()
 }
 
-/// On SIGTERM or SIGINT, kills all processes that the benchmarks started, and exits.
+/// On SIGTERM or SIGINT, kills all processes that this one has started, and exits.
 fn kill_children_on_signal() {
     std::thread::spawn(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -127,6 +130,10 @@ fn kill_children_on_signal() {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Bench { only, long } => bench(&only, if long { Effort::Long } else { Effort::Short }),
+        Command::Trial(options) => {
+            kill_children_on_signal();
+            trial::trial(&options)
+        }
         Command::Sim(forwarded) => simulator(None, &forwarded),
         Command::Mutants(forwarded) => simulator(Some("mutants"), &forwarded),
         Command::Fuzz(forwarded) => simulator(Some("fuzz"), &forwarded),

@@ -1,0 +1,270 @@
+//! The nodes and hosts of a trial. Each has a network namespace, a disk and a clock of its own.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use stratavore_stub::Stub;
+
+use super::schedule::SLOTS;
+use crate::binaries::Binaries;
+use crate::eventually::{SOON, eventually_true};
+use crate::farm::{Agent, Lease, LocalFarm, Plan};
+use crate::network::Network;
+use crate::processes::{self, Seen};
+use crate::sessions::KEY;
+use crate::spawned::Spawned;
+use crate::tmpfs::Tmpfs;
+use crate::wall_clock::SteppedClock;
+
+/// Short, so that sessions leave a dead host within half a minute.
+const LEASE: Lease = Lease { ttl_ms: 6_000, renew_ms: 1_000, kill_grace_ms: 3_000, hold_ms: 10_000 };
+const HOLD: &str = "20s";
+const DISK_MIB: u32 = 1024;
+const MACHINE: &str = include_str!("../../machine.sh");
+
+/// Stands on every host as `claude`. A session's program and its children hold a lock that all hosts share, so a second one
+/// leaves a mark.
+const WITNESS: &str = r#"#!/bin/sh
+if [ "$1" != --version ]; then
+  exec 9>>"$0.locks/$STRATAVORE_SESSION_ID"
+  flock -n 9 || echo "$STRATAVORE_EPOCH" >&9
+fi
+exec "$0.real" "$@"
+"#;
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    /// Also the name of its network namespace.
+    pub(super) name: String,
+    /// Its index among the farm's nodes or agents.
+    at: usize,
+    pub(super) disk: Tmpfs,
+    pub(super) clock: SteppedClock,
+}
+
+#[derive(Debug)]
+pub(super) struct Machines {
+    // Declared first, so that its processes end before their disks go.
+    pub(super) farm: LocalFarm,
+    /// By slot.
+    pub(super) nodes: Vec<Machine>,
+    pub(super) hosts: Vec<Machine>,
+    stub: Stub,
+    /// For what lies outside the farm's directory, and so is the same on every host.
+    directory: PathBuf,
+}
+
+impl Machines {
+    /// Starts a cluster of one node. Its hosts will run `agent` in the place of Claude Code.
+    pub(super) fn start(programs: &Binaries, agent: &Path, stub: Stub, directory: &Path) -> Self {
+        for name in ["archive", "bin/claude.locks"] {
+            fs::create_dir_all(directory.join(name)).expect("make the trial's directories");
+        }
+        let witness = directory.join("bin/claude");
+        fs::write(&witness, WITNESS).expect("install the coding agent");
+        fs::set_permissions(&witness, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+            .expect("make it executable");
+        std::os::unix::fs::symlink(agent, witness.with_extension("real")).expect("link the coding agent");
+
+        let archive = directory.join("archive");
+        let mut settings = format!("sessions: {{hold: {HOLD}, archive: 'file://{}'}}\n", archive.display());
+        if cfg!(debug_assertions) {
+            // Heartbeats are most of what an idle node costs without optimisation.
+            settings.push_str("raft: {heartbeat_ms: 300}\n");
+        }
+        let first = Machine::new(directory, "n0".into(), 0);
+        let plan =
+            Plan::default().agents(0).networked().lease(LEASE).programs(programs).configured(&settings);
+        let farm = plan.node_data(&first.disk.path().join("data")).start();
+        let mut machines =
+            Self { farm, nodes: vec![first], hosts: Vec::new(), stub, directory: directory.into() };
+        // It was started without its own clock.
+        machines.kill_node(0);
+        machines.start_node(0);
+        machines.log_in();
+        machines
+    }
+
+    fn log_in(&self) {
+        let tmp = ("CLAUDE_CODE_TMPDIR".into(), self.farm.path("tmp").to_string_lossy().into());
+        let for_claude = self.stub.environment().into_iter().filter(|(name, _)| !name.starts_with("OPEN"));
+        self.farm.await_voters(1);
+        for (name, value) in for_claude.chain([("ANTHROPIC_API_KEY".into(), KEY.into()), tmp]) {
+            let file = self.farm.path("secret");
+            fs::write(&file, value).expect("write a secret");
+            let mut set = self.cli(&["secrets", "set", &name]);
+            let status = set.stdin(fs::File::open(&file).expect("read it")).stdout(Stdio::null()).status();
+            assert!(status.is_ok_and(|status| status.success()), "secrets set {name}");
+        }
+    }
+
+    /// The command line, with the present nodes as its endpoints.
+    pub(super) fn cli(&self, arguments: &[&str]) -> Command {
+        let endpoints =
+            Vec::from_iter(self.nodes.iter().map(|node| self.farm.nodes[node.at].endpoint())).join(",");
+        let mut command = self.farm.cli_command_as(&self.farm.admin_context(), &["--cluster", &endpoints]);
+        command.args(arguments);
+        command
+    }
+
+    pub(super) fn network(&self) -> &Network {
+        self.farm.network.as_ref().expect("a networked farm")
+    }
+
+    pub(super) fn ran_beside_itself(&self, session_id: &str) -> bool {
+        self.directory.join("bin/claude.locks").join(session_id).metadata().is_ok_and(|marks| marks.len() > 0)
+    }
+
+    /// Where the others ask to join.
+    fn join_servers(&self, except: Option<usize>) -> String {
+        let others = self.nodes.iter().enumerate().filter(|(slot, _)| Some(*slot) != except);
+        Vec::from_iter(others.map(|(_, node)| self.farm.nodes[node.at].join_server())).join(",")
+    }
+
+    pub(super) fn node_endpoint(&self, slot: usize) -> String {
+        self.farm.nodes[self.nodes[slot].at].endpoint()
+    }
+
+    /// Puts an empty machine into a node's slot.
+    pub(super) fn new_node(&mut self, slot: usize) {
+        let at = self.farm.prepare_node();
+        let machine = Machine::new(&self.directory, format!("n{at}"), at);
+        self.farm.nodes[at].data = machine.disk.path().join("data");
+        put(&mut self.nodes, slot, machine);
+    }
+
+    /// `stratavored join` or `restore`, with the node's address and ports.
+    fn node_set_up(&self, slot: usize, what: &str) -> Command {
+        let at = self.nodes[slot].at;
+        let (node, mut command) = (&self.farm.nodes[at], self.farm.node_command(at, what));
+        command.arg("--advertise").arg(node.address.to_string()).args(node.ports.flags());
+        command
+    }
+
+    pub(super) fn node_join(&self, slot: usize, token: &Path) -> Command {
+        let mut command = self.node_set_up(slot, "join");
+        command.args(["--server", &self.join_servers(Some(slot)), "--token-file"]).arg(token);
+        command
+    }
+
+    /// Restores a backup on the node in slot 0, whose address the hosts know.
+    pub(super) fn node_restore(&self, backup: &Path) -> Command {
+        let mut command = self.node_set_up(0, "restore");
+        command.arg("--from").arg(backup);
+        command
+    }
+
+    pub(super) fn start_node(&mut self, slot: usize) {
+        let Machine { name, at, clock, .. } = &self.nodes[slot];
+        let mut command = self.farm.node_command(*at, "run");
+        let log = self.farm.path(&format!("logs/{name}.log"));
+        self.farm.nodes[*at].process = Some(Spawned::start(name, command.envs(clock.environment()), &log));
+    }
+
+    pub(super) fn kill_node(&mut self, slot: usize) {
+        if let Some(mut process) = self.farm.nodes[self.nodes[slot].at].process.take() {
+            process.kill9();
+        }
+    }
+
+    pub(super) fn destroy_node(&mut self, slot: usize) {
+        self.kill_node(slot);
+        self.nodes[slot].wipe();
+    }
+
+    pub(super) fn node_pid(&self, slot: usize) -> Option<i32> {
+        self.farm.nodes[self.nodes[slot].at].process.as_ref().map(Spawned::pid)
+    }
+
+    /// Starts the nodes again that have ended by themselves, as their service would, and says which and how.
+    pub(super) fn revive_nodes(&mut self) -> Vec<String> {
+        let revive = |slot: usize| {
+            let status = self.farm.nodes[self.nodes.get(slot)?.at].process.as_mut()?.ended()?;
+            self.start_node(slot);
+            Some(format!("{} ended by itself ({status})", self.nodes[slot].name))
+        };
+        (0..SLOTS).filter_map(revive).collect()
+    }
+
+    /// Puts an empty machine into a host's slot.
+    pub(super) fn new_host(&mut self, slot: usize) {
+        let at = self.farm.agents.len();
+        let machine = Machine::new(&self.directory, format!("host-{at}"), at);
+        for name in ["home", "tmp"] {
+            fs::create_dir(machine.disk.path().join(name)).expect("make a host's directories");
+        }
+        let network = self.farm.network.as_mut().expect("a networked farm");
+        network.join(&machine.name);
+        // A host that is cut off from the cluster still reaches its provider.
+        network.within(&machine.name, || self.stub.listen_here()).expect("serve in a host's network");
+        let data = machine.disk.path().join(&machine.name);
+        self.farm.agents.push(Agent { name: machine.name.clone(), data, process: None });
+        put(&mut self.hosts, slot, machine);
+    }
+
+    pub(super) fn host_join(&self, slot: usize, token: &Path) -> Command {
+        let Machine { name, at, .. } = &self.hosts[slot];
+        let mut command = self.farm.command_at(Some(name), &self.farm.binaries().agent());
+        command.args(["join", "--name", name, "--slots", "1000", "--server", &self.join_servers(None)]);
+        command.arg("--data-dir").arg(&self.farm.agents[*at].data).arg("--token-file").arg(token);
+        command
+    }
+
+    pub(super) fn boot_host(&mut self, slot: usize) {
+        let Machine { name, at, disk, clock } = &self.hosts[slot];
+        let mut command = self.farm.command_at(Some(name), Path::new("sh"));
+        command.args(["-c", MACHINE, "machine"]).arg(disk.path()).arg(self.farm.root());
+        command.arg(self.farm.binaries().agent()).args(["run", "--data-dir"]).arg(self.farm.path(name));
+        command.env("PATH", format!("{}/bin:/usr/local/bin:/usr/bin:/bin", self.directory.display()));
+        command.env("STRATAVORE_AGENT__PROGRAMS", "git").envs(clock.environment());
+        let log = self.farm.path(&format!("logs/{name}.log"));
+        self.farm.agents[*at].process = Some(Spawned::start(name, &mut command, &log));
+    }
+
+    pub(super) fn host_processes(&self, slot: usize) -> Vec<Seen> {
+        processes::family_of(&self.hosts[slot].disk.path().to_string_lossy())
+    }
+
+    pub(super) fn power_off_host(&mut self, slot: usize) {
+        let doomed = self.host_processes(slot);
+        self.farm.kill_agent(self.hosts[slot].at);
+        eventually_true("a host's processes to end", SOON, || {
+            !doomed.iter().any(|one| processes::is_alive(one.pid))
+        });
+    }
+
+    /// Ends every process, and copies the logs and what the hosts have of their sessions into `directory`.
+    pub(super) fn shut_down(&mut self, directory: &Path) {
+        self.farm.cut_power();
+        let copy =
+            |from: PathBuf, to: &str| Command::new("cp").arg("-a").arg(from).arg(directory.join(to)).output();
+        copy(self.farm.path("logs"), "logs").expect("copy the logs");
+        fs::remove_dir_all(self.farm.path("logs")).expect("remove the logs");
+        for host in &self.hosts {
+            copy(host.disk.path().join(&host.name).join("sessions"), &host.name)
+                .expect("copy a host's sessions");
+        }
+    }
+}
+
+impl Machine {
+    fn new(directory: &Path, name: String, at: usize) -> Self {
+        let disk = Tmpfs::mount(&directory.join(format!("{name}.disk")), DISK_MIB).expect("mount a disk");
+        Self { clock: SteppedClock::create(directory, &name), name, at, disk }
+    }
+
+    /// Unmounting would not free the memory, since the hosts' mount namespaces have copies of the mount.
+    pub(super) fn wipe(&self) {
+        for entry in self.disk.path().read_dir().expect("list a disk").flatten() {
+            fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path())).expect("wipe a disk");
+        }
+    }
+}
+
+fn put(slots: &mut Vec<Machine>, slot: usize, machine: Machine) {
+    match slots.get_mut(slot) {
+        Some(old) => *old = machine,
+        None => slots.push(machine),
+    }
+}

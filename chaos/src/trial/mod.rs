@@ -1,0 +1,265 @@
+//! `make chaos`: scripted sessions on the real programs under seeded faults, judged from outside. See docs/chaos.md.
+//!
+//! `schedule` plans the faults and `faults` plays them on the `machines`, while each `person` sends messages. What they see
+//! becomes `evidence`, which the `judge` reads and the `page` sums up.
+
+mod conversation;
+mod evidence;
+mod faults;
+mod judge;
+mod machines;
+mod operator;
+mod page;
+mod person;
+mod schedule;
+mod world;
+
+use std::ops::RangeInclusive;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{ScopedJoinHandle, scope, sleep};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+
+use crate::binaries::Binaries;
+use crate::ran::run;
+use person::{PROJECT, Person};
+use schedule::{Fault, Kind, Random, SLOTS};
+use world::{TICK, World};
+
+/// The seconds that a person waits between messages.
+const PAUSE: RangeInclusive<u64> = 5..=35;
+/// The exit code when the trial could not be held. A broken promise gives 1.
+const NOT_HELD: u8 = 2;
+
+/// The project's one commit. Its `setup` makes a start on a new host long enough to be interrupted.
+const REPOSITORY: &str =
+    "git config --global user.name Tester; git config --global user.email tester@example.invalid
+git init -qb main; echo 'workspace: {setup: sleep 3}' >.stratavore.yaml; git add .; git commit -qm first";
+
+/// The first process of the trial's namespaces. It stays, to reap the orphans of killed hosts.
+const ENCLOSURE: &str = r#"mount -t tmpfs run /run && ip link set lo up || exit 2; "$@"; exit $?"#;
+
+#[derive(Clone, Debug, Args)]
+pub struct Options {
+    /// Chooses the faults and their order. The default is a random one.
+    #[arg(long, value_name = "N", default_value_t = uuid::Uuid::new_v4().as_fields().0.into(), hide_default_value = true)]
+    seed: u64,
+    /// How long faults are played.
+    #[arg(long, value_name = "M", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=120))]
+    minutes: u64,
+    /// How many sessions work; every fourth is a task.
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u8).range(2..=100))]
+    sessions: u8,
+    /// Only faults of these kinds.
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',')]
+    only: Vec<Kind>,
+    /// Where stratavore, stratavored and stratavore-agent are. The default is beside this program.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Run this program as Claude Code, instead of stratavore-scripted.
+    #[arg(long, value_name = "FILE")]
+    claude: Option<PathBuf>,
+    /// Keep the logs even if everything has held.
+    #[arg(long)]
+    keep_logs: bool,
+    /// Set by `enclosed`.
+    #[arg(long, hide = true)]
+    inside: bool,
+}
+
+/// Holds a trial and prints its page.
+#[must_use]
+pub fn trial(options: &Options) -> ExitCode {
+    let outcome = if options.inside { hold(options) } else { enclosed() };
+    outcome.unwrap_or_else(|(cause, next)| {
+        eprintln!("error: cannot hold the trial\ncause: {cause}\nnext: {next}");
+        ExitCode::from(NOT_HELD)
+    })
+}
+
+/// A cause and a next step.
+type Refusal = (String, &'static str);
+
+/// Runs this command again with networks, mounts and processes of its own. So it reaches nothing else, and the kernel removes
+/// all that it has made, however it ends.
+fn enclosed() -> Result<ExitCode, Refusal> {
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+        command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+        command.args(["sh", "-c", ENCLOSURE, "trial"]);
+        command
+    };
+    let refusal = |cause: String| {
+        (
+            cause,
+            "run it as root or where users may make namespaces, with util-linux, iproute2, git and a C compiler",
+        )
+    };
+    let tools =
+        "for tool in nsenter flock git cc; do command -v $tool || { echo no $tool >&2; exit 1; }; done";
+    let probe =
+        unshare().args(["sh", "-c", tools]).output().map_err(|error| refusal(format!("unshare: {error}")))?;
+    if !probe.status.success() {
+        return Err(refusal(String::from_utf8_lossy(&probe.stderr).trim().into()));
+    }
+    let own = std::env::current_exe().expect("the path of the running program");
+    let status = unshare().arg(own).args(std::env::args_os().skip(1)).arg("--inside").status();
+    let code = status.map_err(|error| refusal(format!("unshare: {error}")))?.code();
+    Ok(ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(NOT_HELD)))
+}
+
+fn hold(options: &Options) -> Result<ExitCode, Refusal> {
+    let existing = |path: PathBuf| {
+        let next = "run `make chaos`, which builds the programs, or correct --programs or --claude";
+        path.canonicalize().map_err(|error| (format!("{}: {error}", path.display()), next))
+    };
+    let programs = Binaries::of(&existing(options.programs.clone().unwrap_or_else(Binaries::directory))?);
+    let agent = existing(
+        options.claude.clone().unwrap_or_else(|| Binaries::directory().join("stratavore-scripted")),
+    )?;
+    [programs.cli(), programs.node(), programs.agent()]
+        .into_iter()
+        .try_for_each(|path| existing(path).map(drop))?;
+    let directory = tempfile::Builder::new().prefix(&format!("stratavore-trial-{}-", options.seed)).tempdir();
+    let directory =
+        directory.map_err(|error| (error.to_string(), "set TMPDIR to a directory with room"))?.keep();
+    let logs = directory.display();
+    eprintln!("Trial with seed {} for {} min. Follow it in {logs}/trial.log", options.seed, options.minutes);
+
+    let people: Vec<Person> = (0..options.sessions.into()).map(Person::new).collect();
+    let names = people.iter().map(|person| person.name.clone()).collect();
+    let stopped = || {
+        (format!("it stopped early; the logs are in {logs}"), "read the message above, and trial.log there")
+    };
+    let world =
+        catch_unwind(|| World::create(&programs, &agent, names, &directory)).map_err(|_| stopped())?;
+    let was_held = guarded(&world, || watched(&world, || play(&world, &people, options))).flatten().is_some();
+    world.hear_requests();
+    world.machines().shut_down(&directory);
+    panics(&directory.join("logs")).into_iter().for_each(|panic| world.mishap(panic));
+    let evidence = world.evidence().clone();
+    if !was_held || world.abandoned.load(Ordering::Relaxed) {
+        evidence.mishaps.iter().for_each(|mishap| eprintln!("{mishap}"));
+        return Err(stopped());
+    }
+    let verdict = judge::judge(&evidence);
+    verdict.broken.iter().for_each(|(_, how)| world.note(&format!("BROKEN {how}")));
+    drop(world);
+    print!("{}", page::page(options, &evidence, &verdict));
+    if verdict.broken.is_empty() && !options.keep_logs {
+        std::fs::remove_dir_all(&directory).ok();
+    } else {
+        println!("\nThe logs are in {logs}");
+    }
+    Ok(if verdict.broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs the work of one thread. If it panics, the trial is abandoned.
+fn guarded<T>(world: &World, work: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(work)).inspect_err(|_| world.abandoned.store(true, Ordering::Relaxed)).ok()
+}
+
+/// Runs `work` while one thread looks at the sessions, and another, which no fault can hold up, at the model and the nodes.
+fn watched(world: &World, work: impl FnOnce() -> Option<()>) -> Option<()> {
+    let is_over = AtomicBool::new(false);
+    let repeat = |look: &dyn Fn()| {
+        while !is_over.load(Ordering::Relaxed) && guarded(world, look).is_some() {
+            sleep(TICK);
+        }
+    };
+    let look_at_model_and_nodes = || {
+        world.hear_requests();
+        let ended = world.machines().revive_nodes();
+        ended.iter().for_each(|what| world.note(what));
+        world.evidence().exits.extend(ended.into_iter().map(|what| (world.now(), what)));
+    };
+    scope(|scope| {
+        scope.spawn(|| repeat(&|| world.look_at_sessions()));
+        scope.spawn(|| repeat(&look_at_model_and_nodes));
+        let outcome = guarded(world, work);
+        is_over.store(true, Ordering::Relaxed);
+        outcome.flatten()
+    })
+}
+
+/// Returns nothing if the cluster could not be set up.
+fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
+    let kinds = if options.only.is_empty() { Kind::value_variants() } else { &options.only };
+    let length = Duration::from_secs(60 * options.minutes);
+    let faults = schedule::plan(options.seed, length, kinds);
+    world.grow()?;
+    (0..SLOTS).try_for_each(|slot| world.add_host(slot))?;
+    world.await_hosts()?;
+    let mut laptop = world.machines().farm.command(Path::new("sh"));
+    run(laptop.args(["-ec", REPOSITORY])).ok();
+    world.cli(&["new", PROJECT, "--path", ".", "--max-runners", "200"]).ok();
+    // The first task is kept for the backup.
+    let early = &people[usize::from(kinds.contains(&Kind::Restore))..];
+    early.iter().for_each(|person| person.launch(world));
+    early.iter().try_for_each(|person| person.await_first_turn(world))?;
+
+    let (is_calm, mut seeds) = (AtomicBool::new(false), Random(!options.seed));
+    scope(|scope| {
+        for person in people {
+            let (is_calm, random) = (&is_calm, Random(seeds.next()));
+            scope.spawn(move || guarded(world, || talk(world, person, random, is_calm)));
+        }
+        guarded(world, || play_faults(world, people, &faults, length));
+        is_calm.store(true, Ordering::Relaxed);
+    });
+    Some(())
+}
+
+fn play_faults(world: &World, people: &[Person], faults: &[Fault], length: Duration) {
+    let began = Instant::now();
+    scope(|scope| {
+        let mut active: Vec<(&Fault, ScopedJoinHandle<_>)> = Vec::new();
+        for fault in faults.iter().take_while(|_| !world.abandoned.load(Ordering::Relaxed)) {
+            while began.elapsed() < fault.at
+                || !fault.fits_beside(&Vec::from_iter(active.iter().map(|one| one.0)))
+            {
+                sleep(TICK / 10);
+                active.retain(|(_, thread)| !thread.is_finished());
+            }
+            active.push((fault, scope.spawn(|| guarded(world, || faults::play(world, people, fault)))));
+        }
+    });
+    if !world.abandoned.load(Ordering::Relaxed) {
+        sleep(length.saturating_sub(began.elapsed()));
+    }
+    world.note("the faults are over");
+    world.uncordon_all().and_then(|()| world.await_hosts());
+}
+
+/// What a person does, from the first fault to the end.
+fn talk(world: &World, person: &Person, mut random: Random, is_calm: &AtomicBool) {
+    let mut next = Instant::now() + random.seconds(0..=*PAUSE.end() / 2);
+    while !is_calm.load(Ordering::Relaxed) {
+        if Instant::now() >= next && person.has_launched(world) {
+            if random.below(10) == 0 {
+                person.say_much(world);
+            } else {
+                person.say(world, random.below(4));
+            }
+            next = Instant::now() + random.seconds(PAUSE) + Duration::from_millis(random.below(1000) as u64);
+        }
+        sleep(TICK / 5);
+    }
+    person.conclude(world, &mut random);
+}
+
+/// The first panic in each log.
+fn panics(logs: &Path) -> Vec<String> {
+    let first = |log: std::fs::DirEntry| {
+        let text = std::fs::read(log.path()).ok()?;
+        let line =
+            String::from_utf8_lossy(&text).lines().find(|line| line.contains("panicked at"))?.to_owned();
+        Some(format!("{}: {line}", log.file_name().display()))
+    };
+    logs.read_dir().into_iter().flatten().flatten().filter_map(first).collect()
+}

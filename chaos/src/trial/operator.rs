@@ -1,0 +1,134 @@
+//! What an operator does to build and repair the cluster, by the steps of the manual. Each is repeated while faults are in its
+//! way, and none accepts a loss.
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+use uuid::Uuid;
+
+use super::schedule::SLOTS;
+use super::world::{UNKNOWN, World};
+use crate::ran::Ran;
+
+pub(super) fn succeeded(ran: Ran) -> Option<Ran> {
+    (ran.code == Some(0)).then_some(ran)
+}
+
+impl World {
+    /// Joins the second and third node to a cluster of one.
+    pub(super) fn grow(&self) -> Option<()> {
+        (1..SLOTS).try_for_each(|slot| self.add_node(slot))?;
+        self.await_voters()
+    }
+
+    fn token(&self, role: &str) -> Option<PathBuf> {
+        let ran = succeeded(self.cli(&["token", "create", "--role", role]))?;
+        let file = self.machines().farm.path(&format!("token-{role}"));
+        std::fs::write(&file, ran.stdout.lines().next()?).expect("write a token");
+        Some(file)
+    }
+
+    fn add_node(&self, slot: usize) -> Option<()> {
+        self.machines().new_node(slot);
+        self.insist("joining a node", || {
+            let token = self.token("node")?;
+            let join = self.machines().node_join(slot, &token);
+            succeeded(self.run("stratavored join", join))
+        })?;
+        self.machines().start_node(slot);
+        Some(())
+    }
+
+    fn await_voters(&self) -> Option<()> {
+        self.insist("giving three nodes a vote", || {
+            let nodes = self.list(&["cluster", "status"]);
+            let votes = |slot| {
+                let address = self.machines().node_endpoint(slot);
+                nodes.iter().any(|node| node["address"] == *address && node["voter"] == true)
+            };
+            (0..SLOTS).all(votes).then_some(())
+        })
+    }
+
+    /// Replaces the node that was in this slot.
+    pub(super) fn replace_node(&self, slot: usize) -> Option<()> {
+        let address = self.machines().node_endpoint(slot);
+        let find = || self.list(&["cluster", "status"]).into_iter().find(|node| node["address"] == *address);
+        let id = self.insist("finding a node's id", find)?["id"].to_string();
+        self.add_node(slot)?;
+        self.remove(&["cluster", "remove", &id])?;
+        self.await_voters()
+    }
+
+    fn remove(&self, command: &[&str]) -> Option<()> {
+        let mut request = Uuid::new_v4();
+        self.insist(&format!("`{}`", command.join(" ")), || {
+            let code = self.cli(&[command, &["--request-id", &request.to_string()]].concat()).code;
+            if !UNKNOWN.contains(&code) {
+                request = Uuid::new_v4();
+            }
+            (code == Some(0)).then_some(())
+        })
+    }
+
+    pub(super) fn add_host(&self, slot: usize) -> Option<()> {
+        self.machines().new_host(slot);
+        self.insist("joining a host", || {
+            let token = self.token("host")?;
+            let join = self.machines().host_join(slot, &token);
+            succeeded(self.run("stratavore-agent join", join))
+        })?;
+        self.machines().boot_host(slot);
+        Some(())
+    }
+
+    /// Replaces the host that was in this slot. The old one can be removed once its sessions have left by themselves.
+    pub(super) fn replace_host(&self, slot: usize) -> Option<()> {
+        let old = self.host_name(slot);
+        self.add_host(slot)?;
+        self.remove(&["hosts", "remove", &old])
+    }
+
+    pub(super) fn host_name(&self, slot: usize) -> String {
+        self.machines().hosts[slot].name.clone()
+    }
+
+    pub(super) fn await_hosts(&self) -> Option<()> {
+        self.insist("connecting all hosts", || {
+            let hosts = self.list(&["hosts"]);
+            let is_ready = |name: String| {
+                hosts.iter().any(|host: &Value| host["name"] == *name && host["state"] == "ready")
+            };
+            (0..SLOTS).all(|slot| is_ready(self.host_name(slot))).then_some(())
+        })
+    }
+
+    pub(super) fn uncordon_all(&self) -> Option<()> {
+        (0..SLOTS).try_for_each(|slot| {
+            let uncordon = || succeeded(self.cli(&["hosts", "uncordon", &self.host_name(slot)]));
+            self.insist("`hosts uncordon`", uncordon).map(drop)
+        })
+    }
+
+    fn backup_file(&self) -> PathBuf {
+        self.machines().farm.path("backup")
+    }
+
+    pub(super) fn back_up(&self) -> Option<()> {
+        let file = self.backup_file();
+        let snapshot = || succeeded(self.cli(&["cluster", "snapshot", &file.to_string_lossy()]));
+        self.insist("`cluster snapshot`", snapshot).map(drop)
+    }
+
+    /// Restores the backup after the loss of all nodes, and adds two nodes.
+    pub(super) fn restore(&self) -> Option<()> {
+        let file = self.backup_file();
+        self.insist("`stratavored restore`", || {
+            let restore = self.machines().node_restore(&file);
+            succeeded(self.run("stratavored restore", restore))
+        })?;
+        self.machines().start_node(0);
+        self.uncordon_all()?;
+        self.grow()
+    }
+}
