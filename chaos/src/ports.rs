@@ -23,6 +23,8 @@ const ATTEMPTS: u32 = 200;
 /// Name prefix of a directory with an empty file for each block ever used; the process that holds a file's lock owns the block. Each
 /// user has their own directory, since users cannot write each other's files.
 const LOCKS: &str = "/tmp/stratavore-chaos-ports";
+/// Names another directory for the locks, for a process whose network namespace shares no ports with the machine.
+pub const LOCKS_VARIABLE: &str = "STRATAVORE_CHAOS_PORT_LOCKS";
 
 /// Locks of this process, held until it ends.
 static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
@@ -87,7 +89,8 @@ impl Ports {
 }
 
 fn locks() -> PathBuf {
-    format!("{LOCKS}-{}", rustix::process::getuid().as_raw()).into()
+    let shared = || format!("{LOCKS}-{}", rustix::process::getuid().as_raw()).into();
+    std::env::var_os(LOCKS_VARIABLE).map_or_else(shared, PathBuf::from)
 }
 
 /// `None` when the block is taken: locks on two open files exclude each other, even within one process.

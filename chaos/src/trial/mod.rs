@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 
 use crate::binaries::Binaries;
+use crate::ports;
 use crate::ran::run;
 use person::{PROJECT, Person};
 use schedule::{Fault, Kind, Random, SLOTS};
@@ -41,7 +42,8 @@ const REPOSITORY: &str =
 git init -qb main; echo 'workspace: {setup: sleep 3}' >.stratavore.yaml; git add .; git commit -qm first";
 
 /// The first process of the trial's namespaces. It stays, to reap the orphans of killed hosts.
-const ENCLOSURE: &str = r#"mount -t tmpfs run /run && ip link set lo up || exit 2; "$@"; exit $?"#;
+const ENCLOSURE: &str =
+    r#"PATH=$PATH:/usr/sbin:/sbin; mount -t tmpfs run /run && ip link set lo up || exit 2; "$@"; exit $?"#;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -91,7 +93,7 @@ fn enclosed() -> Result<ExitCode, Refusal> {
         let mut command = Command::new("unshare");
         command.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        command.args(["sh", "-c", ENCLOSURE, "trial"]);
+        command.args(["sh", "-c", ENCLOSURE, "trial"]).env(ports::LOCKS_VARIABLE, "/run/ports");
         command
     };
     let refusal = |cause: String| {
