@@ -67,6 +67,7 @@ mod survive_typing;
 mod survive_upgrade;
 mod survive_voter_changes;
 mod top;
+mod trial;
 mod unprivileged;
 mod unread;
 mod wrong_clocks;

@@ -1,0 +1,22 @@
+//! Two minutes of `make chaos`.
+
+use std::process::Command;
+
+use stratavore_chaos::network::Network;
+
+/// In two minutes this seed plays nineteen kinds of faults.
+const SEED: &str = "103";
+
+#[test]
+fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
+    if !Network::is_possible() {
+        return eprintln!("not tested: cutting networks needs root");
+    }
+    let mut trial = Command::new(env!("CARGO_BIN_EXE_stratavore-chaos"));
+    let output = trial.args(["trial", "--seed", SEED, "--minutes", "2", "--sessions", "6"]).output().unwrap();
+    let [page, complaints] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success(), "{page}{complaints}");
+    for fault in ["fill-store", "fill-host", "cut-host", "replace-node", "replace-host", "drain", "restore"] {
+        assert!(page.contains(&format!("\n{fault} ")), "no {fault} was played: {page}");
+    }
+}
