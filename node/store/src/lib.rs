@@ -6,6 +6,7 @@
 mod answer;
 mod archive;
 mod disk;
+mod machine;
 mod majority;
 mod node;
 mod repair;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 pub use archive::ArchiveConfig;
+pub use machine::{DiskSpace, Machine};
 pub use store::Store;
 
 /// Maximum bytes per append and per read.

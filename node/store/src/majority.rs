@@ -11,9 +11,8 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::node::{Node, lock, task_error};
+use crate::node::{Node, lock};
 use crate::wire::{Reply, Request, decode, encode};
 use crate::{Error, Result};
 
@@ -34,15 +33,20 @@ impl Node {
             .entry(peer)
             .or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX)))
             .clone();
-        let timeout_error = move |_| Error::Unavailable(format!("node {peer} did not answer in time"));
+        let timeout_error = move || Error::Unavailable(format!("node {peer} did not answer in time"));
         async move {
-            let deadline = Instant::now() + node.pace.call_timeout;
-            let permit = timeout_at(deadline, call_limit.acquire_owned()).await.map_err(timeout_error)?;
-            let call = tokio::spawn(async move {
+            let machine = node.machine.clone();
+            let deadline = machine.now() + node.pace.call_timeout;
+            let permit =
+                machine.timeout_at(deadline, call_limit.acquire_owned()).await.ok_or_else(timeout_error)?;
+            let call = async move {
                 let _permit = permit;
-                timeout_at(deadline, node.send_now(peer, request)).await.map_err(timeout_error)?
-            });
-            call.await.map_err(task_error)??.into_result(peer)
+                node.machine
+                    .timeout_at(deadline, node.send_now(peer, request))
+                    .await
+                    .ok_or_else(timeout_error)?
+            };
+            machine.run_detached(call.boxed()).await?.into_result(peer)
         }
         .boxed()
     }
@@ -82,10 +86,10 @@ impl Node {
         F: Future<Output = Result<T>>,
     {
         // The pause is measured in rounds. A round is the base interval of the store's background tasks.
-        let (deadline, mut pause_in_rounds) = (Instant::now() + self.pace.max_wait, 0.02);
+        let (deadline, mut pause_in_rounds) = (self.machine.now() + self.pace.max_wait, 0.02);
         loop {
             match Box::pin(attempt()).await {
-                Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
+                Err(Error::Unavailable(_)) if self.machine.now() < deadline => {}
                 other => return other,
             }
             self.sleep_rounds(pause_in_rounds).await;
@@ -102,7 +106,7 @@ impl Node {
     where
         F: Future<Output = Result<T>>,
     {
-        let (began, operation) = (Instant::now(), &operation);
+        let (began, operation) = (self.machine.now(), &operation);
         let (mut asked, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut answers, mut errors) = (BTreeMap::new(), BTreeMap::new());
         loop {
@@ -117,7 +121,9 @@ impl Node {
             }
             let is_majority_impossible =
                 voter_sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
-            if is_majority_impossible || began.elapsed() > self.pace.max_wait + self.pace.call_timeout {
+            if is_majority_impossible
+                || self.machine.elapsed(began) > self.pace.max_wait + self.pace.call_timeout
+            {
                 return Err(choose_error(errors));
             }
             for node in voter_sets.concat() {
@@ -125,12 +131,12 @@ impl Node {
                     running.push(async move { (node, self.with_retries(|| operation(node)).await) });
                 }
             }
-            match timeout(self.pace.round_interval, running.next()).await {
+            match self.machine.timeout(self.pace.round_interval, running.next()).await {
                 // The requested data was deleted. A deletion is final, so one node's word is enough.
-                Ok(Some((_, Err(Error::Deleted)))) => return Err(Error::Deleted),
-                Ok(Some((node, Err(error)))) => drop(errors.insert(node, error)),
-                Ok(Some((node, Ok(answer)))) => drop(answers.insert(node, answer)),
-                Ok(None) | Err(_) => {}
+                Some(Some((_, Err(Error::Deleted)))) => return Err(Error::Deleted),
+                Some(Some((node, Err(error)))) => drop(errors.insert(node, error)),
+                Some(Some((node, Ok(answer)))) => drop(answers.insert(node, answer)),
+                Some(None) | None => {}
             }
         }
     }

@@ -2,7 +2,6 @@
 //! coding-agent sessions as *streams*: byte sequences that only grow, and that the nodes copy from each other.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use tokio::sync::Semaphore;
@@ -10,13 +9,14 @@ use tokio::sync::Semaphore;
 use crate::archive::Archive;
 use crate::disk::Disk;
 use crate::search::Search;
-use crate::{Cluster, Config, Error, Result, Timing};
+use crate::{Cluster, Config, Error, Machine, Result, Timing};
 
 /// One opened instance of the store. If the store's directory is emptied while it is open, the store is reopened, and a new
 /// `Node` replaces this one.
 pub(crate) struct Node {
     pub config: Config,
     pub cluster: Arc<dyn Cluster>,
+    pub machine: Arc<dyn Machine>,
     /// The store's intervals and timeouts.
     pub pace: Timing,
     /// A random id of this instance. When the id changes, the other nodes know that the store was reopened.
@@ -35,20 +35,26 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn open(config: Config, cluster: Arc<dyn Cluster>, pace: Timing) -> Result<Arc<Self>> {
-        let disk = Disk::open(&config.dir, config.bytes_max).map_err(|error| {
+    pub(crate) fn open(
+        config: Config,
+        cluster: Arc<dyn Cluster>,
+        machine: Arc<dyn Machine>,
+        pace: Timing,
+    ) -> Result<Arc<Self>> {
+        let disk = Disk::open(&config.dir, config.bytes_max, machine.clone()).map_err(|error| {
             let dir = config.dir.display();
             Error::Io(format!("cannot open the store in {dir}: {error}; check that directory and its disk"))
         })?;
         Ok(Arc::new(Self {
             archive: config.archive.clone().map(|archive| Archive::new(archive, cluster.clone())),
-            instance_id: RandomState::new().hash_one(()),
+            instance_id: machine.random(),
             search: Search::default(),
             call_limits: Mutex::default(),
             fetch_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
             is_closed: RwLock::new(false),
             config,
             cluster,
+            machine,
             pace,
             disk,
         }))
@@ -61,14 +67,17 @@ impl Node {
         job: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let node = self.clone();
-        run_blocking(move || {
-            let is_closed = node.is_closed.read().unwrap_or_else(PoisonError::into_inner);
-            let result = (!*is_closed && !node.disk.is_broken()).then(|| job(&node));
-            result.filter(|_| !node.disk.is_broken()).unwrap_or_else(|| {
-                Err(Error::Unavailable("the store was closed or its directory was emptied; try again".into()))
+        self.machine
+            .run_blocking(move || {
+                let is_closed = node.is_closed.read().unwrap_or_else(PoisonError::into_inner);
+                let result = (!*is_closed && !node.disk.is_broken()).then(|| job(&node));
+                result.filter(|_| !node.disk.is_broken()).unwrap_or_else(|| {
+                    Err(Error::Unavailable(
+                        "the store was closed or its directory was emptied; try again".into(),
+                    ))
+                })
             })
-        })
-        .await
+            .await
     }
 
     /// Closes this instance. Blocks until no file operation is in progress.
@@ -95,18 +104,8 @@ impl Node {
 
     /// Sleeps for `rounds` times the base interval of the store's background loops.
     pub(crate) async fn sleep_rounds(&self, rounds: f64) {
-        tokio::time::sleep(self.pace.round_interval.mul_f64(rounds)).await;
+        self.machine.sleep_until(self.machine.now() + self.pace.round_interval.mul_f64(rounds)).await;
     }
-}
-
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    job: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    tokio::task::spawn_blocking(job).await.map_err(task_error)?
-}
-
-pub(crate) fn task_error(error: tokio::task::JoinError) -> Error {
-    Error::Io(format!("a task of the store failed: {error}; see the node's log"))
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -9,15 +9,14 @@
 //! A [`StreamState`] describes one node's copy of a stream. The copy runs from `base` to `end`; the bytes before `base` are in
 //! the archive. `archived` is the number of the stream's bytes that the archive has.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::disk::ignore_deleted;
+use crate::machine::Task;
 use crate::majority::is_majority;
 use crate::node::Node;
 use crate::wire::{Chunk, Cursor, Entry, PAGE_ENTRIES_MAX, Request, StreamState, Verb};
@@ -33,10 +32,18 @@ struct PeerProgress {
     is_leader: bool,
 }
 
+/// The result of one poll of a peer.
+struct Poll {
+    progress: PeerProgress,
+    sets_at_start: Vec<Vec<u64>>,
+    /// Whether the peer was caught up.
+    outcome: Result<bool>,
+}
+
 impl Node {
     /// Runs the loop. Each peer is polled by its own task, so that an unresponsive peer delays no other.
     pub(crate) async fn repair(self: &Arc<Self>) {
-        let (mut tasks, mut busy_peers) = (JoinSet::new(), BTreeSet::new());
+        let mut tasks = BTreeMap::<u64, Task<Poll>>::new();
         let mut progress_by_peer = BTreeMap::<u64, PeerProgress>::new();
         // `voter_sets` holds one set of voters, or the old and the new set during a membership change. `fetched_from` holds the
         // peers from which this node has fetched everything since the voters last changed, and whether each peer was caught up.
@@ -49,26 +56,31 @@ impl Node {
             if current_sets != voter_sets {
                 (voter_sets, fetched_from, pause_rounds) = (current_sets, BTreeMap::new(), 0.02);
             }
-            while let Some(Ok((peer, progress, sets_at_start, outcome))) = tasks.try_join_next() {
-                busy_peers.remove(&peer);
+            let finished: Vec<_> =
+                tasks.iter_mut().filter_map(|(peer, task)| Some((*peer, task.try_finish()?))).collect();
+            for (peer, result) in finished {
+                tasks.remove(&peer);
+                let Ok(Poll { progress, sets_at_start, outcome }) = result else { continue };
                 progress_by_peer.insert(peer, progress);
                 match outcome {
                     Ok(peer_is_caught_up) if sets_at_start == voter_sets => {
                         fetched_from.insert(peer, peer_is_caught_up);
                     }
                     Ok(_) => {}
-                    Err::<_, Error>(error) => {
+                    Err(error) => {
                         tracing::debug!(peer, %error, "the store could not fetch everything from this peer")
                     }
                 }
             }
             progress_by_peer.retain(|peer, _| peers.contains(peer));
-            for peer in peers.into_iter().filter(|peer| busy_peers.insert(*peer)) {
-                let (node, voter_sets) = (self.clone(), voter_sets.clone());
-                let mut progress = progress_by_peer.remove(&peer).unwrap_or_default();
-                tasks.spawn(async move {
-                    let outcome = node.fetch_from_peer(peer, &mut progress).await;
-                    (peer, progress, voter_sets, outcome)
+            for peer in peers {
+                tasks.entry(peer).or_insert_with(|| {
+                    let (node, sets_at_start) = (self.clone(), voter_sets.clone());
+                    let mut progress = progress_by_peer.remove(&peer).unwrap_or_default();
+                    self.machine.start(Box::pin(async move {
+                        let outcome = node.fetch_from_peer(peer, &mut progress).await;
+                        Poll { progress, sets_at_start, outcome }
+                    }))
                 });
             }
             if !self.disk.is_caught_up() && self.has_all_acknowledged_data(&voter_sets, &fetched_from) {
@@ -137,7 +149,7 @@ impl Node {
         }
         progress.pending.clone_from(&pending);
         let apply = |(key, state): (Key, StreamState)| async move {
-            (Instant::now(), self.apply_change(peer, &key, state, peer_is_leader).await, key)
+            (self.machine.now(), self.apply_change(peer, &key, state, peer_is_leader).await, key)
         };
         let mut results = stream::iter(pending).map(apply).buffer_unordered(4);
         while let Some((started_at, result, key)) = results.next().await {
@@ -146,7 +158,7 @@ impl Node {
                 // Stop if the fetch took as long as the time limit of a call. Each fetch locks its stream, so continuing with an
                 // unresponsive peer would block one stream after another from being fetched from other peers.
                 Err(timeout_error @ Error::Unavailable(_))
-                    if started_at.elapsed() >= self.pace.call_timeout =>
+                    if self.machine.elapsed(started_at) >= self.pace.call_timeout =>
                 {
                     return Err(timeout_error);
                 }

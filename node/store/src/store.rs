@@ -13,14 +13,15 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use tokio::task::JoinSet;
 
 use crate::answer::check_chunk_length;
+use crate::machine::{Task, ThisMachine};
 use crate::majority::is_majority;
-use crate::node::{Node, lock, run_blocking};
+use crate::node::{Node, lock};
 use crate::wire::{Reply, Request, Verb, decode, encode};
 use crate::{
-    ArchiveConfig, Cluster, Config, Error, Key, Result, SearchHit, Status, StreamInfo, Timing, check_name,
+    ArchiveConfig, Cluster, Config, Error, Key, Machine, Result, SearchHit, Status, StreamInfo, Timing,
+    check_name,
 };
 
 #[derive(Clone)]
@@ -44,8 +45,21 @@ impl Store {
 
     /// Like [`Self::open`], with the given intervals and timeouts.
     pub fn open_with_timing(config: Config, cluster: Arc<dyn Cluster>, timing: Timing) -> Result<Self> {
+        Self::open_on(Arc::new(ThisMachine), config, cluster, timing)
+    }
+
+    /// Like [`Self::open_with_timing`], on a simulated machine.
+    pub fn open_on(
+        machine: Arc<dyn Machine>,
+        config: Config,
+        cluster: Arc<dyn Cluster>,
+        timing: Timing,
+    ) -> Result<Self> {
         config.archive.iter().try_for_each(ArchiveConfig::check)?;
-        Ok(Self { node: Arc::new(Mutex::new(Node::open(config, cluster, timing)?)), closed: Arc::default() })
+        Ok(Self {
+            node: Arc::new(Mutex::new(Node::open(config, cluster, machine, timing)?)),
+            closed: Arc::default(),
+        })
     }
 
     fn node(&self) -> Arc<Node> {
@@ -63,12 +77,14 @@ impl Store {
             }
             let mut loops = start_loops(&node);
             // Wait until a loop ends or the directory fails. The empty job only checks that the directory is still usable.
-            while node.run_disk_job(|_| Ok(())).await.is_ok() && loops.try_join_next().is_none() {
+            while node.run_disk_job(|_| Ok(())).await.is_ok()
+                && loops.iter_mut().all(|task| task.try_finish().is_none())
+            {
                 node.sleep_rounds(1.0).await;
             }
-            loops.shutdown().await;
+            drop(loops);
             let store = self.clone();
-            if let Err(error) = run_blocking(move || store.reopen()).await {
+            if let Err(error) = node.machine.run_blocking(move || store.reopen()).await {
                 tracing::error!(%error, "the store is out of service");
                 node.sleep_rounds(5.0).await;
             }
@@ -81,7 +97,7 @@ impl Store {
         old.close();
         if !self.closed.load(SeqCst) {
             tracing::warn!("the store's directory was emptied or has failed; opening it again");
-            let new = Node::open(old.config.clone(), old.cluster.clone(), old.pace)?;
+            let new = Node::open(old.config.clone(), old.cluster.clone(), old.machine.clone(), old.pace)?;
             *lock(&self.node) = new;
         }
         Ok(())
@@ -92,7 +108,12 @@ impl Store {
     pub async fn close(&self) {
         self.closed.store(true, SeqCst);
         let node = self.node();
-        tokio::task::spawn_blocking(move || node.close()).await.ok();
+        let machine = node.machine.clone();
+        let close = move || {
+            node.close();
+            Ok(())
+        };
+        machine.run_blocking(close).await.ok();
     }
 
     /// Handles a request that another node has sent with [`Cluster::call`].
@@ -243,8 +264,7 @@ impl Store {
 /// A function that creates the future of one background loop.
 type StartLoop = fn(&Arc<Node>) -> BoxFuture<'_, ()>;
 
-fn start_loops(node: &Arc<Node>) -> JoinSet<()> {
-    let mut loops = JoinSet::new();
+fn start_loops(node: &Arc<Node>) -> [Task<()>; 6] {
     let starts: [StartLoop; 6] = [
         |node| node.repair().boxed(),
         |node| node.remove_unneeded_files().boxed(),
@@ -253,9 +273,8 @@ fn start_loops(node: &Arc<Node>) -> JoinSet<()> {
         |node| node.maintain_search_index().boxed(),
         |node| node.maintain_archive().boxed(),
     ];
-    for start in starts {
-        let node = node.clone();
-        loops.spawn(async move { start(&node).await });
-    }
-    loops
+    starts.map(|start| {
+        let owned = node.clone();
+        node.machine.start(async move { start(&owned).await }.boxed())
+    })
 }

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::timeout;
 
 use crate::disk::conflict_error;
 use crate::node::Node;
@@ -150,14 +149,14 @@ impl Node {
             if let Some(source) = sources.next() {
                 pending_reads.push(self.read_from_source(source, key, offset, max.min(CHUNK_MAX as u64)));
             }
-            match timeout(self.pace.round_interval / 4, pending_reads.next()).await {
-                Ok(None) => return result_if_not_found,
-                Ok(Some(Ok(chunk))) if !chunk.bytes.is_empty() && chunk.start.offset == offset => {
+            match self.machine.timeout(self.pace.round_interval / 4, pending_reads.next()).await {
+                Some(None) => return result_if_not_found,
+                Some(Some(Ok(chunk))) if !chunk.bytes.is_empty() && chunk.start.offset == offset => {
                     return Ok(Some(chunk.part(offset, max)));
                 }
-                Ok(Some(Err(Error::Deleted))) => return Err(Error::Deleted),
-                Ok(Some(Err(error))) => result_if_not_found = result_if_not_found.and(Err(error)),
-                Ok(Some(Ok(_))) | Err(_) => {}
+                Some(Some(Err(Error::Deleted))) => return Err(Error::Deleted),
+                Some(Some(Err(error))) => result_if_not_found = result_if_not_found.and(Err(error)),
+                Some(Some(Ok(_))) | None => {}
             }
         }
     }

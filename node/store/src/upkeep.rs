@@ -10,8 +10,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::time::Instant;
-
 use crate::disk::ignore_deleted;
 use crate::node::Node;
 use crate::streams::ReportedStates;
@@ -64,7 +62,7 @@ impl Node {
         // Remove a draft that a crash might have left behind.
         self.run_disk_job(|node| Ok(node.disk.remove_draft()?)).await.ok();
         loop {
-            let now = Instant::now();
+            let now = self.machine.now();
             for Entry { key, state } in self.disk.changes(&mut change_cursor) {
                 match surplus_pieces(state) {
                     0 => compaction_times.remove(&key),
@@ -79,11 +77,11 @@ impl Node {
                 .extend(compaction_times.extract_if(.., |_, time| *time <= now).take(32).map(|(key, _)| key));
             to_rewrite.retain(|key| !retry_times.contains_key(key));
             for key in to_rewrite {
-                let began = Instant::now();
+                let began = self.machine.now();
                 if let Err(error) = ignore_deleted(self.rewrite(&key).await) {
                     tracing::debug!(%key, %error, "cannot compact or repair the stream now");
-                    let retry_delay = (began.elapsed() * 10).min(self.pace.round_interval * 60);
-                    retry_times.insert(key, Instant::now() + retry_delay);
+                    let retry_delay = (self.machine.elapsed(began) * 10).min(self.pace.round_interval * 60);
+                    retry_times.insert(key, self.machine.now() + retry_delay);
                 }
                 self.run_disk_job(|node| Ok(node.disk.remove_draft()?)).await.ok();
             }

@@ -24,9 +24,10 @@ use tokio::time::Instant;
 pub use self::config::ArchiveConfig;
 use self::object::{Object, furthest_object};
 use crate::disk::ignore_not_found;
-use crate::node::{lock, run_blocking};
+use crate::machine::ThisMachine;
+use crate::node::lock;
 use crate::wire::Chunk;
-use crate::{Cluster, Error, Key, Result, Timing};
+use crate::{Cluster, Error, Key, Machine, Result, Timing};
 
 /// The number of streams whose latest read is cached. This many streams can be read concurrently without fetching an object
 /// twice.
@@ -271,4 +272,9 @@ fn record_outcome(current_error: &mut Option<String>, outcome: &Result<()>) {
         _ => {}
     }
     *current_error = outcome.as_ref().err().map(Error::to_string);
+}
+
+/// The archive's client needs tokio, so the archive is never simulated.
+async fn run_blocking<T: Send + 'static>(job: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    <dyn Machine>::run_blocking(&ThisMachine, job).await
 }

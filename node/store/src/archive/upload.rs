@@ -19,9 +19,10 @@ use tokio::time::Instant;
 
 use super::evict::EVICTION_PERCENT;
 use super::object::{BLOCK_BYTES, Object, contiguous_end};
+use super::run_blocking;
 use super::{Archive, Contents, record_outcome};
 use crate::disk::{ignore_deleted, make_dir};
-use crate::node::{Node, lock, run_blocking};
+use crate::node::{Node, lock};
 use crate::wire::{Entry, Point};
 use crate::{Error, Key, Result};
 

@@ -28,7 +28,7 @@ use self::ledger::{Ledger, Record};
 use self::pieces::PieceTable;
 use crate::node::lock;
 use crate::wire::{Entry, StreamState};
-use crate::{Error, JOURNAL, Key, Result};
+use crate::{DiskSpace, Error, JOURNAL, Key, Machine, Result};
 
 /// The disk space that the store leaves free for the Raft log. On a small file system the reserve is a twentieth of the file
 /// system's size instead.
@@ -40,6 +40,7 @@ type StreamLock = Arc<Mutex<Option<PieceTable>>>;
 pub(crate) struct Disk {
     dir: PathBuf,
     bytes_max: u64,
+    machine: Arc<dyn Machine>,
     catalog: Mutex<Catalog>,
     ledger: Mutex<Ledger>,
     /// How many of the lines written to the ledger are synced. Callers that wait for this lock are all served by the next sync.
@@ -51,7 +52,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub(crate) fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
+    pub(crate) fn open(dir: &Path, bytes_max: u64, machine: Arc<dyn Machine>) -> io::Result<Self> {
         let (dir, mut catalog) = (std::path::absolute(dir)?, Catalog::default());
         let (ledger, is_intact) = Ledger::open(&dir, &mut catalog)?;
         if !is_intact {
@@ -62,6 +63,7 @@ impl Disk {
         let disk = Self {
             dir,
             bytes_max,
+            machine,
             catalog: Mutex::new(catalog),
             ledger: Mutex::new(ledger),
             synced_lines: Mutex::default(),
@@ -198,10 +200,7 @@ impl Disk {
     /// Fails if, after writing `extra_bytes`, the free space would be less than `reserve_percent` percent of the reserve (see
     /// `RESERVE_BYTES`).
     pub(crate) fn check_free(&self, extra_bytes: u64, reserve_percent: u64) -> Result<()> {
-        let Some(stats) = self.dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else {
-            return Ok(());
-        };
-        let [free, total] = [stats.f_bavail, stats.f_blocks].map(|n| n.saturating_mul(stats.f_frsize));
+        let Some(DiskSpace { free, total }) = self.machine.disk_space(&self.dir) else { return Ok(()) };
         if free.saturating_sub(extra_bytes) >= RESERVE_BYTES.min(total / 20) * reserve_percent / 100 {
             return Ok(());
         }
@@ -253,7 +252,7 @@ mod tests {
     #[test]
     fn a_store_without_a_size_limit_is_still_limited_by_the_free_disk_space() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Disk::open(dir.path(), u64::MAX).unwrap();
+        let disk = Disk::open(dir.path(), u64::MAX, Arc::new(crate::machine::ThisMachine)).unwrap();
         let refusal = disk.check_capacity(&Key::new("a", 1, JOURNAL), 1 << 60);
         assert!(matches!(refusal, Err(Error::Full(message)) if message.contains("cluster's log")));
     }

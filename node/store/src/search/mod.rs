@@ -16,7 +16,6 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Buf;
 use futures::FutureExt;
 use tantivy::Searcher;
-use tokio::time::Instant;
 
 use self::index::Index;
 use crate::disk::ignore_not_found;
@@ -96,8 +95,8 @@ impl Node {
             return Ok(Vec::new());
         }
         let is_complete = || lock(&self.search.progress).has_completed == [true; 2];
-        let deadline = Instant::now() + self.pace.max_wait;
-        while !is_complete() && Instant::now() < deadline {
+        let deadline = self.machine.now() + self.pace.max_wait;
+        while !is_complete() && self.machine.now() < deadline {
             // A round is the base interval of the store's background loops.
             self.sleep_rounds(0.05).await;
         }
@@ -173,9 +172,9 @@ impl Node {
     /// Indexes the journals of one lane as they grow. Returns only when the index has failed.
     async fn run_lane(self: &Arc<Self>, lane: Lane) -> Result<()> {
         // `due_times` holds each journal that has unread data, with the time at which to read it.
-        let (mut cursor, mut due_times, mut last_commit) = (0, BTreeMap::new(), Instant::now());
+        let (mut cursor, mut due_times, mut last_commit) = (0, BTreeMap::new(), self.machine.now());
         loop {
-            let (is_caught_up, now) = (self.disk.is_caught_up(), Instant::now());
+            let (is_caught_up, now) = (self.disk.is_caught_up(), self.machine.now());
             let (mut has_deletions, mut has_more) = (false, false);
             for Entry { key, state } in self.disk.changes(&mut cursor) {
                 // `base` is where this node's copy of the stream begins.
@@ -196,15 +195,16 @@ impl Node {
                     Ok(false) => has_more |= due_times.insert(key, now).is_none(),
                     Err(error) => {
                         tracing::debug!(%key, %error, "cannot index this journal now; will try again");
-                        due_times.insert(key, Instant::now() + self.pace.round_interval * 3);
+                        due_times.insert(key, self.machine.now() + self.pace.round_interval * 3);
                     }
                 }
             }
             if has_deletions
-                || (wants_commit && (!has_more || last_commit.elapsed() > self.pace.round_interval))
+                || (wants_commit
+                    && (!has_more || self.machine.elapsed(last_commit) > self.pace.round_interval))
             {
                 self.run_disk_job(move |node| node.commit_index(has_deletions)).await?;
-                last_commit = Instant::now();
+                last_commit = self.machine.now();
             }
             lock(&self.search.progress).has_completed[lane as usize] |= is_caught_up && due_times.is_empty();
             if !has_more {
