@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::archive::Archive;
-use crate::node::Node;
+use crate::node::{Node, lock};
 use crate::wire::{Cursor, Reply, Request, Verb, not_understood_error};
 use crate::{CHUNK_MAX, Error, Result};
 
@@ -18,8 +18,8 @@ impl Node {
             Verb::GetState | Verb::Write | Verb::Read => request.key.check()?,
             Verb::List | Verb::Delete => request.key.check_stream_or_scope()?,
             // Fetch missing data from the other nodes here. `execute_on_disk` then only syncs it.
-            Verb::CatchUp => self.catch_up().await?,
-            Verb::Scopes | Verb::Changes | Verb::Initialize => {}
+            Verb::CatchUp => self.catch_up(&request.sources).await?,
+            Verb::Scopes | Verb::Changes | Verb::Initialize | Verb::Retire => {}
         }
         check_chunk_length(&request.chunk.bytes)?;
         let reply = self.run_disk_job(move |node| node.execute_on_disk(verb, &request)).await?;
@@ -34,7 +34,12 @@ impl Node {
         // the reply would present incomplete data as coming from a caught-up node.
         let mut reply = Reply { is_caught_up: disk.is_caught_up(), ..Reply::default() };
         match verb {
-            Verb::GetState => reply.state = disk.state(key)?,
+            Verb::GetState => {
+                reply.state = disk.state(key)?;
+                if let missing @ 1.. = request.max.saturating_sub(reply.state.end.offset) {
+                    disk.check_capacity(key, missing)?;
+                }
+            }
             Verb::Read => reply.chunk = disk.read(key, request.offset, request.max)?,
             // The catalog is the index of this node's streams. A listing continues after `key`, in sorted order.
             Verb::List => reply.entries = disk.catalog().streams_after(key)?,
@@ -59,6 +64,10 @@ impl Node {
             // `Initialize` is sent only when the store is first used, so there is no data to catch up on.
             Verb::Initialize => disk.mark_caught_up()?,
             Verb::CatchUp => disk.sync()?,
+            Verb::Retire => *lock(&self.retired_until) = self.machine.now() + self.pace.max_wait * 3,
+        }
+        if matches!(verb, Verb::Write | Verb::Delete) {
+            self.check_not_retired()?;
         }
         Ok(reply)
     }

@@ -9,6 +9,7 @@ mod disk;
 mod machine;
 mod majority;
 mod node;
+mod removal;
 mod repair;
 mod search;
 mod store;
@@ -25,6 +26,7 @@ use futures::future::BoxFuture;
 
 pub use archive::ArchiveConfig;
 pub use machine::{DiskSpace, Machine};
+pub use removal::Removal;
 pub use store::Store;
 
 /// Maximum bytes per append and per read.
@@ -160,10 +162,19 @@ pub struct Status {
     /// The bytes that the streams occupy on this node's disk.
     pub bytes: u64,
     pub bytes_max: u64,
+    /// Set while the free space of this node's file system needs an operator's attention.
+    pub disk_shortage: Option<DiskShortage>,
     /// The bytes that the archive lacks, before compression; 0 without an archive.
     pub unarchived_bytes: u64,
     /// Why this node cannot use the archive. If this node has no such error, the leader's error is reported.
     pub archive_error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskShortage {
+    pub free: u64,
+    /// With less free space than this, the node takes nothing but journals.
+    pub blobs_stop_at: u64,
 }
 
 /// What the store needs to know about the cluster. All methods except `call` are called often and must not block.

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, stream};
 
 use crate::disk::ignore_deleted;
@@ -122,8 +122,8 @@ impl Node {
             })
     }
 
-    /// Fetches all data that was acknowledged before this call.
-    pub(crate) fn catch_up(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
+    /// Fetches all that `sources` have or, if there are none, all data that was acknowledged before this call.
+    pub(crate) fn catch_up<'a>(self: &'a Arc<Self>, sources: &'a [u64]) -> BoxFuture<'a, Result<()>> {
         let fetch_from = move |peer| async move {
             let is_this_node = peer == self.cluster.own_node_id();
             let is_caught_up = if is_this_node {
@@ -131,12 +131,15 @@ impl Node {
             } else {
                 self.fetch_from_peer(peer, &mut PeerProgress::default()).await?
             };
-            match is_caught_up {
+            match is_caught_up || !sources.is_empty() {
                 true => Ok(()),
                 false => Err(Error::Unavailable(format!("node {peer} has not caught up"))),
             }
         };
-        async move { self.run_until_majority(fetch_from).await.map(drop) }.boxed()
+        match sources {
+            [] => async move { self.run_until_majority(fetch_from).await.map(drop) }.boxed(),
+            _ => try_join_all(sources.iter().copied().map(fetch_from)).map(|all| all.map(drop)).boxed(),
+        }
     }
 
     /// Fetches everything that `peer` has now, and returns whether the peer was caught up. If nothing has changed, this takes

@@ -12,15 +12,14 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 
 use crate::answer::check_chunk_length;
 use crate::machine::{Task, ThisMachine};
-use crate::majority::is_majority;
 use crate::node::{Node, lock};
 use crate::wire::{Reply, Request, Verb, decode, encode};
 use crate::{
-    ArchiveConfig, Cluster, Config, Error, Key, Machine, Result, SearchHit, Status, StreamInfo, Timing,
+    ArchiveConfig, Cluster, Config, Key, Machine, Removal, Result, SearchHit, Status, StreamInfo, Timing,
     check_name,
 };
 
@@ -149,19 +148,22 @@ impl Store {
         if node.is_unused() {
             return Ok(());
         }
-        let request = Request::new(Verb::CatchUp, &Key::default());
-        let asked: Vec<_> = staying.iter().map(|peer| node.ask(*peer, request.clone())).collect();
-        let replies = join_all(asked).await;
-        if is_majority(staying, |peer| {
-            staying.iter().zip(&replies).any(|(id, reply)| id == peer && reply.is_ok())
-        }) {
-            return Ok(());
-        }
-        let causes: String =
-            replies.into_iter().filter_map(Result::err).map(|error| format!(" ({error})")).collect();
-        Err(Error::Unavailable(format!(
-            "the remaining nodes do not have all sessions yet{causes}; try again"
-        )))
+        node.replicate_to_majority_of(staying, Vec::new()).await
+    }
+
+    /// Call this before the node `leaving` is removed, and remove it unless the result is an error or [`Removal::AtRisk`].
+    pub async fn prepare_removal(&self, leaving: u64, accepts_loss: bool) -> Result<Removal> {
+        self.node().prepare_removal(leaving, accepts_loss).boxed().await
+    }
+
+    /// Fails with [`crate::Error::Full`] unless a majority has room for the stream to grow to `length` bytes.
+    pub async fn check_room(&self, key: &Key, length: u64) -> Result<()> {
+        self.check_stream(key)?;
+        let request = &Request { max: length, ..Request::new(Verb::GetState, key) };
+        let ask_voters = |node: Arc<Node>| async move {
+            node.run_until_majority(|peer| node.ask_caught_up(peer, request.clone())).await
+        };
+        self.with_retries(ask_voters).boxed().await.map(drop)
     }
 
     /// Writes `bytes` at `offset`, and returns the length of the stream that is now synced to disk on a majority. If that length
@@ -250,11 +252,13 @@ impl Store {
         let node = self.node();
         let unused = node.cluster.is_unused();
         let archive_error = node.archive.as_ref().and_then(|archive| archive.error());
+        let disk_shortage = node.disk.shortage(node.archive.is_some()).filter(|_| !unused);
         let catalog = node.disk.catalog();
         Status {
             is_caught_up: catalog.is_caught_up || unused,
             bytes: catalog.total_file_bytes,
             bytes_max: node.config.bytes_max,
+            disk_shortage,
             unarchived_bytes: if node.archive.is_some() { catalog.unarchived_bytes } else { 0 },
             archive_error,
         }

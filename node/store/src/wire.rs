@@ -120,7 +120,7 @@ pub(crate) struct Cursor {
 /// What a request asks the node to do. The names in backticks are fields of [`Request`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Verb {
-    /// Return the state of `key`.
+    /// Return the state of `key`. Fail if the node has no room for the stream to grow to `max` bytes.
     GetState = 0,
     /// Append `chunk` if that leaves no gap, and sync to disk. The archive has all bytes before `base`, so a node whose copy ends
     /// before `base` skips ahead to it.
@@ -137,8 +137,10 @@ pub(crate) enum Verb {
     /// Mark the node as caught up (see [`Reply::is_caught_up`]). This is sent only when the store is first used, so there is no
     /// data that the node could be missing.
     Initialize = 7,
-    /// Immediately fetch any missing data from the other voting nodes.
+    /// Immediately fetch any missing data from all `sources` or, if there are none, from a majority of the voters.
     CatchUp = 8,
+    /// Acknowledge no write or deletion for a while, because the node is about to be removed.
+    Retire = 9,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -157,6 +159,8 @@ pub(crate) struct Request {
     pub max: u64,
     #[prost(message, required, tag = "7")]
     pub cursor: Cursor,
+    #[prost(uint64, repeated, tag = "8")]
+    pub sources: Vec<u64>,
 }
 
 impl Request {

@@ -28,11 +28,16 @@ use self::ledger::{Ledger, Record};
 use self::pieces::PieceTable;
 use crate::node::lock;
 use crate::wire::{Entry, StreamState};
-use crate::{DiskSpace, Error, JOURNAL, Key, Machine, Result};
+use crate::{DiskShortage, DiskSpace, Error, JOURNAL, Key, Machine, Result};
 
 /// The disk space that the store leaves free for the Raft log. On a small file system the reserve is a twentieth of the file
 /// system's size instead.
 const RESERVE_BYTES: u64 = 512 << 20;
+/// The free space, in percent of the reserve, below which a node raises an alarm, refuses blobs and refuses journals. Eviction begins at
+/// 200 %, so a working archive prevents the alarm.
+const ALARM_PERCENT: u64 = 175;
+const BLOBS_PERCENT: u64 = 150;
+const JOURNALS_PERCENT: u64 = 110;
 
 /// The lock of a stream. It guards the stream's table, which is `None` until it has been read from disk.
 type StreamLock = Arc<Mutex<Option<PieceTable>>>;
@@ -187,13 +192,15 @@ impl Disk {
         // node is the Raft leader, it frees no space until it has caught up, so with the limit it could be stuck forever.
         let is_caught_up = self.is_caught_up();
         let has_priority = key.file == JOURNAL || !is_caught_up;
-        if is_caught_up && bytes + extra_bytes > max.saturating_add(if has_priority { max / 8 } else { 0 }) {
+        if is_caught_up
+            && bytes.saturating_add(extra_bytes) > max.saturating_add(if has_priority { max / 8 } else { 0 })
+        {
             return Err(Error::Full(format!(
-                "the store has {bytes} of at most {max} bytes and no room for {extra_bytes} more; delete sessions, \
+                "the store has {bytes} of at most {max} bytes and no room for {extra_bytes} more; \
                  raise sessions.bytes_max or set sessions.archive"
             )));
         }
-        let reserve_percent = if has_priority { 110 } else { 150 };
+        let reserve_percent = if has_priority { JOURNALS_PERCENT } else { BLOBS_PERCENT };
         self.check_free(extra_bytes, reserve_percent)
     }
 
@@ -201,14 +208,26 @@ impl Disk {
     /// `RESERVE_BYTES`).
     pub(crate) fn check_free(&self, extra_bytes: u64, reserve_percent: u64) -> Result<()> {
         let Some(DiskSpace { free, total }) = self.machine.disk_space(&self.dir) else { return Ok(()) };
-        if free.saturating_sub(extra_bytes) >= RESERVE_BYTES.min(total / 20) * reserve_percent / 100 {
+        if free.saturating_sub(extra_bytes) >= part_of_reserve(total, reserve_percent) {
             return Ok(());
         }
         Err(Error::Full(format!(
-            "the file system of {} has only {} MiB free, reserved for the cluster's log; make room there",
+            "the file system of {} has {} MiB free and no room for {extra_bytes} more bytes, since {} MiB are reserved for the \
+             cluster's log; make room there",
             self.dir.display(),
-            free >> 20
+            free >> 20,
+            part_of_reserve(total, reserve_percent) >> 20
         )))
+    }
+
+    /// Whether the file system is nearly full. Without an archive that is also so once the store has taken four fifths of the space that
+    /// the file system leaves to it, as with the size limit.
+    pub(crate) fn shortage(&self, has_archive: bool) -> Option<DiskShortage> {
+        let DiskSpace { free, total } = self.machine.disk_space(&self.dir)?;
+        let blobs_stop_at = part_of_reserve(total, BLOBS_PERCENT);
+        let is_mostly_used = free.saturating_sub(blobs_stop_at) < self.catalog().total_file_bytes / 4;
+        (free < part_of_reserve(total, ALARM_PERCENT) || (is_mostly_used && !has_archive))
+            .then_some(DiskShortage { free, blobs_stop_at })
     }
 
     /// True if more than `percent` percent of the size limit is used, or if the file system's free space is less than twice the
@@ -217,6 +236,11 @@ impl Disk {
         let bytes = self.catalog().total_file_bytes;
         bytes > self.bytes_max / 100 * percent || self.check_free(0, 200).is_err()
     }
+}
+
+/// `percent` percent of the reserve of a file system of `total` bytes.
+fn part_of_reserve(total: u64, percent: u64) -> u64 {
+    RESERVE_BYTES.min(total / 20) * percent / 100
 }
 
 /// Treats `Error::Deleted` as success, because work on a deleted stream is no longer needed.

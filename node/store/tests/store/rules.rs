@@ -2,7 +2,7 @@
 //! needs a majority of nodes that have caught up with all acknowledged data. S5: copies of a stream are compared by their bytes,
 //! however those were split into appends.
 
-use stratavore_store::{Error, StreamInfo};
+use stratavore_store::{Error, Removal, StreamInfo};
 
 use crate::farm::{Farm, blob, files, journal, noise};
 
@@ -129,6 +129,33 @@ async fn s4_remaining_voters_get_all_data_before_others_are_removed() {
     let farm = with_a_lagging_node().await;
     retrying!(farm.store(1).replicate_to_majority_of(&[3])).unwrap();
     farm.world().voters = vec![vec![3]];
+    assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
+}
+
+#[tokio::test]
+async fn s4_a_leaving_voter_acknowledges_nothing_that_a_remaining_one_lacks() {
+    let mut farm = Farm::plan(3);
+    farm.pace.max_wait *= 25;
+    let mut farm = farm.without_loops().await;
+    assert_eq!(retrying!(farm.store(1).prepare_removal(3, false)), Ok(Removal::Lossless));
+    farm.stop(1).await;
+    assert_unavailable!(farm.store(2).append(&journal("a"), 0, "line\n".into()));
+}
+
+#[tokio::test]
+async fn s4_an_accepted_loss_keeps_what_any_answering_voter_has() {
+    let mut farm = with_a_lagging_node().await;
+    for node in [2, 3] {
+        farm.stop(node).await;
+        farm.wipe(node);
+    }
+    farm.open(3);
+    let store = farm.store(3);
+    until!(store.prepare_removal(2, false).await == Ok(Removal::AtRisk { silent: vec![2] }));
+    assert_eq!(store.prepare_removal(4, false).await, Ok(Removal::Lossless), "node 4 has no vote");
+    until!(store.prepare_removal(2, true).await == Ok(Removal::LossAccepted { silent: vec![2] }));
+    farm.world().voters = vec![vec![3]];
+    farm.start(3);
     assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
 }
 
