@@ -9,13 +9,17 @@ use serde::Serialize;
 use super::host_connect::ORPHANED;
 use crate::audit::Arguments;
 use crate::canonical::Format;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request,
+};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::id::{ProjectName, RunnerName};
+use crate::lifecycle::admit_waiting;
 use crate::query::{require_project, resolve_runner};
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::RunnerRecord;
+use crate::session::{SessionRecord, session_of_runner};
 use crate::tx::Tx;
 
 /// Moves an orphan into a project. From then on the runner counts against that project's quota. It keeps running on its host.
@@ -51,17 +55,35 @@ impl CommandHandler for AdoptRunner {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
-        check_orphan(&runner)?;
-        self.check_quota(tx)?;
+        let is_version_7 = tx.state().is_version_at_least(VERSION_7);
+        // The cluster adopts an orphan that runs a session by itself. A person who does so too gets the same result.
+        let session = session_of_runner(tx.state(), &runner).cloned().filter(|_| {
+            is_version_7
+                && runner.is_live()
+                && runner.placed_in_incarnation.is_none()
+                && runner.epoch.is_some()
+                && runner.project == self.project
+        });
+        if session.is_none() {
+            check_orphan(&runner)?;
+            self.check_quota(tx)?;
+        }
         let name = self.name.clone().unwrap_or_else(|| runner.name.clone());
         if let Some(other) = tx.state().live_runner_named(&name).filter(|other| other.id != id) {
             let message = format!("a live runner ({}) is called {name}", other.id);
             return Err(Rejected::new(Code::NameTaken, message, "choose another --name").with_field("name"));
         }
         // `reason` explains the runner's state. It is cleared because it said that the runner is an orphan.
+        let former_project = runner.project.clone();
+        if let Some(session) = session {
+            tx.put(SessionRecord { name: name.clone(), ..session }.into());
+        }
         let runner = RunnerRecord { project: self.project.clone(), name, reason: String::new(), ..runner };
         tx.emit_runner_event(EventKind::RunnerAdopted, &runner, "");
         tx.put_runner(runner);
+        if is_version_7 {
+            admit_waiting(tx, &former_project);
+        }
         // Nothing is restarted. Adoption reuses the `Restarted` reply, because that reply holds only the id of the runner.
         // `stored` is the copy of the reply that is kept to answer retries.
         Ok(Success { reply: Reply::Restarted(id), stored: StoredReply::Restarted(id) })
@@ -133,6 +155,17 @@ mod tests {
         assert_eq!((after.epoch, after.state, after.host), (before.epoch, before.state, before.host));
         assert_eq!(lab.events_of(EventKind::RunnerAdopted), 1);
         assert_eq!(adopt(&mut lab, unknown_runner, None).unwrap_err().code, Code::BadArgument);
+    }
+
+    #[test]
+    fn adoption_admits_the_runner_that_waits_for_the_orphans_place() {
+        let mut lab = Lab::new();
+        let orphan = create_orphan(&mut lab);
+        lab.set_quota(ORPHANED, 1).unwrap();
+        let waiting = lab.launch(ORPHANED, 1)[0];
+        assert!(!lab.state.runner(waiting).unwrap().admitted);
+        adopt(&mut lab, orphan, None).unwrap();
+        assert!(lab.state.runner(waiting).unwrap().admitted);
     }
 
     #[test]

@@ -6,16 +6,24 @@
 //! A session has no row if it was imported, if it has not been used for a long time, or if the cluster was restored from a backup
 //! that is older than the session.
 
+use std::sync::Arc;
+
+use super::host_connect::ORPHANED;
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, CreateProject, Senders, Success, VERSION_6, VERSION_7,
+};
 use crate::event::EventKind;
+use crate::lifecycle::admit_waiting;
 use crate::limits::check_spec;
-use crate::reply::Reply;
-use crate::session::SessionRecord;
+use crate::reply::{Rejected, Reply};
+use crate::runner::{RestartPolicy, RunnerRecord, RunnerSpec};
+use crate::session::{SessionRecord, Summary};
+use crate::state::State;
 use crate::tx::Tx;
 
 /// Creates the session's row. An existing row is updated if the session store knows a later epoch of the session than the row does.
-/// A *runner* is the program that runs the session on a host. Each start of a runner begins a new *epoch* of the session.
+/// From cluster version 7 on it also takes a later state of the same epoch, and makes an orphan that runs the session its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptSession {
     /// The session as a node has read it from the session store.
@@ -41,23 +49,113 @@ impl CommandHandler for AdoptSession {
         // A *resume point* is the place from which an epoch continues the conversation. A `SessionRecord` holds only the resume
         // point of its newest epoch.
         let newest_epoch = |session: &SessionRecord| session.resume_point.map(|point| point.epoch);
-        let session = match tx.state().session(from_store.id) {
-            None => SessionRecord { active_at: tx.now(), ..from_store },
+        let is_version_7 = tx.state().is_version_at_least(VERSION_7);
+        let row = tx.state().session(from_store.id).cloned();
+        let mut session = match &row {
+            None => SessionRecord { active_at: tx.now(), ..from_store.clone() },
+            Some(row) if row.deleted => return Ok(Success::done(Reply::Done)),
             // The row is older than the session store's data, which happens when the cluster was restored from a backup. If a
             // runner currently runs the session, the row keeps that runner, because a session has at most one (rule S1).
-            Some(row) if !row.deleted && newest_epoch(row) < newest_epoch(&from_store) => {
+            Some(row) if newest_epoch(row) < newest_epoch(&from_store) => {
                 let runner = row.owning_runner(tx.state()).map(|owner| owner.id).or(from_store.runner);
                 SessionRecord {
                     runner,
                     resume_point: from_store.resume_point,
-                    summary: from_store.summary,
+                    summary: from_store.summary.clone(),
                     ..row.clone()
                 }
             }
+            Some(row) if is_version_7 && newest_epoch(row) == newest_epoch(&from_store) => {
+                SessionRecord { summary: later_summary(&row.summary, &from_store.summary), ..row.clone() }
+            }
             Some(_) => return Ok(Success::done(Reply::Done)),
         };
-        tx.emit_session_event(EventKind::SessionAdopted, &session);
-        tx.put(session.into());
+        if is_version_7 && let Some(orphan) = Self::orphan_of(tx.state(), &from_store).cloned() {
+            connect(tx, &mut session, &from_store, orphan)?;
+        }
+        if row.as_ref() != Some(&session) {
+            tx.emit_session_event(EventKind::SessionAdopted, &session);
+            tx.put(session.into());
+        }
         Ok(Success::done(Reply::Done))
     }
 }
+
+impl AdoptSession {
+    /// Whether the runner might run a session although its row does not say so, because the cluster knows it only from its host's list.
+    #[must_use]
+    pub fn may_connect(runner: &RunnerRecord) -> bool {
+        runner.is_live() && runner.spec.session.is_none() && runner.placed_in_incarnation.is_none()
+    }
+
+    /// The runner that writes the journal from which `from_store` was read, if the cluster knows it only from its host's list.
+    #[must_use]
+    pub fn orphan_of<'a>(state: &'a State, from_store: &SessionRecord) -> Option<&'a RunnerRecord> {
+        let (runner, point) = (state.runner(from_store.runner?)?, from_store.resume_point?);
+        let is_writer = (runner.host, runner.epoch) == (Some(point.host), Some(point.epoch));
+        (is_writer && point.epoch.incarnation < state.incarnation() && Self::may_connect(runner))
+            .then_some(runner)
+    }
+}
+
+/// The summary of one epoch, given that of the row and that of the journal. A journal knows nothing about the host or the activity.
+fn later_summary(of_row: &Summary, of_journal: &Summary) -> Summary {
+    if of_row.closed
+        || of_journal.turns < of_row.turns
+        || (of_journal.turns == of_row.turns && !of_journal.closed)
+    {
+        return of_row.clone();
+    }
+    let Summary { model, tree, port, has_side_data, task, .. } = of_row.clone();
+    Summary { model, tree, port, has_side_data, task, ..of_journal.clone() }
+}
+
+/// Makes an orphan the owner of its session again, and gives it back its project, name, person and command. The running epoch keeps the
+/// policy `keep`, since the cluster does not know its deadline.
+fn connect(
+    tx: &mut Tx<'_>,
+    session: &mut SessionRecord,
+    from_store: &SessionRecord,
+    orphan: RunnerRecord,
+) -> Result<(), Rejected> {
+    let has_other_owner = session.owning_runner(tx.state()).is_some_and(|owner| owner.id != orphan.id);
+    if has_other_owner || session.resume_point.map(|point| point.epoch) != orphan.epoch {
+        return Ok(());
+    }
+    let project = session.project.clone();
+    if tx.state().project(&project).is_none() {
+        let (name, path) = (project.clone(), from_store.spec.workdir.clone());
+        let (command, agent, time_zone) = Default::default();
+        CreateProject { name, path, command, max_runners: 0, agent, max_memory_bytes: 0, time_zone }
+            .apply(tx)?;
+    }
+    // A resume takes over the rest of the spec, so an older row still has it.
+    let mut spec = (*session.spec).clone();
+    let RunnerSpec { command, env, tty, isolation, .. } = (*from_store.spec).clone();
+    (spec.command, spec.env, spec.tty, spec.isolation) = (command, env, tty, isolation);
+    (spec.slots, spec.restart, spec.god) = (spec.slots.max(1), RestartPolicy::Never, String::new());
+    if let Some((own, stored)) = spec.session.as_mut().zip(from_store.spec.session.as_ref()) {
+        (own.chat, own.message) = (stored.chat, String::new());
+    }
+    let is_name_free = tx.state().live_runner_named(&from_store.name).is_none();
+    let has_no_name = orphan.project.as_str() == ORPHANED;
+    let former_project = orphan.project.clone();
+    let runner = RunnerRecord {
+        name: if has_no_name && is_name_free { from_store.name.clone() } else { orphan.name.clone() },
+        project,
+        pinned: orphan.pinned.filter(|_| !spec.host.is_empty()),
+        spec: Arc::new(spec),
+        created_by: from_store.created_by.clone(),
+        reason: String::new(),
+        ..orphan
+    };
+    (session.runner, session.name, session.spec) =
+        (Some(runner.id), runner.name.clone(), runner.spec.clone());
+    tx.emit_runner_event(EventKind::RunnerAdopted, &runner, "it runs a session");
+    tx.put_runner(runner);
+    admit_waiting(tx, &former_project);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -21,6 +21,17 @@ pub struct RemoveProject {
     pub project: ProjectName,
 }
 
+impl RemoveProject {
+    /// Whether the project can be removed now.
+    ///
+    /// # Errors
+    /// Fails if the project does not exist or is in use.
+    pub fn check(state: &State, project: &ProjectName) -> Result<(), Rejected> {
+        require_project(state, project)?;
+        check_unused(state, project)
+    }
+}
+
 impl CommandHandler for RemoveProject {
     const NAME: &'static str = "remove_project";
     const ALLOWED_SENDERS: Senders = Senders::Users;
@@ -40,8 +51,7 @@ impl CommandHandler for RemoveProject {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (state, project) = (tx.state(), &self.project);
-        require_project(state, project)?;
-        check_unused(state, project)?;
+        Self::check(state, project)?;
         let runner_keys = state
             .runners()
             .filter(|runner| runner.project == *project)

@@ -1,0 +1,90 @@
+use uuid::Uuid;
+
+use super::*;
+use crate::command::{AdoptRunner, Command, RaiseIncarnation};
+use crate::lab::{Lab, admin, lab_at_cluster_version};
+use crate::session::ResumePoint;
+use crate::{Epoch, Millis, RunnerId, RunnerState, SessionSpec};
+
+/// Restores the cluster and lets a host list a runner that is newer than the backup. Returns it with what its journal says.
+fn restore_with_orphan(lab: &mut Lab) -> (RunnerId, SessionRecord) {
+    let host = lab.add_connected_host("a", 4);
+    let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
+    lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
+    let (runner, epoch, id) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 900 }, Uuid::max());
+    let listed = lab.build_observation(runner, epoch, 3, RunnerState::Running);
+    lab.connect(host, "boot-a", 2, vec![listed]);
+    let session = Some(Box::new(SessionSpec { id, ..SessionSpec::default() }));
+    let spec = RunnerSpec {
+        command: vec!["claude".into()],
+        workdir: "/srv".into(),
+        session,
+        ..RunnerSpec::default()
+    };
+    let from_store = SessionRecord {
+        id,
+        name: "web-2".parse().unwrap(),
+        project: "web".parse().unwrap(),
+        spec: Arc::new(spec),
+        created_by: admin(),
+        runner: Some(runner),
+        resume_point: Some(ResumePoint { epoch, host, after: None, at: Millis(1) }),
+        requested_host: None,
+        summary: Summary { turns: 1, ..Summary::default() },
+        created_at: Millis(1),
+        active_at: Millis(1),
+        losses: Vec::new(),
+        deleted: false,
+    };
+    (runner, from_store)
+}
+
+fn adopt(lab: &mut Lab, session: &SessionRecord) -> SessionRecord {
+    lab.apply_as_system(Command::AdoptSession(Box::new(AdoptSession { session: session.clone() }))).unwrap();
+    lab.state.session(session.id).unwrap().clone()
+}
+
+#[test]
+fn p14_an_orphan_that_runs_a_session_gets_back_its_project_name_person_and_command() {
+    let mut lab = Lab::new();
+    let (id, from_store) = restore_with_orphan(&mut lab);
+    let session = adopt(&mut lab, &from_store);
+    let runner = session.owning_runner(&lab.state).unwrap();
+    assert_eq!((runner.id, runner.name.as_str(), runner.project.as_str()), (id, "web-2", "web"));
+    assert_eq!((&runner.spec, &runner.created_by, runner.pinned), (&session.spec, &admin(), None));
+    assert_eq!(runner.spec.command, ["claude"]);
+    assert_eq!(adopt(&mut lab, &from_store), session);
+    assert_eq!(lab.events_of(EventKind::RunnerAdopted), 1);
+
+    let by_hand = |project: &str| {
+        let (project, name) = (project.parse().unwrap(), "again".parse().ok());
+        Command::AdoptRunner(AdoptRunner { runner: id.to_string(), project, name })
+    };
+    lab.create_project("other", 1).unwrap();
+    lab.apply_as_admin(by_hand("other")).unwrap_err();
+    lab.apply_as_admin(by_hand("web")).unwrap();
+    assert_eq!(lab.state.session(session.id).unwrap().name.as_str(), "again");
+}
+
+#[test]
+fn an_orphan_stays_one_before_version_7_or_if_the_journal_is_of_another_epoch() {
+    for (mut lab, index) in [(lab_at_cluster_version(VERSION_6), 900), (Lab::new(), 899)] {
+        let (id, mut from_store) = restore_with_orphan(&mut lab);
+        from_store.resume_point.as_mut().unwrap().epoch.index = index;
+        adopt(&mut lab, &from_store);
+        assert_eq!(lab.state.runner(id).unwrap().project.as_str(), ORPHANED);
+    }
+}
+
+#[test]
+fn the_journal_of_the_same_epoch_moves_a_row_forward_and_never_back() {
+    let mut lab = Lab::new();
+    let (_, mut from_store) = restore_with_orphan(&mut lab);
+    for (journal, row) in
+        [((2, false), (2, false)), ((1, true), (2, false)), ((2, true), (2, true)), ((3, false), (2, true))]
+    {
+        (from_store.summary.turns, from_store.summary.closed) = journal;
+        let summary = adopt(&mut lab, &from_store).summary;
+        assert_eq!((summary.turns, summary.closed), row);
+    }
+}
