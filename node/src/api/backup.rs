@@ -20,6 +20,7 @@ use crate::api::caller::{Administer, Authorized};
 use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::id;
+use crate::program::data_dir::saved_ports;
 use crate::server::tasks::TaskKind;
 
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
@@ -63,20 +64,26 @@ impl Api {
 /// Returns `None` if the cluster has not enabled this feature yet, because its upgrade from an older release is not finalized
 /// (rule P22). A backup without such a key can still be restored, but an operator must then configure each host for the new node
 /// by hand.
-async fn reserve_node(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, ApiError> {
+async fn reserve_node(
+    raft: &Handle,
+    actor: Actor,
+    metrics_port: Option<u16>,
+) -> Result<Option<ReservedNode>, ApiError> {
     let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
     // `spki` is the hash of the public key (its SubjectPublicKeyInfo).
     let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
     let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
     match raft.propose(entry).await?.reply {
-        Reply::Node(node) => Ok(Some(ReservedNode { node, key: SecretBytes::new(key.pkcs8_der().to_vec()) })),
+        Reply::Node(node) => {
+            Ok(Some(ReservedNode { node, key: SecretBytes::new(key.pkcs8_der().to_vec()), metrics_port }))
+        }
         Reply::Rejected(rejected) if rejected.code == Code::NotFinalized => Ok(None),
         Reply::Rejected(rejected) => Err(rejected.into()),
         other => Err(ApiError::Backup(format!("unexpected reply {other:?}"))),
     }
 }
 
-/// Writes a backup to `path` and streams it to `sender`.
+/// Writes a backup to `path`, which is in the data directory, and streams it to `sender`.
 async fn send_backup(
     raft: &Handle,
     actor: Actor,
@@ -84,7 +91,8 @@ async fn send_backup(
     sender: &mpsc::Sender<StreamItem>,
 ) -> Result<(), ApiError> {
     let to_api_error = |error: std::io::Error| ApiError::Backup(error.to_string());
-    let reserved = reserve_node(raft, actor).await?;
+    let metrics_port = path.parent().and_then(saved_ports).map(|ports| ports.metrics);
+    let reserved = reserve_node(raft, actor, metrics_port).await?;
     let key_propagation_timer =
         tokio::time::sleep(if reserved.is_some() { KEY_PROPAGATION_TIME } else { Duration::ZERO });
     let temporary_file = TemporaryFile(path);

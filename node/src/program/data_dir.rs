@@ -44,6 +44,11 @@ pub(crate) struct Ports {
     pub(crate) metrics: u16,
 }
 
+/// The ports in the `node.json` of a directory that this process has open.
+pub(crate) fn saved_ports(dir: &Path) -> Option<Ports> {
+    serde_json::from_slice(&fs::read(dir.join("node.json")).ok()?).ok().map(|node: NodeFile| node.ports)
+}
+
 /// The contents of `node.json`. `stratavored init` and `stratavored join` write this file last, so a directory that has it is
 /// complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

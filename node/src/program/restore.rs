@@ -211,7 +211,12 @@ impl RestorePlan {
         let mut old_nodes: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
         // The node that made the backup comes first.
         old_nodes.sort_by_key(|node| node.id != header.node_id);
-        let mut old_addresses = old_nodes.into_iter().filter_map(|node| host_and_ports(&node.addresses));
+        let metrics_port = header.reserved.as_ref().and_then(|reserved| reserved.metrics_port);
+        let metrics_port_of =
+            |node| metrics_port.filter(|_| node == header.node_id).unwrap_or(daemon::METRICS_PORT);
+        let mut old_addresses = old_nodes
+            .into_iter()
+            .filter_map(|node| host_and_ports(&node.addresses, metrics_port_of(node.id)));
         let (host, old_address) = match &self.advertise {
             Some(advertise) => {
                 (advertise.host.clone(), old_addresses.find(|(host, _)| *host == advertise.host))
@@ -235,7 +240,7 @@ impl RestorePlan {
         let now_s = id::now().0 / 1000;
         let location = self.choose_location(header, state)?;
         let (id, key) = match &header.reserved {
-            Some(ReservedNode { node, key }) => (*node, KeyPair::from_pkcs8_der(key.reveal())?),
+            Some(ReservedNode { node, key, .. }) => (*node, KeyPair::from_pkcs8_der(key.reveal())?),
             None => (cluster.next_node, KeyPair::generate()?),
         };
         let identity = Identity::Node { cluster: cluster.id.to_string(), id: id.0 };
@@ -295,7 +300,7 @@ struct Location {
 }
 
 /// Splits a node's recorded addresses into its host name and its ports.
-fn host_and_ports(addresses: &NodeAddresses) -> Option<(String, Ports)> {
+fn host_and_ports(addresses: &NodeAddresses, metrics: u16) -> Option<(String, Ports)> {
     let split = |text: &str| -> Option<(String, u16)> {
         let (host, port) = text.rsplit_once(':')?;
         Some((host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().ok()?))
@@ -303,7 +308,7 @@ fn host_and_ports(addresses: &NodeAddresses) -> Option<(String, Ports)> {
     let NodeAddresses { grpc, quic, raft, join } = addresses;
     let (host, grpc) = split(grpc)?;
     let (quic, raft, join) = (split(quic)?.1, split(raft)?.1, split(join)?.1);
-    Some((host, Ports { grpc, quic, raft, join, metrics: daemon::METRICS_PORT }))
+    Some((host, Ports { grpc, quic, raft, join, metrics }))
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;

@@ -68,6 +68,8 @@ pub struct ReservedNode {
     pub node: NodeId,
     /// The node's private key, as PKCS #8 in DER. Only the backup contains it.
     pub key: SecretBytes,
+    /// The metrics port of the node that wrote the backup. The replicated state has only its other ports.
+    pub metrics_port: Option<u16>,
 }
 
 impl BackupHeader {
@@ -88,6 +90,11 @@ impl BackupHeader {
                 .as_ref()
                 .map(|reserved| bytes::Bytes::copy_from_slice(reserved.key.reveal()))
                 .unwrap_or_default(),
+            metrics_port: self
+                .reserved
+                .as_ref()
+                .and_then(|reserved| reserved.metrics_port)
+                .map_or(0, u32::from),
         }
     }
 
@@ -104,6 +111,7 @@ impl BackupHeader {
             reserved: (header.reserved_node > 0).then(|| ReservedNode {
                 node: NodeId(header.reserved_node),
                 key: SecretBytes::new(header.reserved_key_der.to_vec()),
+                metrics_port: u16::try_from(header.metrics_port).ok().filter(|port| *port != 0),
             }),
         })
     }
