@@ -10,13 +10,13 @@
 //! under the session's Unix account. The calls `owner.install_memory` and `owner.changed_memory` run the functions with the same
 //! names in this file.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
 use stratavore_adapter::MEMORY_FOLDER;
+use stratavore_journal::memory::{self, Files};
+pub(super) use stratavore_journal::memory::{Change, StoredMemory};
 use stratavore_journal::{names, remote};
 
 use super::journal::redact;
@@ -25,53 +25,6 @@ use super::{Error, GatewayClient, RunPlan, SessionDir, run_blocking, session_dir
 
 /// Larger files are not shared.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
-
-/// The text of each file, by its path in the memory folder.
-type Files = BTreeMap<String, String>;
-
-/// The files that a session has changed, with their old and new text. A new file is only in `after`, and a deleted one only in
-/// `before`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Change {
-    /// Changes are applied in ascending `order`. The value is one more than the highest `order` among the changes that the
-    /// session had seen.
-    order: u64,
-    before: Files,
-    after: Files,
-}
-
-/// The files of a session's memory folder as the store has them. This is the content of the record file.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct StoredMemory {
-    /// The highest `order` among the changes that `files` includes.
-    order: u64,
-    files: Files,
-}
-
-impl StoredMemory {
-    fn apply(&mut self, Change { order, before, after }: Change) {
-        self.order = self.order.max(order);
-        // A deletion takes effect only if nobody else has changed the file since.
-        self.files.retain(|name, text| after.contains_key(name) || before.get(name) != Some(text));
-        for (name, new) in after {
-            let old = before.get(&name).map_or("", String::as_str);
-            let merged = self
-                .files
-                .get(&name)
-                .filter(|current| *current != old)
-                .map(|current| merge(current, old, &new));
-            self.files.insert(name, merged.unwrap_or(new));
-        }
-    }
-}
-
-/// Applies to `current` the line removals and additions that turned `old` into `new`.
-fn merge(current: &str, old: &str, new: &str) -> String {
-    let [in_current, in_old, in_new] = [current, old, new].map(|text| text.lines().collect::<BTreeSet<_>>());
-    let kept = current.lines().filter(|line| in_new.contains(line) || !in_old.contains(line));
-    let added = new.lines().filter(|line| !in_old.contains(line) && !in_current.contains(line));
-    kept.chain(added).flat_map(|line| [line, "\n"]).collect()
-}
 
 /// The session's memory folder, and its record file.
 fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
@@ -89,22 +42,16 @@ pub(super) async fn install(
         remote::get_all(gateway, &names::project_object(&plan.project, &names::memory_prefix(&plan.person)))
             .await?;
     let ((dir, record_path), owner) = (paths(session_dir), session_dir.owner.clone());
-    run_blocking(move || {
-        let changes = objects.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect();
-        owner.install_memory(changes, dir, record_path)
-    })
-    .await
+    run_blocking(move || owner.install_memory(memory::changes(&objects), dir, record_path)).await
 }
 
 /// The blocking part of [`install`]. `changes` are those from the store.
-pub(super) fn install_memory(
-    mut changes: Vec<Change>,
-    dir: PathBuf,
-    record_path: PathBuf,
-) -> Result<(), Error> {
-    changes.sort_by_key(|change| change.order);
-    let mut stored = StoredMemory::default();
-    changes.into_iter().for_each(|change| stored.apply(change));
+pub(super) fn install_memory(changes: Vec<Change>, dir: PathBuf, record_path: PathBuf) -> Result<(), Error> {
+    let mut stored = StoredMemory::from_changes(changes);
+    // After a restore the store can lack changes that this host has seen. Without the record, the folder's files count as new and are kept.
+    if read_record(&record_path).order > stored.order {
+        fs::remove_file(&record_path)?;
+    }
     // `local_change` is what this host has not uploaded yet. `local_memory` holds the text of the files that are in the folder
     // now. If a file can no longer be shared (see `shareable_text`), `local_memory` holds the text that was last shared.
     let (local_change, local_memory) = changed_memory(dir.clone(), record_path.clone(), Vec::new())?;
@@ -162,8 +109,7 @@ pub(super) fn changed_memory(
     record_path: PathBuf,
     secrets: Vec<String>,
 ) -> Result<(Change, StoredMemory), Error> {
-    let stored: StoredMemory =
-        fs::read(record_path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+    let stored = read_record(&record_path);
     let (mut files, mut to_visit) = (Files::new(), vec![dir.clone()]);
     while let Some(folder) = to_visit.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -190,8 +136,13 @@ pub(super) fn changed_memory(
         order,
         before: differing_files(&stored.files, &files),
         after: differing_files(&files, &stored.files),
+        ..Change::default()
     };
     Ok((change, StoredMemory { order, files }))
+}
+
+fn read_record(path: &Path) -> StoredMemory {
+    fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// The text of a file, unless the file is too large, unreadable or not UTF-8.
@@ -213,23 +164,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn concurrent_changes_to_one_file_are_merged() {
-        let file = |text: &str| Files::from([("MEMORY.md".to_owned(), text.to_owned())]);
-        let mut stored = StoredMemory { order: 1, files: file("a\nb\n") };
-        stored.apply(Change { order: 2, before: file("a\nb\n"), after: file("a\nb\none\n") });
-        stored.apply(Change { order: 2, before: file("a\nb\n"), after: file("b\ntwo\n") });
-        assert_eq!(stored.files, file("b\none\ntwo\n"));
-        stored.apply(Change { order: 2, before: file("a\nb\n"), after: Files::new() });
-        assert_eq!(
-            stored.files,
-            file("b\none\ntwo\n"),
-            "the file must stay, because the session that removed it had not seen the new lines"
-        );
-        stored.apply(Change { order: 3, before: stored.files.clone(), after: Files::new() });
-        assert!(stored.files.is_empty());
-    }
-
-    #[test]
     fn a_file_that_cannot_be_shared_any_more_is_neither_deleted_nor_overwritten() {
         let file = |text: &str| Files::from([("MEMORY.md".to_owned(), text.to_owned())]);
         for content in [vec![b'x'; FILE_BYTES_MAX as usize + 1], vec![0xff]] {
@@ -237,7 +171,7 @@ mod tests {
             let (dir, record_path) = (root.path().join("memory"), root.path().join("memory.json"));
             let path = dir.join("MEMORY.md");
             let install_text = |text: &str| {
-                let change = Change { order: 1, before: Files::new(), after: file(text) };
+                let change = Change { order: 1, after: file(text), ..Change::default() };
                 install_memory(vec![change], dir.clone(), record_path.clone()).unwrap();
             };
             let change_to_upload = || {

@@ -4,6 +4,7 @@
 
 pub mod compare;
 pub mod conversation;
+pub mod memory;
 pub mod names;
 pub mod progress;
 mod record;
@@ -15,3 +16,4 @@ pub use record::{
     searchable,
 };
 pub use remote::{Remote, RemoteError};
+pub use stratavore_checkpoint::{History, Pack};

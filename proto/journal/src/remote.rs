@@ -5,6 +5,7 @@ use std::io::{Cursor, SeekFrom};
 use std::path::Path;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWriteExt};
@@ -13,6 +14,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWriteExt}
 pub const PIECE_BYTES: u32 = 512 * 1024;
 /// How many answers without progress an upload tolerates before it fails.
 const STALLS_MAX: u32 = 8;
+/// How many objects [`get_all`] reads at once.
+const READS_AT_ONCE: usize = 8;
+/// How often [`get_all`] begins again because an object was deleted after it was listed.
+const LISTINGS_MAX: usize = 16;
 
 /// An error with a local file, or data that is missing from the store.
 #[derive(Debug, thiserror::Error)]
@@ -81,11 +86,42 @@ pub async fn get<R: Remote>(remote: &R, key: &StoreKey, from: u64, end: u64) -> 
 
 /// Reads all objects whose file names begin with `key.file` into memory. An object that is still being written comes back incomplete.
 pub async fn get_all<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<Vec<u8>>, R::Error> {
-    let mut all = Vec::new();
-    for StoreStream { file, length, .. } in list(remote, key).await? {
-        all.push(get(remote, &StoreKey { file, ..key.clone() }, 0, length).await?);
+    for _ in 0..LISTINGS_MAX {
+        let mut all = Vec::new();
+        for streams in list(remote, key).await?.chunks(READS_AT_ONCE) {
+            let mut reads = Vec::new();
+            for stream in streams {
+                reads.push(get_unless_deleted(
+                    remote,
+                    StoreKey { file: stream.file.clone(), ..key.clone() },
+                    stream.length,
+                ));
+            }
+            all.extend(try_join_all(reads).await?);
+        }
+        // Another object may have replaced a deleted one, so the others alone are no answer.
+        if let Some(all) = all.into_iter().collect() {
+            return Ok(all);
+        }
     }
-    Ok(all)
+    Err(RemoteError(format!("the store lists objects in {}/{} that it cannot read", key.scope, key.file))
+        .into())
+}
+
+async fn get_unless_deleted<R: Remote>(
+    remote: &R,
+    key: StoreKey,
+    end: u64,
+) -> Result<Option<Vec<u8>>, R::Error> {
+    let mut all = Vec::new();
+    while (all.len() as u64) < end {
+        let data = call_store(remote, &key, all.len() as u64, Verb::Read(PIECE_BYTES)).await?.data;
+        if data.is_empty() {
+            return Ok(None);
+        }
+        all.extend_from_slice(&data);
+    }
+    Ok(Some(all))
 }
 
 /// Stores a whole object.
