@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{
-    FinalizeRequest, RemoveNodeRequest, RemoveNodeResponse, ResetClockRequest, SetMaintenanceRequest,
-    TransferLeaderRequest,
+    FinalizeRequest, PruneStoreRequest, RemoveNodeRequest, RemoveNodeResponse, ResetClockRequest,
+    SetMaintenanceRequest, TransferLeaderRequest,
 };
 use uuid::Uuid;
 
@@ -18,7 +18,7 @@ use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
-use crate::errors::Result;
+use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::cluster::ClusterOutcome;
 
@@ -49,8 +49,18 @@ pub(crate) enum ClusterCommand {
         /// Allow an even number of nodes to remain; one of them then becomes a non-voting node.
         #[arg(long)]
         allow_even: bool,
+        /// Remove it even if nodes that do not answer might have the only copy of the newest transcripts and checkpoints.
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         request: RequestId,
+    },
+    /// Free the stored repository history, settings and unfinished uploads that no session needs.
+    #[command(after_help = "Example:\n  stratavore cluster prune --dry-run")]
+    Prune {
+        /// Only show what would be freed.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Make another node the leader; without NODE, the one that is most up to date.
     #[command(after_help = "Example:\n  stratavore cluster transfer-leader 2")]
@@ -131,9 +141,11 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
             view::cluster::print_nodes(app.output(), &status::fetch(app, args.stale).await?)?;
             return OK;
         }
-        ClusterCommand::Remove { node, allow_even, request } => {
-            return print_removed(app, remove(app, node, allow_even, request.request_id).await?);
+        ClusterCommand::Remove { node, allow_even, accept_loss, request } => {
+            let removal = RemoveNodeRequest { node, allow_even, accept_loss, request_id: String::new() };
+            return print_removed(app, remove(app, removal, request.request_id).await?);
         }
+        ClusterCommand::Prune { dry_run } => return prune(app, dry_run).await,
         ClusterCommand::TransferLeader { node } => transfer_leader(app, node).await?,
         ClusterCommand::Snapshot { file } => snapshot::save(app, &file).await?,
         ClusterCommand::Export { at } => return export::run(app, at).await,
@@ -152,18 +164,38 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
 
 async fn remove(
     app: &App,
-    node: u64,
-    allow_even: bool,
+    removal: RemoveNodeRequest,
     request_id: Option<Uuid>,
 ) -> Result<RemoveNodeResponse> {
     app.client()?
-        .mutate(&format!("remove node {node}"), request_id, async |channel, request_id| {
-            client::cluster(channel).remove_node(RemoveNodeRequest { request_id, node, allow_even }).await
+        .mutate(&format!("remove node {}", removal.node), request_id, async |channel, request_id| {
+            client::cluster(channel).remove_node(RemoveNodeRequest { request_id, ..removal }).await
         })
         .await
 }
 
-fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeResponse) -> Result<ExitCode> {
+async fn prune(app: &App, dry_run: bool) -> Result<ExitCode> {
+    const OPERATION: &str = "prune the session store";
+    let is_reopening = false;
+    let call = async |channel| client::cluster(channel).prune_store(PruneStoreRequest { dry_run }).await;
+    let mut stream = app.client()?.open_stream(OPERATION, is_reopening, call).await?;
+    let Some(answer) = stream.message().await.map_err(|status| Failure::from_status(&status, OPERATION))?
+    else {
+        return Err(Failure::new(Exit::Generic, format!("cannot {OPERATION}"))
+            .cause("the node stopped before it was done")
+            .advise("try again"));
+    };
+    view::store::print_pruned(app.output(), &answer.items, dry_run)?;
+    OK
+}
+
+fn print_removed(app: &App, response: RemoveNodeResponse) -> Result<ExitCode> {
+    let RemoveNodeResponse { node, changes_ca, lost_with } = response;
+    for lost in lost_with {
+        view::print_message(&format!(
+            "transcripts and checkpoints that only node {lost} had are given up; hosts send again what they still have"
+        ));
+    }
     if let (Some(node), Output::Table) = (&node, app.output()) {
         view::print_message(&format!(
             "node {} is removed permanently; its data directory can be deleted",

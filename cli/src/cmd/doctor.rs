@@ -166,18 +166,34 @@ async fn check_cluster(app: &App) -> Vec<Check> {
             .iter()
             .map(|alarm| Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`")),
     );
-    if status.nodes.iter().filter(|node| node.voter).count() == 1 {
-        checks.push(Check::ok(
-            "store",
-            "only one voting node: the sessions' conversations and files exist in only one copy, unless sessions.archive is set",
-        ));
-    }
+    checks.extend(check_store(&status));
     if status.hosts.is_empty() {
         checks.push(Check::warn("hosts", "no host has joined", "run `stratavore token create --role host`"));
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
     checks.extend(check_isolation(&status.hosts));
     checks
+}
+
+/// Checks that the session store has a majority and room.
+fn check_store(status: &GetStatusResponse) -> Option<Check> {
+    if status.quorum && view::store::spare_nodes(&status.nodes).is_none() {
+        return Some(Check::fail(
+            "store",
+            view::store::NO_MAJORITY,
+            view::store::no_majority_advice(&status.nodes),
+        ));
+    }
+    if let Some(node) = status.nodes.iter().find(|node| node.store_short_of_room) {
+        let text = format!("node {} is short of room for checkpoints", node.id);
+        return Some(Check::warn(
+            "store",
+            text,
+            "see its alarm; `stratavore cluster prune` frees what no session needs",
+        ));
+    }
+    let one_copy = "only one voting node: the sessions' conversations and files exist in only one copy, unless sessions.archive is set";
+    (status.nodes.iter().filter(|node| node.voter).count() == 1).then(|| Check::ok("store", one_copy))
 }
 
 /// Checks that the *control plane*, the nodes that run Raft, has a quorum and that all its nodes are reachable.

@@ -41,7 +41,7 @@ enum ProjectsCommand {
     /// Change a project's directory, command, isolation, weight or time zone. Existing runners keep their settings.
     #[command(after_help = "Example:\n  stratavore projects set web --path /srv/web -- claude")]
     Set(SetArgs),
-    /// Remove a project, together with its ended runners and its secrets. The project's directory and its event history are kept.
+    /// Remove a project, together with its ended runners, its secrets and its stored data. The project's directory and its event history are kept.
     #[command(after_help = "Example:\n  stratavore projects remove web")]
     Remove {
         #[arg(add = complete::projects())]
@@ -97,7 +97,9 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             confirm_or_abort(
                 app,
                 *yes,
-                &format!("Remove project {project}, its ended runners and its secrets? [y/N] "),
+                &format!(
+                    "Remove project {project}, its ended runners, its secrets and the memory of its coding agents? [y/N] "
+                ),
             )?;
             return remove_project(app, project, *request_id).await;
         }

@@ -21,7 +21,7 @@ use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::complete;
 use crate::errors::{Failure, Result};
-use crate::session::store::upload_settings;
+use crate::session::store::{has_settings, upload_settings};
 use crate::session::{self, content};
 use crate::term::raw;
 use crate::view;
@@ -233,9 +233,14 @@ async fn build_request(
     (session_spec.message, session_spec.program) =
         (options.message.clone().unwrap_or_default(), session_args::required_program(&spec));
     // `home` names the stored copy of the user's personal settings for the coding agent.
-    if session_spec.home.is_empty() {
-        session_spec.home =
-            upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
+    if !has_settings(app, &session.project, &session_spec.home).await {
+        match upload_settings(app, &session.project, kind, Path::new(".")).await {
+            Ok(home) if home.is_empty() => {}
+            Ok(home) => session_spec.home = home,
+            Err(_) => view::print_message(
+                "your personal settings could not be sent, so the session starts without them",
+            ),
+        }
     }
     if is_fork || options.host.is_some() {
         spec.host = options.host.clone().unwrap_or_default();

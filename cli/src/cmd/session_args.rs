@@ -20,7 +20,7 @@ use super::new;
 use crate::app::App;
 use crate::args::value;
 use crate::errors::{Failure, Result};
-use crate::session::store::{Store, upload_settings};
+use crate::session::store::{Store, has_settings, upload_settings};
 use crate::session::tree;
 use crate::{cluster_reads, view};
 
@@ -87,7 +87,7 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         false => upload_settings(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await,
     };
     // The name under which the store keeps the user's settings, or an empty string if there are none.
-    let settings_name = match uploaded_settings {
+    let mut settings_name = match uploaded_settings {
         // These two errors mean that the cluster does not support sessions: either its nodes are too old, or they have been
         // upgraded but `cluster finalize` has not yet enabled the new features.
         Err(failure)
@@ -105,7 +105,14 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         result => result?,
     };
     let origin = match from.filter(|_| !launch.dry_run) {
-        Some(from) => Some(Box::pin(upload_initial_tree(app, project, from)).await?),
+        Some(from) => {
+            let origin = Box::pin(upload_initial_tree(app, project, from.clone())).await?;
+            // No session names the settings yet, so `cluster prune` may have freed them during a long upload.
+            if !settings_name.is_empty() && !has_settings(app, project, &settings_name).await {
+                settings_name = upload_settings(app, project, kind, &from).await?;
+            }
+            Some(origin)
+        }
         None => None,
     };
     let workspace = match args.workspace {

@@ -83,3 +83,12 @@ pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &
     }
     Ok(object_key.file)
 }
+
+/// Whether the store has the settings called `name`. It can lack them after a restore. A store that does not answer gets the benefit of the
+/// doubt, and so does a runner, which may not list settings.
+pub(crate) async fn has_settings(app: &App, project: &str, name: &str) -> bool {
+    let (store, key) = (Store::new(app, "look for your settings"), names::project_object(project, name));
+    !name.is_empty()
+        && (app.runner_access().is_some()
+            || !remote::list(&store, &key).await.is_ok_and(|stored| stored.is_empty()))
+}

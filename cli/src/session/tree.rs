@@ -123,6 +123,10 @@ pub(crate) async fn upload_first_checkpoint(
         .await?
         .ok_or_else(|| failed_to(&action)("no checkpoint was produced"))?;
     trees.send(&store, &temp.vault, &new_checkpoint).await?;
+    if !trees.has(&store, &new_checkpoint.checkpoint.packs).await? {
+        return Err(failed_to("send the files")("stored history that they build on was freed meanwhile")
+            .advise("try again in two minutes"));
+    }
     warn_about_omitted_files(&new_checkpoint.checkpoint);
     Ok(CheckpointRecord {
         turn,

@@ -11,7 +11,7 @@ use super::json::{self, Object};
 use super::metrics::Metrics;
 use super::style::{BAD, CAUTION, GOOD, QUIET, paint};
 use super::table::{Cell, Table, stdout_width};
-use super::time;
+use super::{store, time};
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter;
@@ -229,11 +229,12 @@ fn availability_text(status: &GetStatusResponse) -> String {
     let voters = status.nodes.iter().filter(|node| node.voter).count();
     let reachable_voters = status.nodes.iter().filter(|node| node.voter && node.reachable).count();
     let spare_voters = reachable_voters.saturating_sub(voters / 2 + 1);
-    let mut lines = vec![match (status.quorum, spare_voters) {
-        (false, _) => paint(BAD, "no quorum: changes wait until more nodes are back"),
-        (true, 0) if voters > 1 => paint(CAUTION, "the loss of one more node stops all changes"),
-        (true, 0) => "one node: its loss stops all changes until it is back".to_owned(),
-        (true, spare) => format!("the cluster can tolerate the loss of {}", format_count(spare, "more node")),
+    let mut lines = vec![match (status.quorum, spare_voters, store::warning(&status.nodes, spare_voters)) {
+        (false, ..) => paint(BAD, "no quorum: changes wait until more nodes are back"),
+        (true, _, Some(warning)) => warning,
+        (true, 0, _) if voters > 1 => paint(CAUTION, "the loss of one more node stops all changes"),
+        (true, 0, _) => "one node: its loss stops all changes until it is back".to_owned(),
+        (true, n, _) => format!("the cluster can tolerate the loss of {}", format_count(n, "more node")),
     }];
     let learners = status.nodes.iter().filter(|node| !node.voter).map(|node| node.id.to_string());
     let learners = learners.collect::<Vec<_>>().join(", ");
@@ -373,7 +374,7 @@ mod tests {
                 voter: true,
                 quarantined: String::new(),
                 clock_ahead_ms: Some(-3),
-                alarms: Vec::new(),
+                ..Default::default()
             }],
             runners_by_state: [("running".to_owned(), 2)].into(),
             projects: 1,

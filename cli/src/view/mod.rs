@@ -19,6 +19,7 @@ pub(crate) mod runner;
 pub(crate) mod schedule;
 pub(crate) mod session;
 pub(crate) mod spending;
+pub(crate) mod store;
 pub(crate) mod style;
 pub(crate) mod table;
 pub(crate) mod time;

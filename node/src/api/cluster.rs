@@ -17,12 +17,15 @@ use stratavore_model::{
 use stratavore_proto::v1;
 use stratavore_proto::v1::{
     ExportStateRequest, ExportStateResponse, FinalizeRequest, FinalizeResponse, GetStatusRequest,
-    GetStatusResponse, HandOverRequest, HandOverResponse, RemoveNodeRequest, RemoveNodeResponse,
-    RenewCertificateRequest, RenewCertificateResponse, ResetClockRequest, ResetClockResponse,
-    SaveSnapshotRequest, SaveSnapshotResponse, SetMaintenanceRequest, SetMaintenanceResponse,
-    TransferLeaderRequest, TransferLeaderResponse,
+    GetStatusResponse, HandOverRequest, HandOverResponse, PruneStoreRequest, PruneStoreResponse,
+    RemoveNodeRequest, RemoveNodeResponse, RenewCertificateRequest, RenewCertificateResponse,
+    ResetClockRequest, ResetClockResponse, SaveSnapshotRequest, SaveSnapshotResponse, SetMaintenanceRequest,
+    SetMaintenanceResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
 use stratavore_raft::RaftMetrics;
+use stratavore_store::Removal;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Administer, AnyUser, Authorized, Maintain, Peer, Read};
 use crate::api::error::ApiError;
@@ -30,6 +33,8 @@ use crate::api::peer_status::{self, Survey, ms_until_self_stop};
 use crate::api::{Api, ResponseStream, STATUS_READ_TIMEOUT, clock_reset};
 use crate::convert::id;
 use crate::health::clock;
+use crate::identity::removal::format_nodes;
+use crate::server::tasks::TaskKind;
 
 impl Api {
     pub(crate) async fn export_state(
@@ -48,6 +53,29 @@ impl Api {
     ) -> Result<ResponseStream<SaveSnapshotResponse>, ApiError> {
         self.check_not_quarantined()?;
         Ok(self.start_backup(&caller))
+    }
+
+    /// Answers with a stream, because a large store takes longer than a client waits for one reply.
+    pub(crate) async fn prune_store(
+        &self,
+        _: Authorized<Administer>,
+        PruneStoreRequest { dry_run }: PruneStoreRequest,
+    ) -> Result<ResponseStream<PruneStoreResponse>, ApiError> {
+        self.check_not_quarantined()?;
+        self.confirm_state_is_current().await?;
+        self.raft.read(crate::sessions::check_may_free)?;
+        let (sender, receiver) = mpsc::channel(1);
+        let (sessions, stop) = (self.sessions.clone(), self.tasks.cancellation_token().clone());
+        self.tasks.spawn_infallible(TaskKind::Subscription, async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = sender.closed() => {}
+                items = Box::pin(sessions.prune(dry_run)) => {
+                    sender.send(items.map(|items| PruneStoreResponse { items })).await.ok();
+                }
+            }
+        });
+        Ok(ReceiverStream::new(receiver))
     }
 
     pub(crate) async fn renew_certificate(
@@ -107,13 +135,20 @@ impl Api {
         let node = NodeId(request.node);
         // This fails if an even number of Raft voters would remain, unless `allow_even` is set.
         self.prepare_removal(node, request.allow_even).await?;
-        // The data of coding-agent sessions is stored on only a majority of the nodes, for example on two of three. Before a node
-        // is removed, make sure that a majority of the remaining voters has all of that data (rule S4 in docs/protocol.md).
-        let remaining_voters: Vec<u64> =
-            self.raft.membership().voters().filter(|voter| *voter != node).map(|voter| voter.0).collect();
-        if !remaining_voters.is_empty() {
-            self.sessions.store.replicate_to_majority_of(&remaining_voters).await?;
-        }
+        let lost_with = match self.sessions.store.prepare_removal(node.0, request.accept_loss).await? {
+            Removal::Lossless => Vec::new(),
+            Removal::AtRisk { silent } => {
+                return Err(ApiError::StoreAtRisk(format!(
+                    "too few nodes with a complete session store answer, so the newest transcripts and checkpoints might \
+                     exist only on {}",
+                    format_nodes(&silent.into_iter().map(NodeId).collect())
+                )));
+            }
+            Removal::LossAccepted { silent } => {
+                tracing::warn!(by = %caller.actor(), ?silent, "the loss of session data that only these nodes have is accepted");
+                silent
+            }
+        };
         let local = self.local_status();
         let respond = |state: &State, reply: &Reply| {
             // A retry with the same request id gets `Reply::Done` instead of `Reply::Node`.
@@ -129,6 +164,7 @@ impl Api {
             Some(RemoveNodeResponse {
                 node: Some(state.node(node).map_or_else(reserved, to_proto)),
                 changes_ca,
+                lost_with: lost_with.clone(),
             })
         };
         self.propose_and_respond(
@@ -298,11 +334,14 @@ impl Api {
 
     /// Collects this node's own status. It locks the replicated state, so it must not be called inside `raft.read`.
     fn local_status(&self) -> Box<peer_status::LocalStatus> {
+        let store = self.sessions.store.status();
         Box::new(peer_status::LocalStatus {
+            store_catching_up: !store.is_caught_up,
+            store_short_of_room: crate::sessions::is_short_of_room(&store),
             raft_metrics: self.raft.metrics(),
             quarantined: self.quarantine.reason().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
-            alarms: [self.history.alarms(), self.sessions.alarms()].concat(),
+            alarms: [self.history.alarms(), self.sessions.alarms(&store)].concat(),
         })
     }
 

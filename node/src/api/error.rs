@@ -27,6 +27,9 @@ pub(crate) enum ApiError {
     /// An error of the session store, in which the nodes keep the files of coding-agent sessions.
     #[error(transparent)]
     Store(#[from] stratavore_store::Error),
+    /// The removal of a node might lose session data, and the caller has not accepted that.
+    #[error("{0}")]
+    StoreAtRisk(String),
     /// A backup could not be written.
     #[error("{0}")]
     Backup(String),
@@ -132,6 +135,9 @@ fn from_api_error(error: ApiError) -> Refusal {
             Refusal::new(Kind::Unavailable, "node_stopped", text, OTHER_NODE_HINT)
         }
         ApiError::Store(error) => from_store(&error, text),
+        ApiError::StoreAtRisk(_) => {
+            Refusal::new(Kind::FailedPrecondition, "store_at_risk", text, ACCEPT_LOSS_HINT)
+        }
         ApiError::Transfer(error) => from_transfer(&error, text),
         ApiError::Events(EventError::Trimmed { .. }) => {
             Refusal::new(Kind::OutOfRange, "events_trimmed", text, "subscribe without --since")
@@ -193,6 +199,10 @@ fn from_api_error(error: ApiError) -> Refusal {
     }
 }
 
+const ACCEPT_LOSS_HINT: &str =
+    "start the missing nodes again; if their disks are gone, repeat with --accept-loss";
+const PRUNE_HINT: &str = "`stratavore cluster prune` frees what no session needs";
+
 fn from_store(error: &stratavore_store::Error, text: String) -> Refusal {
     use stratavore_store::Error;
     let (kind, reason, next) = match error {
@@ -201,7 +211,7 @@ fn from_store(error: &stratavore_store::Error, text: String) -> Refusal {
         Error::Deleted => {
             (Kind::NotFound, "session_not_found", "run `stratavore sessions` to list the existing sessions")
         }
-        Error::Full(_) => (Kind::ResourceExhausted, "store_full", ""),
+        Error::Full(_) => (Kind::ResourceExhausted, "store_full", PRUNE_HINT),
         Error::Unavailable(_) | Error::Io(_) => (Kind::Unavailable, "store_unavailable", OTHER_NODE_HINT),
     };
     Refusal::new(kind, reason, text, next)

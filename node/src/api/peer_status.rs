@@ -89,6 +89,8 @@ pub(super) struct LocalStatus {
     pub(super) clock_ahead_ms: Option<i64>,
     /// Other problems that need an operator's action.
     pub(super) alarms: Vec<String>,
+    pub(super) store_catching_up: bool,
+    pub(super) store_short_of_room: bool,
 }
 
 /// Builds the status of the node that `record` describes. `local` is set if that node is this node; `reply` is set if it is
@@ -108,13 +110,15 @@ pub(super) fn node_to_proto(
     };
     let reachable = local.is_some() || reply.is_some();
     let reported = match (local, reply) {
-        (Some(LocalStatus { raft_metrics, quarantined, clock_ahead_ms, alarms }), _) => v1::Node {
-            role: raft_metrics.role.as_str().to_owned(),
-            term: raft_metrics.term,
-            last_applied: raft_metrics.last_applied,
-            quarantined,
-            clock_ahead_ms,
-            alarms,
+        (Some(local), _) => v1::Node {
+            role: local.raft_metrics.role.as_str().to_owned(),
+            term: local.raft_metrics.term,
+            last_applied: local.raft_metrics.last_applied,
+            quarantined: local.quarantined,
+            clock_ahead_ms: local.clock_ahead_ms,
+            alarms: local.alarms,
+            store_catching_up: local.store_catching_up,
+            store_short_of_room: local.store_short_of_room,
             ..Default::default()
         },
         (None, Some(reply)) => reply.clone(),

@@ -10,6 +10,8 @@
 //! `Api::propose_and_respond` commits a command through Raft, and then builds the response from the command's reply and the
 //! cluster state. `Api::prepare_read` waits until this node's state is current, unless the request accepts stale data.
 
+use std::time::Duration;
+
 use stratavore_model::command::{RemoveProject, UpdateProject};
 use stratavore_model::{Command, ProjectName, Reply, State};
 use stratavore_proto::v1::{
@@ -23,6 +25,9 @@ use crate::api::caller::{Authorized, Manage, Operate, Own, Read};
 use crate::api::error::ApiError;
 use crate::convert::{command, id, project};
 use crate::time_zone;
+
+/// How long the removal of a project waits for its data to leave the session store.
+const FREEING_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn project_from_reply(state: &State, reply: &Reply) -> Option<Project> {
     let Reply::Project(name) = reply else { return None };
@@ -113,12 +118,22 @@ impl Api {
         caller: Authorized<Own>,
         request: RemoveProjectRequest,
     ) -> Result<RemoveProjectResponse, ApiError> {
-        let command =
-            Command::RemoveProject(RemoveProject { project: id::parse("project", &request.project)? });
-        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
-            Some(RemoveProjectResponse {})
-        })
-        .await
+        let project: ProjectName = id::parse("project", &request.project)?;
+        self.confirm_state_is_current().await?;
+        // Apply refuses the same requests, and records that in the audit chain.
+        let may_remove = |state: &State| {
+            caller.is_allowed(state, Some(&project)) && RemoveProject::check(state, &project).is_ok()
+        };
+        let has_share = self.raft.read(may_remove) && self.sessions.announce_removal(&project).await?;
+        let command = Command::RemoveProject(RemoveProject { project: project.clone() });
+        let respond = |_: &State, _: &Reply| Some(RemoveProjectResponse {});
+        let response = self.propose_and_respond(&caller, &request.request_id, Ok(command), respond).await?;
+        if has_share {
+            // If this fails or takes long, the leader frees the share later.
+            let free = Box::pin(self.sessions.free_removed_project(&project));
+            tokio::time::timeout(FREEING_TIMEOUT, free).await.ok();
+        }
+        Ok(response)
     }
 
     pub(crate) async fn set_quota(

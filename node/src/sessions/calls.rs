@@ -122,6 +122,7 @@ impl Sessions {
         self.raft.read(check_version)?;
         let epoch = id::epoch_from_proto(call.epoch.unwrap_or_default());
         let session_run = SessionRun { host, session: call.session.parse().unwrap_or_default(), epoch };
+        Box::pin(self.notice_earlier_runs(session_run, &call)).await;
         let mut answer = HostAnswer::default();
         match call.call {
             Some(Call::Open(open)) => {

@@ -10,9 +10,14 @@ pub(crate) mod calls;
 mod copy;
 pub(crate) mod mail;
 mod members;
+mod needs;
 mod open_run;
+mod prune;
 pub(crate) mod questions;
+mod restored;
+mod share;
 pub(crate) mod store_only;
+mod sweep;
 mod upkeep;
 mod usage;
 
@@ -20,6 +25,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use stratavore_journal::remote::PIECE_BYTES;
 use stratavore_journal::{Remote, RemoteError, names, progress};
 use stratavore_model::command::InitStore;
@@ -27,7 +33,7 @@ use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, State};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use stratavore_raft::Handle;
-use stratavore_store::{Config, Error, Key, Store};
+use stratavore_store::{Config, DiskShortage, Error, Key, Status, Store};
 
 use crate::api::error::ApiError;
 use crate::config;
@@ -37,9 +43,12 @@ use crate::peer::channels::Channels;
 use crate::propose::propose_until_committed;
 
 pub(crate) use members::MESSAGE_BYTES_MAX;
+pub(crate) use share::check_may_free;
 
 /// The most streams in one page of a listing. A page must fit into one message to a host.
 const PAGE_STREAMS_MAX: usize = 4096;
+/// The part of `sessions.bytes_max` from which a node raises an alarm.
+const ALARM_PERCENT: u64 = 80;
 /// How long a Raft proposal is retried.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -57,6 +66,7 @@ pub(crate) struct Sessions {
     hub: Hub,
     /// The gRPC connections to the other nodes.
     channels: Channels,
+    earlier_runs: Arc<restored::EarlierRuns>,
 }
 
 impl Sessions {
@@ -83,7 +93,16 @@ impl Sessions {
             searchable_text: stratavore_journal::searchable,
         };
         let store = Store::open(options, Arc::new(members))?;
-        Ok(Self { store, config: Arc::new(config.clone()), api: Arc::default(), node, raft, hub, channels })
+        Ok(Self {
+            store,
+            config: Arc::new(config.clone()),
+            api: Arc::default(),
+            node,
+            raft,
+            hub,
+            channels,
+            earlier_runs: Arc::default(),
+        })
     }
 
     /// Whether the store might hold a session. With an archive this is always true: after the cluster is restored from a
@@ -118,45 +137,58 @@ impl Sessions {
             .map(drop)?)
     }
 
-    /// Refuses a pack that will not fit completely, since a partial pack would only waste space. `remaining_bytes` is how much
-    /// of the pack is still to be appended. The check is skipped if there is an archive, because moving data to the archive
-    /// frees space.
-    fn check_capacity(&self, key: &Key, remaining_bytes: u64) -> Result<(), Error> {
-        let status = self.store.status();
-        let free = status.bytes_max.saturating_sub(status.bytes);
-        if remaining_bytes <= free || !key.file.starts_with(names::PACK) || !self.config.archive.is_empty() {
-            return Ok(());
+    /// Appends a piece of a stream that will have `total` bytes. A part of a pack would only waste space, so a pack that cannot fit is
+    /// refused at its first piece, unless an archive makes room. If a shared pack is refused later, its pieces are deleted.
+    async fn append(&self, key: &Key, offset: u64, data: Bytes, total: u64) -> Result<u64, Error> {
+        let is_pack = key.file.starts_with(names::PACK);
+        if is_pack && offset == 0 && total > data.len() as u64 && self.config.archive.is_empty() {
+            self.store.check_room(key, total).await?;
         }
-        let (needed, free) = (progress::format_size(remaining_bytes), progress::format_size(free));
-        Err(Error::Full(format!(
-            "the files take {needed} and the store has {free} free; \
-             delete sessions, raise sessions.bytes_max or set sessions.archive"
-        )))
+        let appended = self.store.append(key, offset, data).await;
+        if is_pack && offset > 0 && share::is_shared(key) && matches!(appended, Err(Error::Full(_))) {
+            self.delete_if_shorter(key, total).await.ok();
+        }
+        appended
     }
 
     /// The store's problems that an operator must act on, as texts for `stratavore status`.
-    pub(crate) fn alarms(&self) -> Vec<String> {
-        let (status, node) = (self.store.status(), self.node);
-        let percent = status.bytes.saturating_mul(100) / status.bytes_max.max(1);
+    pub(crate) fn alarms(&self, status: &Status) -> Vec<String> {
+        let percent = percent_used(status);
         let full_alarm = format!(
-            "node {node}: the session store is at {percent} % of sessions.bytes_max, and at 100 % checkpoints stop; \
-             delete sessions, raise that limit, or set sessions.archive"
+            "the session store is at {percent} % of sessions.bytes_max, and at 100 % checkpoints stop; \
+             run `stratavore cluster prune`, raise that limit, or set sessions.archive"
         );
-        let catching_up_alarm =
-            format!("node {node}: its session store is catching up and does not count toward a majority yet");
-        let archive_alarm = |error| {
+        let disk_alarm = |DiskShortage { free, blobs_stop_at }| {
+            let effect = match free < blobs_stop_at {
+                true => "so it refuses checkpoints".to_owned(),
+                false => format!("and at {} it refuses checkpoints", progress::format_size(blobs_stop_at)),
+            };
             format!(
-                "node {node}: {} bytes of sessions are waiting to be archived: {error}",
-                status.unarchived_bytes
+                "the disk of its session store has {} free, {effect}; make room there, or run `stratavore cluster prune`",
+                progress::format_size(free)
             )
         };
+        let catching_up_alarm = "its session store is catching up and does not count toward a majority yet";
+        let archive_alarm = |error| {
+            format!("{} bytes of sessions are waiting to be archived: {error}", status.unarchived_bytes)
+        };
         let alarms = [
-            (percent >= 80).then_some(full_alarm),
-            (!status.is_caught_up).then_some(catching_up_alarm),
+            (percent >= ALARM_PERCENT).then_some(full_alarm),
+            status.disk_shortage.map(disk_alarm),
+            (!status.is_caught_up).then(|| catching_up_alarm.to_owned()),
             status.archive_error.as_ref().map(archive_alarm),
         ];
-        alarms.into_iter().flatten().collect()
+        alarms.into_iter().flatten().map(|alarm| format!("node {}: {alarm}", self.node)).collect()
     }
+}
+
+fn percent_used(status: &Status) -> u64 {
+    status.bytes.saturating_mul(100) / status.bytes_max.max(1)
+}
+
+/// Whether one of the alarms about the store's room is raised.
+pub(crate) fn is_short_of_room(status: &Status) -> bool {
+    percent_used(status) >= ALARM_PERCENT || status.disk_shortage.is_some()
 }
 
 /// Whether any node of this cluster has initialized the store.
@@ -195,19 +227,20 @@ impl Remote for Sessions {
             store_key_from_proto(request.key.unwrap_or_default()),
             request.offset,
         );
-        let mut response = StoreResponse::default();
+        let (mut response, total) = (StoreResponse::default(), request.total);
         match request.verb {
             Some(Verb::Append(data)) => {
-                // `request.total` is the length that the stream will have when the upload is complete.
-                self.check_capacity(&key, request.total.saturating_sub(offset))?;
-                response.length = store.append(&key, offset, data).await?;
+                let append = |key: Key, data| async move { self.append(&key, offset, data, total).await };
+                response.length = self.with_live_key(key, |key| append(key, data.clone())).await?;
             }
             Some(Verb::Read(limit)) => {
-                response.data = store.read(&key, offset, limit.min(PIECE_BYTES) as usize).await?
+                let read =
+                    |key: Key| async move { store.read(&key, offset, limit.min(PIECE_BYTES) as usize).await };
+                response.data = self.with_live_key(key, read).await?;
             }
             Some(Verb::Discard(_)) => store.delete_stream(&key).await?,
             Some(Verb::List(_)) => {
-                let mut streams = store.list(&key.scope).await?;
+                let mut streams = Box::pin(self.list_for_client(&key.scope)).await?;
                 streams.retain(|stream| stream.key.file.starts_with(&key.file));
                 // In a listing, the response's `length` counts all matching streams, and the request's `offset` says how many
                 // of them to skip.

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use stratavore_journal::conversation::{self, Records};
-use stratavore_journal::{Begin, Record, Totals, names};
-use stratavore_model::session::{ResumePoint, Summary, Workspace};
+use stratavore_journal::{Begin, CheckpointRecord, Pack, Point, Record, Totals, names};
+use stratavore_model::session::{JournalPosition, ResumePoint, Summary, Workspace};
 use stratavore_model::{Actor, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
 use stratavore_store::Error;
 use uuid::Uuid;
@@ -22,6 +22,14 @@ use crate::convert::id;
 /// How many bytes at the end of a journal are searched for the latest `Totals` record. That record holds the session's title,
 /// token counts and other statistics, and is written each time the coding agent has finished working on a message.
 const TAIL_BYTES: u64 = 256 * 1024;
+
+/// What the newest journal of a session says.
+pub(super) struct StoredSession {
+    pub(super) row: SessionRecord,
+    /// The packs of the last checkpoint, if that is near the journal's end.
+    pub(super) packs: Vec<Pack>,
+    pub(super) has_checkpoint_after_end: bool,
+}
 
 impl Sessions {
     /// The sorted ids of all sessions that exist only in the store.
@@ -45,6 +53,10 @@ impl Sessions {
     /// Rebuilds a session's row from its newest journal. Returns `None` if the session has no journal, if the session was
     /// deleted, or if the journal cannot be parsed.
     pub(crate) async fn rebuild_row_from_store(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+        Ok(self.read_stored_session(id).await?.map(|stored| stored.row))
+    }
+
+    pub(super) async fn read_stored_session(&self, id: Uuid) -> Result<Option<StoredSession>, ApiError> {
         match Box::pin(self.read_row_from_journal(id)).await {
             // A journal that cannot be parsed is reported as `Conflict`.
             Err(ApiError::Store(Error::Deleted | Error::Conflict(_))) => Ok(None),
@@ -52,7 +64,7 @@ impl Sessions {
         }
     }
 
-    async fn read_row_from_journal(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+    async fn read_row_from_journal(&self, id: Uuid) -> Result<Option<StoredSession>, ApiError> {
         let scope = id.to_string();
         // The list has the end position of each journal, oldest first, so `pop` selects the newest journal.
         let Some(journal_end) = conversation::journal_ends(self, &scope).await?.pop() else {
@@ -70,15 +82,34 @@ impl Sessions {
         let mut tail = Records::from_parts(&scope, vec![journal_end])
             .skipping(journal_end.offset.saturating_sub(TAIL_BYTES));
         let (mut totals, mut closed) = (Totals::default(), false);
+        let (mut last_checkpoint, mut has_checkpoint_after_end) = (None, false);
         while let Some(record) = tail.next(self).await? {
             match record {
                 Record::Totals(newer) => totals = newer,
                 Record::End { .. } => closed = true,
+                Record::Checkpoint(record) => {
+                    (last_checkpoint, has_checkpoint_after_end) = (Some(*record), closed)
+                }
                 _ => {}
             }
         }
-        Ok(build_row(id, journal_end.epoch, begin_record, totals, closed))
+        let Some(mut row) = build_row(id, journal_end.epoch, begin_record, totals, closed) else {
+            return Ok(None);
+        };
+        let packs =
+            last_checkpoint.map(|record| describe_checkpoint(&mut row.summary, record)).unwrap_or_default();
+        Ok(Some(StoredSession { row, packs, has_checkpoint_after_end }))
     }
+}
+
+/// Returns the checkpoint's packs.
+fn describe_checkpoint(summary: &mut Summary, record: CheckpointRecord) -> Vec<Pack> {
+    let CheckpointRecord { turn, at_ms, checkpoint, .. } = record;
+    summary.checkpoint_bytes = checkpoint.packs.iter().fold(0, |sum, pack| sum.saturating_add(pack.bytes));
+    (summary.checkpoint, summary.checkpoint_turn, summary.checkpoint_at_ms) =
+        (checkpoint.commit, turn, at_ms);
+    summary.left_out = checkpoint.left_out;
+    checkpoint.packs
 }
 
 /// Builds the row of a session. `closed` is true if the journal has an `End` record, which marks the end of the run. Returns
@@ -112,14 +143,14 @@ fn build_row(
         SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
     let session = Some(Box::new(session));
     // A resume point says when and on which host a run began. `after` is the place in an earlier journal from which the run
-    // continued the conversation; it is left unset here.
+    // continued the conversation.
     let resume_point_on = |host| ResumePoint {
         // Here `epoch` is the journal's number, a single integer. The row stores it as an `Epoch`, which has two parts: the
         // cluster's incarnation (a counter that each restore or forced recovery raises), and the index of the Raft log entry that
         // assigned the run to its host.
         epoch: id::epoch_from_proto(names::unpack_epoch(epoch)),
         host,
-        after: None,
+        after: begin_record.after.map(|Point { epoch, offset }| JournalPosition { epoch, offset }),
         at: Millis(begin_record.at_ms),
     };
     Some(SessionRecord {

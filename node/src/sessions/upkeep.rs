@@ -28,6 +28,8 @@ use crate::api::error::ApiError;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between two calls of [`Sessions::delete_scopes_without_rows`].
 const STORE_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The store archives older changes by itself, so a new leader need not queue every session.
+const ARCHIVING_DELAY_MS: u64 = 60_000;
 /// The most session ids that one search of the rows returns. This limits the size of the Raft entry that drops those rows.
 const SESSIONS_PER_ROUND_MAX: usize = 1000;
 
@@ -38,6 +40,8 @@ impl Sessions {
             () = stop.cancelled() => {}
             _ = Box::pin(self.store.run()) => {}
             () = Box::pin(self.run_leader_upkeep()) => {}
+            () = Box::pin(self.run_sweeps()) => {}
+            () = Box::pin(self.follow_earlier_runs()) => {}
         }
     }
 
@@ -50,7 +54,8 @@ impl Sessions {
                 continue;
             }
             let now = self.raft.read(State::now);
-            for id in self.raft.read(|state| active_since(state.sessions(), archiving_queued_until)) {
+            let since = archiving_queued_until.max(now.minus(ARCHIVING_DELAY_MS));
+            for id in self.raft.read(|state| active_since(state.sessions(), since)) {
                 self.store.archive_soon(&id.to_string());
             }
             archiving_queued_until = now;
@@ -159,7 +164,7 @@ fn active_since<'a>(sessions: impl Iterator<Item = &'a SessionRecord>, since: Mi
 }
 
 /// Returns two sets: the origins of all sessions, and the origins that a session has yet to copy.
-fn origin_scopes(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
+pub(super) fn origin_scopes(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
     let all = state.sessions().filter_map(|session| session.spec.session.as_ref()?.origin.as_ref());
     let uncopied = state.sessions().filter_map(SessionRecord::uncopied_origin);
     (all.map(|origin| origin.scope.clone()).collect(), uncopied.map(|origin| origin.scope.clone()).collect())

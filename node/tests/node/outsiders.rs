@@ -68,7 +68,7 @@ async fn p18_removing_a_node_replaces_the_ca_and_makes_the_old_ca_key_useless() 
     let second = cluster.add().await;
     let (cluster_id, old_ca) = ca_of(&cluster.nodes[0]);
     let user_with_old_ca = cluster.nodes[0].admin();
-    let request = v1::RemoveNodeRequest { request_id: request_id(), node: 2, allow_even: false };
+    let request = v1::RemoveNodeRequest { request_id: request_id(), node: 2, ..Default::default() };
     let mut client = cluster.client(0).await;
     let removed = client.cluster.remove_node(request.clone()).await.unwrap().into_inner();
     assert!(removed.changes_ca);

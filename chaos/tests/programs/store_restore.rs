@@ -1,0 +1,95 @@
+//! Tests sessions that were moved, launched or ended between a backup and its restore.
+
+use std::fs;
+
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::ran::run;
+use stratavore_chaos::sessions::SessionFarm;
+
+fn back_up(farm: &SessionFarm) {
+    farm.cli(&["cluster", "snapshot", "../backup"]).ok();
+}
+
+/// Restores the backup without naming an address or a port.
+fn restore(farm: &mut SessionFarm) {
+    farm.kill_node();
+    fs::remove_dir_all(farm.node_data()).unwrap();
+    run(farm.node_command(0, "restore").arg("--from").arg(farm.path("backup"))).ok();
+    farm.start_node();
+}
+
+/// Lets the agent add `word` to the file `went-on`.
+fn work(farm: &SessionFarm, name: &str, word: &str) {
+    let turns = farm.session(name)["turns"].as_u64().unwrap();
+    allow(farm, name, &farm.ask(name, word), word);
+    farm.await_turn(name, turns + 1);
+}
+
+fn allow(farm: &SessionFarm, name: &str, question: &str, word: &str) {
+    farm.cli(&["inbox", "answer", question, "allow"]).ok();
+    farm.went_on_once(name, question, word);
+}
+
+fn move_away(farm: &SessionFarm, name: &str) {
+    farm.cli(&["move", name, "--to", &format!("host-{}", 1 - farm.host_of(name))]).ok();
+    farm.await_session(name, "idle", |session| session["state"] == "idle");
+}
+
+#[test]
+fn s6_a_session_that_moved_after_the_backup_is_found_on_its_new_host_and_moves_again() {
+    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let name = farm.asking_script();
+    back_up(&farm);
+    move_away(&farm, &name);
+    work(&farm, &name, "moved");
+    let host = farm.host_of(&name);
+    restore(&mut farm);
+    eventually_true("the old metrics port", SOON, || farm.metric(0, "stratavore_store_bytes").is_ok());
+
+    farm.await_session(&name, "itself again", |session| session["state"] == "idle" && session["turns"] == 1);
+    assert_eq!((farm.host_of(&name), farm.beside(&name, "cat went-on").as_str()), (host, "moved\n"));
+    move_away(&farm, &name);
+    assert_eq!(farm.beside(&name, "cat went-on"), "moved\n");
+}
+
+#[test]
+fn p14_a_session_that_was_launched_after_the_backup_gets_back_its_runner_and_its_question() {
+    let mut farm = SessionFarm::start(Plan::default(), 2);
+    back_up(&farm);
+    let name = farm.asking_script();
+    let runner = farm.runners().swap_remove(0);
+    farm.ask(&name, "asked");
+    restore(&mut farm);
+
+    farm.await_session(&name, "waiting", |session| session["state"] == "waiting");
+    let adopted = farm.runner(&text(&runner, "id"));
+    for field in ["name", "project", "command"] {
+        assert_eq!(adopted[field], runner[field]);
+    }
+    farm.cli(&["runners", "adopt", &text(&runner, "id"), "--project", "web"]).ok();
+    allow(&farm, &name, &farm.await_question(&name, "asked"), "asked");
+    move_away(&farm, &name);
+    assert_eq!(farm.beside(&name, "cat went-on"), "asked\n");
+}
+
+#[test]
+fn s6_a_session_that_ended_after_the_backup_rests_with_its_turns_and_resume_sends_the_settings_again() {
+    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let name = farm.asking_script();
+    back_up(&farm);
+    work(&farm, &name, "done");
+    farm.beside(&name, "mkdir -p ../agent/memory; echo remembered >../agent/memory/notes");
+    farm.rest(&name);
+    restore(&mut farm);
+
+    farm.await_session(&name, "resting with its turn", |session| {
+        session["state"] == "resting" && session["turns"] == 1 && session["closed"] == true
+    });
+    farm.cli(&["resume", &name]).ok();
+    farm.await_session(&name, "idle", |session| session["state"] == "idle");
+    move_away(&farm, &name);
+    assert_eq!(farm.beside(&name, "cat went-on ../agent/memory/notes"), "done\nremembered\n");
+    let notes = farm.said(&name, "transcript", "note");
+    assert!(notes.iter().all(|note| !note.contains("settings")), "{notes:?}");
+}

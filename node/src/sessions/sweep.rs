@@ -1,0 +1,132 @@
+//! The leader's regular pass over the projects' shares. It frees what unfinished uploads and removed projects have left, and joins the
+//! changes of memory files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use stratavore_journal::{memory, names, remote};
+use stratavore_model::ProjectName;
+use stratavore_store::StreamInfo;
+
+use super::needs::session_choosing_packs;
+use super::share::{check_may_free, project_of};
+use super::{Sessions, was_store_used};
+use crate::api::error::ApiError;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// A whole pack that no history object offers may belong to an upload that goes on with other packs, so it stays for this many sweeps.
+const WHOLE_PACK_SWEEPS: u32 = 60;
+/// A person's changes of memory are joined once there are this many.
+const MEMORY_CHANGES_MAX: usize = 16;
+
+/// A share's packs and history objects, and for how many sweeps they have been the same.
+#[derive(Default)]
+struct Seen {
+    streams: Vec<StreamInfo>,
+    quiet_sweeps: u32,
+}
+
+impl Sessions {
+    pub(super) async fn run_sweeps(&self) {
+        let mut seen = BTreeMap::<ProjectName, Seen>::new();
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            if !self.raft.leadership().borrow().is_leader
+                || !self.raft.read(|state| was_store_used(state) && check_may_free(state).is_ok())
+            {
+                seen.clear();
+                continue;
+            }
+            let Ok(scopes) = self.store.scopes().await else { continue };
+            let projects: BTreeSet<_> = scopes.iter().filter_map(|scope| project_of(scope)).collect();
+            seen.retain(|project, _| projects.contains(project));
+            for project in projects {
+                if let Err(error) =
+                    Box::pin(self.sweep(&project, seen.entry(project.clone()).or_default())).await
+                {
+                    tracing::debug!(%project, %error, "cannot tidy the project's share of the store; retrying");
+                }
+            }
+        }
+    }
+
+    async fn sweep(&self, project: &ProjectName, seen: &mut Seen) -> Result<(), ApiError> {
+        let all = self.list_share(project).await?;
+        let mut streams = all.clone();
+        streams.retain(|stream| {
+            [names::PACK, names::HISTORY].iter().any(|kind| stream.key.file.starts_with(kind))
+        });
+        if streams != seen.streams {
+            *seen = Seen { streams, quiet_sweeps: 0 };
+        } else if self.raft.read(|state| session_choosing_packs(state, project)).is_none() {
+            let quiet_sweeps = seen.quiet_sweeps.saturating_add(1);
+            if quiet_sweeps == 1 || quiet_sweeps == WHOLE_PACK_SWEEPS {
+                let is_gone = self.raft.read(|state| state.project(project).is_none());
+                self.free_leftovers(project, &streams, is_gone || quiet_sweeps > 1).await?;
+            }
+            seen.quiet_sweeps = quiet_sweeps;
+        }
+        self.join_memory(project, &all, MEMORY_CHANGES_MAX).await
+    }
+
+    /// Deletes the packs that nobody offers or needs, and the offers of packs that are gone.
+    async fn free_leftovers(
+        &self,
+        project: &ProjectName,
+        streams: &[StreamInfo],
+        even_whole: bool,
+    ) -> Result<(), ApiError> {
+        let is_stored = |file: &String| streams.iter().any(|stream| stream.key.file == *file);
+        let (offers, broken): (Vec<_>, Vec<_>) =
+            self.offers(streams).await?.into_iter().partition(|offer| offer.packs.iter().all(is_stored));
+        self.delete_all(&Vec::from_iter(broken.into_iter().map(|offer| offer.stream))).await?;
+        let mut leftovers = Vec::new();
+        for stream in streams {
+            let file = &stream.key.file;
+            if file.starts_with(names::PACK)
+                && !offers.iter().any(|offer| offer.packs.contains(file))
+                && (even_whole || self.is_unfinished(stream).await?)
+            {
+                leftovers.push(stream.clone());
+            }
+        }
+        if even_whole && !leftovers.is_empty() {
+            leftovers = self.unneeded_packs(project, leftovers, &self.pack_users().await?).await?;
+        }
+        self.delete_all(&leftovers).await
+    }
+
+    /// Joins the changes of each person who has at least `count_min` of them among `streams`.
+    pub(super) async fn join_memory(
+        &self,
+        project: &ProjectName,
+        streams: &[StreamInfo],
+        count_min: usize,
+    ) -> Result<(), ApiError> {
+        let mut by_person = BTreeMap::<&str, Vec<&StreamInfo>>::new();
+        for stream in streams {
+            if let Some(prefix) = memory::prefix_of(&stream.key.file) {
+                by_person.entry(prefix).or_default().push(stream);
+            }
+        }
+        by_person.retain(|_, changes| changes.len() >= count_min);
+        for (prefix, changes) in by_person {
+            let objects = remote::get_all(self, &names::project_object(project.as_str(), prefix)).await?;
+            let (joined, hashes) = memory::join(&objects);
+            if hashes.len() < count_min {
+                continue;
+            }
+            let content =
+                serde_json::to_vec(&joined).map_err(|error| ApiError::Internal(error.to_string()))?;
+            let key = names::project_object(project.as_str(), &names::with_content_hash(prefix, &content));
+            remote::put(self, &key, &content).await?;
+            for hash in hashes {
+                // A change that is newer than `streams` stays until the next time, which does no harm.
+                if let Some(part) = changes.iter().find(|stream| stream.key.file.ends_with(&hash)) {
+                    self.store.delete_stream(&part.key).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
