@@ -52,6 +52,7 @@ const EDGES: [(&str, &[&str]); 20] = [
             "scheduler",
             "screen",
             "settings",
+            "store",
         ],
     ),
 ];

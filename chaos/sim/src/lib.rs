@@ -62,6 +62,7 @@ mod speculative;
 pub mod spending;
 mod stamp;
 pub mod steady;
+pub mod store;
 mod story;
 mod taken;
 mod total;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use stratavore_raft::fault::{self, DigestHandling};
-use stratavore_sim::{command, decisions, fuzz, hunt, million, spending, steady};
+use stratavore_sim::{command, decisions, fuzz, hunt, million, spending, steady, store};
 
 /// The same allocator as in the node, because the benchmarks measure the node's code.
 #[global_allocator]
@@ -38,6 +38,8 @@ enum Command {
     Spending(spending::Arguments),
     /// Play one session on hosts that die and a store that fills, and check its messages and files.
     Sessions(stratavore_sim::sessions::Arguments),
+    /// The session store's replication while disks fill, answers get lost and nodes die, are replaced and restored.
+    Store(store::Arguments),
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
     /// Measures the planner with a million waiting runners on ten thousand hosts.
@@ -66,6 +68,7 @@ fn main() -> ExitCode {
         Some(Command::Steady(arguments)) => steady::run(&arguments),
         Some(Command::Spending(arguments)) => spending::run(&arguments),
         Some(Command::Sessions(arguments)) => Ok(stratavore_sim::sessions::run(&arguments)),
+        Some(Command::Store(arguments)) => Ok(store::run(&arguments)),
         Some(Command::Decisions) => {
             decisions::run();
             Ok(true)

@@ -8,3 +8,4 @@ mod seeds;
 mod sessions;
 mod spending;
 mod steady;
+mod store;
