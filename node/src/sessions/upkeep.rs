@@ -72,14 +72,13 @@ impl Sessions {
 
     /// Returns the ids of at most [`SESSIONS_PER_ROUND_MAX`] matching sessions. Later rounds of the cleanup find the rest.
     fn matching_ids(&self, is_match: impl Fn(&SessionRecord, &State) -> bool) -> Vec<Uuid> {
-        self.raft.read(|state| {
-            state
-                .sessions()
-                .filter(|row| is_match(row, state))
-                .map(|row| row.id)
-                .take(SESSIONS_PER_ROUND_MAX)
-                .collect()
-        })
+        let mut ids = Vec::new();
+        crate::paged::for_each_session(&self.raft, |row, state| {
+            if ids.len() < SESSIONS_PER_ROUND_MAX && is_match(row, state) {
+                ids.push(row.id);
+            }
+        });
+        ids
     }
 
     /// Whether the session is no longer running and has been inactive for longer than the setting `sessions.keep`.
