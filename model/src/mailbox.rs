@@ -11,7 +11,7 @@ use crate::identity::Actor;
 use crate::inbox::{DENY, OPTIONS, POLICY, QuestionRecord};
 use crate::reply::{Code, Rejected};
 use crate::row::RowKey;
-use crate::runner::{RunnerRecord, Want};
+use crate::runner::{RunnerRecord, RunnerState, Want};
 use crate::session::{SessionRecord, session_of_runner};
 use crate::state::State;
 use crate::time::Millis;
@@ -175,8 +175,15 @@ impl Mailbox {
 pub fn takes_messages(state: &State, session: &SessionRecord) -> bool {
     let goes_on =
         |owner: &&RunnerRecord| (owner.is_live() && owner.want == Want::Run) || owner.restart_wanted;
+    // No host has said yet how a queued runner reads its input, but any program can begin with a message.
+    let is_queued = |owner: &RunnerRecord| {
+        owner.state == RunnerState::Pending
+            && owner.restarts == 0
+            && !owner.reason.is_empty()
+            && owner.spec.session.as_ref().is_some_and(|spec| spec.has_conversation())
+    };
     state.is_version_at_least(VERSION_7)
-        && session.summary.takes_messages
+        && (session.summary.takes_messages || session.owning_runner(state).is_some_and(is_queued))
         && session.owning_runner(state).filter(goes_on).is_some_and(|owner| {
             owner.host.and_then(|host| state.host(host)).is_none_or(|host| fetches_messages(&host.features))
         })

@@ -15,11 +15,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_adapter::Kind;
+use stratavore_adapter::{Kind, Mode};
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
-use stratavore_proto::v1::{OpenStay, Workspace};
+use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
 
 use super::core::opening::Circumstances;
 use super::journal::{self, Journal};
@@ -124,6 +125,15 @@ impl Preparation<'_> {
                 "the node's answer cannot be read; is this host agent older than the nodes?".into(),
             ));
         };
+        // The cluster cannot tell that a task takes messages, and the rest of the preparation can be long.
+        let start = &self.plan.start;
+        if start.mode == Mode::Task && start.kind.has_driver(&start.command, start.mode) {
+            let activity = SessionState::Starting.as_str().into();
+            let summary = SessionSummary { activity, takes_messages: true, ..SessionSummary::default() };
+            let report =
+                self.sessions.pending_summaries.submit(&self.session_dir.session, self.plan.epoch, summary);
+            self.gateway.cancellation.run_until_cancelled(report).await.ok_or(Error::RunnerEnded)?;
+        }
         let journal_path = self.session_dir.journal_path(self.plan.epoch);
         if !journal_path.metadata().is_ok_and(|meta| meta.len() >= first_record.len() as u64) {
             tokio::fs::write(journal_path, first_record).await?;

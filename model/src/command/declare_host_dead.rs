@@ -30,7 +30,7 @@ pub struct DeclareHostDead {
     /// The Raft log position of the state that the operator saw. The command fails if a runner was placed on the host after that
     /// position; `None` skips this check.
     ///
-    /// The cluster recognises a retried request by its `payload_hash`. This field is left out of that hash, so a repeated request
+    /// The cluster recognises a retried request by its `request_hash`. This field is left out of that hash, so a repeated request
     /// counts as a retry even if it has a newer `seen` (rule P25).
     #[serde(skip)]
     pub seen: Option<StatePosition>,

@@ -58,13 +58,14 @@ impl RecordSessionSummaries {
         // Shorten the summary's texts, so that a host cannot make the session's record arbitrarily large.
         let reported = note.summary.truncated(tx.state());
         let summary = if reported.tree.is_empty() {
-            // `tree` is the path of the session's files on the host. An empty path means that the runner ended before it had
+            // `tree` is the path of the session's files on the host. An empty path means that the run has not
             // loaded the session's saved data. The reported summary then says nothing about the conversation, so take only the
             // fields that describe the runner.
             Summary {
                 activity: reported.activity,
                 detail: reported.detail,
                 closed: reported.closed,
+                takes_messages: reported.takes_messages || session.summary.takes_messages,
                 ..session.summary.clone()
             }
         } else {

@@ -111,13 +111,16 @@ impl Api {
         audit_action: &str,
     ) -> Result<SendInputResponse, ApiError> {
         self.confirm_state_is_current().await?;
-        // A request id can be any text, and is unique only for one runner.
-        let runner =
-            self.raft.read(|state| caller.resolve_runner(state, &request.runner).map(|runner| runner.id))?;
+        // A request id can be any text. It is unique for one session, even if that is resumed before the retry.
+        let (runner, session) = self.raft.read(|state| {
+            let runner = caller.resolve_runner(state, &request.runner)?;
+            Ok::<_, ApiError>((runner.id, runner.spec.session.as_ref().map(|spec| spec.id)))
+        })?;
+        let Some(session) = session else { return self.type_input(caller, request, audit_action).await };
         let request_id = match request.request_id.as_str() {
             "" => Uuid::new_v4(),
             text => {
-                let hash = Sha256::digest(format!("{runner} {text}"));
+                let hash = Sha256::digest(format!("{session} {text}"));
                 uuid::Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid()
             }
         };

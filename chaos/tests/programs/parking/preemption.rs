@@ -34,13 +34,11 @@ fn a_higher_priority_parks_a_session_after_its_turn_and_never_one_that_somebody_
     for command in [&["runners"][..], &["sessions"], &["describe", &busy], &["explain", &busy]] {
         shows(&farm, command, &["parked", "preempted for urgent"]);
     }
-    let refused = farm.cli(&["send", &busy, "hello"]);
-    assert!(refused.code != Some(0) && refused.stderr.contains("preempted"), "{refused}");
+    farm.cli(&["send", &busy, "say: again\n"]).ok();
 
     assert_eq!(farm.runner(&equal)["state"], "pending");
     farm.cli(&["kill", "equal", "urgent"]).ok();
-    farm.await_session(&busy, "back", |it| it["state"] == "idle");
-    assert_eq!(farm.turn(&busy, "say: again")["turns"], 2);
+    assert_eq!(farm.await_turn(&busy, 2)["turns"], 2);
     assert!(farm.request_with("say: again").contains("finished"));
     assert_eq!(farm.beside(&busy, "cat file"), "once\n");
     assert_eq!(reasons(&farm, "runner.parked"), ["preempted for urgent"]);

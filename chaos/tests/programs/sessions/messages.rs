@@ -119,3 +119,20 @@ fn a_move_is_not_taken_for_a_refusal_and_a_late_answer_arrives_as_text_that_allo
     farm.beside(&name, "test ! -e allowed");
     assert!(farm.cli(&["inbox", "show", &question]).ok().stdout.contains("allow"));
 }
+
+#[test]
+fn a_task_takes_messages_while_it_is_queued_and_while_it_works_and_none_after_its_end() {
+    let farm = farm();
+    let cordon = |verb| ["host-0", "host-1"].map(|host| farm.cli(&["hosts", verb, host]).ok());
+    cordon("cordon");
+    let name = text(&farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p"]].concat()), "name");
+    farm.say(&name, HELD);
+    cordon("uncordon");
+    farm.request_with("touch held");
+    farm.say(&name, "word 1\nword 2");
+    farm.beside(&name, "touch go");
+    let ended = farm.await_session(&name, "closed", |session| session["closed"] == true);
+    assert_eq!((&ended["turns"], &ended["waiting_messages"]), (&2.into(), &0.into()));
+    assert_eq!(heard(&farm, &name, "word 2"), ["word 1", "word 2"]);
+    assert_eq!(farm.cli(&["send", &name, "word 3\n"]).code, Some(5));
+}
