@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use stratavore_checkpoint::{Checkpoint, Pack, Vault};
 use stratavore_journal::conversation::{self, covers_turn};
@@ -23,7 +24,7 @@ use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, name
 use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
 
-use super::core::Event;
+use super::core::{Entry, Event};
 use super::owner::{Access, CheckpointSource};
 use super::session_run::outcome_of;
 use super::{
@@ -227,11 +228,23 @@ impl SessionRun {
 
     async fn checkpoint_resting(self: &Arc<Self>) -> Result<(), Error> {
         let length_before = self.journal_length();
-        self.save_checkpoint(CheckpointReason::Asked).await?;
-        if self.journal_length() != length_before {
+        let saved = self.save_checkpoint(CheckpointReason::Asked).await;
+        let entry = Entry::FilesStored(saved.is_ok());
+        let noted = self.with_journal(|_, journal| {
+            journal.queue(journal.records_for(entry));
+            journal.sync()
+        });
+        let noted = noted.await;
+        let saved = saved.and(noted).and(self.upload_journal().await);
+        if saved.is_err() {
+            self.session_dir.save(&RunPlan { stored: false, ..self.plan.clone() }).await.ok();
+            self.sessions.has_new_unsaved_work.store(true, Ordering::Relaxed);
+        }
+        self.observe(Event::Checkpointed(outcome_of(&saved)));
+        if saved.is_err() || self.journal_length() != length_before {
             self.report_summary().await;
         }
-        Ok(())
+        saved
     }
 
     /// Takes a checkpoint and records it in the journal. The caller holds `checkpoint_lock`.

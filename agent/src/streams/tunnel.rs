@@ -108,8 +108,7 @@ pub(super) async fn serve(
     }
     writer.write(attach_reply(Response::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
     if runs_command && let Ok((session_run, _dir_guard)) = sessions.newest_run(&open.session_id).await {
-        // The command might have changed files, so take a checkpoint. If that fails, the next checkpoint reports the failure, and
-        // the files stay on this host meanwhile.
+        // The command might have changed files, so take a checkpoint. If that fails, the session's row says so.
         session_run.checkpoint_now().await.ok();
     }
     Ok(())

@@ -15,7 +15,8 @@ use crate::host::HostRecord;
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
-use crate::session::session_of_runner;
+use crate::session::unsaved::sessions_last_on;
+use crate::session::{SessionRecord, session_of_runner};
 use crate::tx::Tx;
 
 /// Runners with the policy `stop` are stopped gracefully and restarted elsewhere. Runners with the policy `keep` stay until
@@ -52,12 +53,10 @@ impl CommandHandler for DrainHost {
             tx.put_host(HostRecord { cordoned: true, draining: true, ..host });
         }
         if self.accept_loss {
-            // Sessions that an earlier drain has stopped might be waiting for this host too.
-            let live = tx.state().sessions().filter(|session| session.owning_runner(tx.state()).is_some());
-            let here: Vec<_> = live
-                .filter(|session| session.resume_point.is_some_and(|point| point.host == id))
-                .cloned()
-                .collect();
+            let is_at_risk = |session: &&SessionRecord| {
+                session.owning_runner(tx.state()).is_some() || !session.summary.problem.is_empty()
+            };
+            let here: Vec<_> = sessions_last_on(tx.state(), id).filter(is_at_risk).cloned().collect();
             for mut session in here {
                 session.accept_loss(tx.state());
                 tx.put(session.into());

@@ -25,6 +25,7 @@ use crate::reply::{Code, Rejected};
 use crate::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
 use crate::row::Row;
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
+use crate::session::unsaved::sessions_last_on;
 use crate::tx::Tx;
 
 /// Removes a host. The keys with which it authenticates stop working immediately.
@@ -69,6 +70,15 @@ impl CommandHandler for RemoveHost {
             let message = format!("host {} has {live_count} live runners", host.name);
             let advice = "stop them first, or end them with --force";
             return Err(Rejected::new(Code::HostHasRunners, message, advice).with_field("host"));
+        }
+        let unsaved =
+            sessions_last_on(tx.state(), id).find_map(|session| session.unsaved_work(tx.state(), None));
+        if let Some(reason) = unsaved.filter(|_| !self.force) {
+            return Err(Rejected::new(
+                Code::UnsavedWork,
+                reason,
+                "remove the cause, or give that work up with --force",
+            ));
         }
         let is_disconnected = host.state != HostState::Ready;
         for runner in runners {

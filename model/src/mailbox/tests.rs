@@ -1,7 +1,7 @@
 use super::*;
 use crate::command::{
     AnswerQuestion, CollectMessages, Command, DrainHost, JoinSession, MoveSession, OpenQuestion,
-    RecordPrograms, RecordSessionSummaries, SendMessages, SessionNote, WithdrawMessage,
+    RecordPrograms, RecordSessionSummaries, RemoveHost, SendMessages, SessionNote, WithdrawMessage,
 };
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::inbox::{ALLOW, QuestionContent, TOOL};
@@ -210,6 +210,10 @@ fn s12_a_session_whose_last_checkpoint_fails_waits_only_while_its_host_answers()
     chat.end_epoch();
     chat.report("the store is full");
     chat.lab.assign(chat.runner, chat.hosts[1]).unwrap();
+    assert_eq!(
+        chat.admin(Command::RemoveHost(RemoveHost { host: "a".into(), force: false })),
+        Err(Code::UnsavedWork)
+    );
     assert!(chat.row().detail(&chat.lab.state).contains("only host a has the newest work"));
     chat.lab.mark_unreachable(chat.hosts[0]).unwrap();
     assert!(chat.row().handover(&chat.lab.state, Some(chat.hosts[1]), false).is_none());

@@ -22,6 +22,8 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::convert::session::parse_session_id;
 
+/// The maximum number of bytes of input in one call.
+const INPUT_BYTES_MAX: usize = 64 * 1024;
 /// Ctrl-P, which begins a line that holds a JSON string or the word `cancel`.
 const ENCODED: u8 = 0x10;
 /// Ctrl-C, Ctrl-D, Ctrl-H, Ctrl-U, Ctrl-W, Ctrl-Z, Ctrl-\ and Backspace, which mean something to a chat's terminal.
@@ -102,9 +104,36 @@ fn destination(state: &State, caller: &Authorized<Operate>, runner: &str) -> Res
     }))
 }
 
+fn check_input_size(request: &SendInputRequest) -> Result<(), Rejected> {
+    if request.data.len() <= INPUT_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("the input is {} bytes long; the limit is {INPUT_BYTES_MAX}", request.data.len());
+    Err(Rejected::bad_argument("data", message, "send it in several pieces"))
+}
+
 impl Api {
+    pub(crate) async fn send_input(
+        &self,
+        caller: Authorized<Operate>,
+        request: SendInputRequest,
+    ) -> Result<SendInputResponse, ApiError> {
+        self.send_input_as(caller, request, "send").await
+    }
+
+    /// The audit log records the call under the name `audit_action`.
+    pub(super) async fn send_input_as(
+        &self,
+        caller: Authorized<Operate>,
+        request: SendInputRequest,
+        audit_action: &str,
+    ) -> Result<SendInputResponse, ApiError> {
+        check_input_size(&request)?;
+        Box::pin(self.store_or_type(&caller, request, audit_action)).await
+    }
+
     /// Stores the messages in `request`, and types whatever is not a message.
-    pub(super) async fn store_or_type(
+    async fn store_or_type(
         &self,
         caller: &Authorized<Operate>,
         mut request: SendInputRequest,
@@ -263,7 +292,7 @@ impl Api {
 
     async fn beginning_of(&self, session: Uuid, message: &Message) -> String {
         let mut text = String::new();
-        for part in message.parts.iter() {
+        for part in &message.parts {
             if text.len() >= INLINE_BYTES_MAX {
                 break;
             }

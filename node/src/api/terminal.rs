@@ -41,9 +41,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a stream checks whether its host has reconnected.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The maximum number of bytes of input in one call.
-const INPUT_BYTES_MAX: usize = 64 * 1024;
-
 /// One start of a runner, and the route to the host of that start.
 struct Target {
     runner: String,
@@ -185,25 +182,6 @@ impl Api {
         }
     }
 
-    pub(crate) async fn send_input(
-        &self,
-        caller: Authorized<Operate>,
-        request: SendInputRequest,
-    ) -> Result<SendInputResponse, ApiError> {
-        self.send_input_as(caller, request, "send").await
-    }
-
-    /// Sends input to a runner. The audit log records the call under the name `audit_action`.
-    pub(super) async fn send_input_as(
-        &self,
-        caller: Authorized<Operate>,
-        request: SendInputRequest,
-        audit_action: &str,
-    ) -> Result<SendInputResponse, ApiError> {
-        check_input_size(&request)?;
-        Box::pin(self.store_or_type(&caller, request, audit_action)).await
-    }
-
     /// Types input into the runner's terminal.
     pub(super) async fn type_input(
         &self,
@@ -257,14 +235,6 @@ fn has_session_or_reject_moved(state: &State, open: &AttachOpen) -> Result<bool,
         )),
         None => Ok(runner.is_some()),
     }
-}
-
-fn check_input_size(request: &SendInputRequest) -> Result<(), Rejected> {
-    if request.data.len() <= INPUT_BYTES_MAX {
-        return Ok(());
-    }
-    let message = format!("the input is {} bytes long; the limit is {INPUT_BYTES_MAX}", request.data.len());
-    Err(Rejected::bad_argument("data", message, "send it in several pieces"))
 }
 
 /// Opens a stream to the host, sends only `request`, and returns the single reply.

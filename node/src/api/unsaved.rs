@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use stratavore_model::session::session_of_runner;
+use stratavore_model::session::unsaved::sessions_last_on;
 use stratavore_model::{Actor, SessionRecord, State, VERSION_7, query};
 use stratavore_proto::v1::{self, stream_header, tunnel_open};
 use uuid::Uuid;
@@ -15,14 +15,12 @@ use crate::api::Api;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECKPOINTS_AT_ONCE: usize = 16;
 
-/// The sessions that run on the host with this name or id.
+/// The sessions that ran last on the host with this name or id.
 pub(super) fn sessions_on<'a>(
     state: &'a State,
     host: &str,
 ) -> impl Iterator<Item = &'a SessionRecord> + use<'a> {
-    let runners =
-        query::resolve_host(state, host).ok().into_iter().flat_map(|host| state.runners_on(host.id));
-    runners.filter(|runner| runner.is_live()).filter_map(|runner| session_of_runner(state, runner))
+    query::resolve_host(state, host).ok().into_iter().flat_map(|host| sessions_last_on(state, host.id))
 }
 
 impl Api {

@@ -372,10 +372,7 @@ pub(crate) fn start_request(
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         // Whether the runner's previous start was ended for lack of memory.
         after_lack_of_memory: stratavore_model::parking::follows_lack_of_memory(record),
-        known_exits: record.spec.session.is_some().then(|| {
-            let exited = record.earlier.iter().filter(|start| start.exit.reason == "exited");
-            v1::KnownExits { epochs: exited.map(|start| id::epoch_to_proto(start.epoch)).collect() }
-        }),
+        known_exits: session::known_exits(record),
     }
 }
 

@@ -3,7 +3,7 @@
 //! host. A session can outlast its runner. A *summary* is the host's latest report about a session.
 
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
-use stratavore_model::{Rejected, SessionRecord, SessionSpec, State};
+use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
@@ -121,6 +121,16 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         turn,
     });
     Ok(Box::new(SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin }))
+}
+
+/// The earlier starts of a session's runner that are known to have exited by themselves.
+pub(crate) fn known_exits(runner: &RunnerRecord) -> Option<v1::KnownExits> {
+    let exited = runner.earlier.iter().filter(|start| start.exit.reason == "exited");
+    runner
+        .spec
+        .session
+        .as_ref()
+        .map(|_| v1::KnownExits { epochs: exited.map(|start| id::epoch_to_proto(start.epoch)).collect() })
 }
 
 /// Parses a session id. Text that is not an id is reported as an unknown session.

@@ -40,7 +40,7 @@ pub enum Record {
     },
     /// Comes before `End`, and says more about it. `FilesStored` follows if nothing goes wrong.
     Ending(Ending),
-    /// The newest checkpoint has the files as the program left them. Always true.
+    /// Whether the newest checkpoint has the files as they are after the end. A command in the tree can undo that.
     FilesStored(bool),
     /// The run records its messages. Always true.
     Opened(bool),

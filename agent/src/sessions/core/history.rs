@@ -51,7 +51,8 @@ pub enum Entry {
         by_itself: bool,
         ending: Ending,
     },
-    FilesStored,
+    /// Whether the newest checkpoint has the files of a run that has ended.
+    FilesStored(bool),
 }
 
 /// What [`super::Run`] needs to know of a journal that has `length` bytes on disk.
@@ -120,7 +121,7 @@ impl History {
             Record::End { cut, by_itself } => {
                 (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself)
             }
-            Record::FilesStored(_) => self.run.are_files_stored = true,
+            Record::FilesStored(are_stored) => self.run.are_files_stored = are_stored,
             Record::Opened(_) => self.run.records_messages = true,
             Record::Said { .. } => {}
         }
@@ -161,9 +162,10 @@ impl History {
                 [self.messages.settle(&handled), vec![Record::Ending(ending), Record::End { cut, by_itself }]]
                     .concat()
             }
-            Entry::FilesStored => {
-                Vec::from_iter((!self.run.are_files_stored).then_some(Record::FilesStored(true)))
-            }
+            Entry::FilesStored(are_stored) => Vec::from_iter(
+                (self.run.ending.is_some() && self.run.are_files_stored != are_stored)
+                    .then_some(Record::FilesStored(are_stored)),
+            ),
         }
     }
 

@@ -5,6 +5,7 @@
 //! - [`opening`] decides how a run begins: what the model is sent first, and what person and model are told about losses.
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
 
+mod events;
 mod history;
 mod messages;
 pub mod opening;
@@ -13,7 +14,8 @@ mod run;
 #[cfg(test)]
 mod tests;
 
+pub use events::{Action, Event, Job, Look, Process, Settings};
 pub use history::{Entry, History, JournalFacts, PreviousRun};
 pub use messages::Messages;
 pub use postman::Collected;
-pub use run::{Action, Event, Job, Look, NOT_STARTED, Process, Run, Settings};
+pub use run::{NOT_STARTED, Run};

@@ -154,7 +154,7 @@ fn a_run_whose_last_checkpoint_is_refused_closes_with_the_reason_and_not_as_stor
     loop {
         let action = run.next_actions(0).pop().expect("a run that has ended always has a next step");
         match &action {
-            Action::Write(Entry::FilesStored) => panic!("the files are not stored"),
+            Action::Write(Entry::FilesStored(_)) => panic!("the files are not stored"),
             Action::Write(entry) => {
                 history.records_for(entry.clone()).into_iter().for_each(|record| history.apply(record));
                 run.observe(Event::Journal(history.facts(0).into()), 0);

@@ -74,6 +74,9 @@ fn a_move_whose_last_checkpoint_is_refused_starts_the_session_again_where_it_was
     assert!(farm.cli(&["pull", &name]).ok().stderr.contains("cannot store the current files"));
     farm.beside(&name, "rm output");
     assert!(!farm.cli(&["pull", &name]).ok().stderr.contains("cannot store"));
+    farm.beside(&name, TOO_MUCH);
+    farm.await_session(&name, "unsaved by a command in its tree", |session| session["problem"].is_string());
+    assert_eq!(farm.cli(&["hosts", "drain", &format!("host-{from}")]).code, Some(5));
 }
 
 #[test]
