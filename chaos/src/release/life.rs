@@ -72,7 +72,9 @@ pub(super) fn empty(programs: &Binaries) -> SessionFarm {
 pub fn configure(farm: &LocalFarm, sections: &str) {
     let archive = farm.path("archive");
     std::fs::create_dir_all(&archive).expect("make the archive's directory");
-    let text = format!("{sections}sessions:\n  archive: file://{}\n", archive.display());
+    // Fewer heartbeats, as in every other farm of debug builds. In the file, they do not show among the recorded defaults.
+    let text =
+        format!("{sections}raft:\n  heartbeat_ms: 300\nsessions:\n  archive: file://{}\n", archive.display());
     std::fs::write(farm.configuration(), text).expect("write the configuration");
 }
 
