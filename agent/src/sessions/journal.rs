@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use stratavore_adapter::Kind;
 use stratavore_adapter::gaps::{Mender, line_identity};
 use stratavore_adapter::mail::Asking;
+use stratavore_checkpoint::Pack;
 use stratavore_journal::{MessageSource, Point, Record, Totals};
 
 use super::core::{History, JournalFacts};
@@ -276,6 +277,19 @@ fn for_each_line<'a>(
             |record| if let Record::Line { file, text, .. } = record { visit(file, text) } else { Ok(()) };
         for_each_record(session_dir, *part, visit).map(drop)
     })
+}
+
+/// The packs of the newest checkpoint that a run has, found without parsing its conversation.
+pub(super) fn newest_packs(session_dir: &SessionDir, plan: &RunPlan) -> io::Result<Vec<Pack>> {
+    for part in plan.parts.iter().chain([&Point { epoch: plan.epoch, offset: u64::MAX }]).rev() {
+        let lines =
+            BufReader::new(File::open(session_dir.journal_path(part.epoch))?.take(part.offset)).split(b'\n');
+        let last = lines.map_while(Result::ok).filter(|line| line.starts_with(b"{\"checkpoint\"")).last();
+        if let Some(Ok(Record::Checkpoint(record))) = last.map(|line| serde_json::from_slice(&line)) {
+            return Ok(record.checkpoint.packs);
+        }
+    }
+    Ok(Vec::new())
 }
 
 /// Whether this host's copy of a journal has transcript lines beyond the part that belongs to the conversation.

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use stratavore_checkpoint::Checkpoint;
+use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, Point, conversation};
 use stratavore_proto::v1::Words;
 use stratavore_proto::v1::host_call::Call;
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::programs::VersionCache;
-use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, now_ms, run_blocking, session_dir};
+use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking, session_dir};
 use crate::disk::Disk;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -208,6 +209,8 @@ impl Sessions {
             if plan.stored
                 && plan.parts.iter().all(is_stored)
                 && is_stored(&Point { epoch: plan.epoch, offset: journal_length })
+                && (!last_epoch_per_tree.contains(&plan.epoch)
+                    || self.has_stored_packs(session_dir, &plan).await?)
             {
                 continue;
             }
@@ -230,6 +233,15 @@ impl Sessions {
             session_dir.save(&RunPlan { stored: true, ..plan }).await?;
         }
         Ok(())
+    }
+
+    /// An archive can have a journal without the packs that it names, if the nodes were lost before those were copied.
+    async fn has_stored_packs(&self, session_dir: &SessionDir, plan: &RunPlan) -> Result<bool, Error> {
+        let (dir, copy) = (session_dir.clone(), plan.clone());
+        let packs = run_blocking(move || Ok(journal::newest_packs(&dir, &copy)?)).await?;
+        let location = Trees { scope: &session_dir.session, project: &plan.project };
+        Ok(packs.is_empty()
+            || Box::pin(location.has(&self.gateway(&session_dir.session, plan.epoch), &packs)).await?)
     }
 
     /// Makes sure that the store has a complete checkpoint of a run's work tree as it is now, and returns that checkpoint.

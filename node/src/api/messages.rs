@@ -28,8 +28,9 @@ const INPUT_BYTES_MAX: usize = 64 * 1024;
 const ENCODED: u8 = 0x10;
 /// Ctrl-C, Ctrl-D, Ctrl-H, Ctrl-U, Ctrl-W, Ctrl-Z, Ctrl-\ and Backspace, which mean something to a chat's terminal.
 const KEYS: &[u8] = b"\x03\x04\x08\x15\x17\x1a\x1c\x7f";
-/// How long input waits for a starting session's host to say whether it takes messages.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long input waits for a starting session's host to say whether it takes messages. The command line tries another
+/// node after 4 s.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long input waits for the question of a session that says that it waits, and for a host's count of typed bytes.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -38,8 +39,10 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 enum Destination {
     Terminal,
     Mailbox(Open),
-    /// The session is starting, and its host has not said yet.
-    Undecided,
+    /// The session is starting, and its host has not said yet. A task's host says so as soon as the run `is_opened`.
+    Undecided {
+        is_opened: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,7 +95,9 @@ fn destination(state: &State, caller: &Authorized<Operate>, runner: &str) -> Res
         let is_starting = runner.spec.session.as_ref().is_some_and(|spec| spec.has_conversation())
             && matches!(session.shown_state(state), SessionState::Pending | SessionState::Starting)
             && runner.reason.is_empty();
-        return Ok(if is_starting { Destination::Undecided } else { Destination::Terminal });
+        let is_opened =
+            runner.epoch.is_some() && runner.epoch == session.resume_point.map(|point| point.epoch);
+        return Ok(if is_starting { Destination::Undecided { is_opened } } else { Destination::Terminal });
     }
     let has_question = state.pending_questions_of(runner.id).any(|question| question.is_open());
     Ok(Destination::Mailbox(Open {
@@ -158,6 +163,11 @@ impl Api {
         let open = match self.await_destination(caller, &request.runner).await? {
             Destination::Mailbox(open) => open,
             _ if was_stored => return Ok(SendInputResponse { taken, stored: true, unfinished: false }),
+            Destination::Undecided { is_opened: false } => {
+                return Err(ApiError::HostUnavailable {
+                    message: "the session's host has not begun to start it yet".into(),
+                });
+            }
             _ => return self.type_input(caller, request, audit_action).await,
         };
         if data.is_empty() {
@@ -204,7 +214,7 @@ impl Api {
             applied.mark_unchanged();
             let found = self.raft.read(|state| destination(state, caller, runner))?;
             let patience = match found {
-                Destination::Undecided => START_TIMEOUT,
+                Destination::Undecided { .. } => START_TIMEOUT,
                 Destination::Mailbox(Open { is_asking: None, .. }) => SHORT_TIMEOUT,
                 _ => return Ok(found),
             };

@@ -11,8 +11,9 @@ use uuid::Uuid;
 
 use crate::api::Api;
 
-/// A checkpoint that takes longer is not waited for. If it then fails, the session waits before it starts on its new host.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Well below the time after which the command line tries another node. If a slower checkpoint fails, the session waits before it
+/// starts on its new host.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECKPOINTS_AT_ONCE: usize = 16;
 
 /// The sessions that ran last on the host with this name or id.

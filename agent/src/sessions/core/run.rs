@@ -304,7 +304,9 @@ impl Run {
 
     /// What `job` has to do while the program runs.
     fn routine(&mut self, job: Job, now_ms: u64) -> Option<Action> {
-        let is_running = self.look.process == Process::Running && self.parks.is_none();
+        // On a full disk the program would drop the lines of a new turn.
+        let may_begin_turn =
+            self.look.process == Process::Running && self.parks.is_none() && self.disk_problem.is_empty();
         match job {
             Job::Park => self.parks.take().map(|force| Action::Park { force }),
             Job::Look => Some(Action::Look),
@@ -327,8 +329,11 @@ impl Run {
             Job::Mail if self.is_under_way(Job::Report) => None,
             Job::Mail => {
                 let take = if self.settings.mode == Mode::Task { Take::All } else { Take::Next };
-                let (call, ticket) =
-                    self.postman.call(if is_running { take } else { Take::Nothing }, self.uploaded, false)?;
+                let (call, ticket) = self.postman.call(
+                    if may_begin_turn { take } else { Take::Nothing },
+                    self.uploaded,
+                    false,
+                )?;
                 Some(Action::Mail { call, ticket })
             }
             Job::AwaitMail => {

@@ -49,7 +49,13 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     // What the session is waiting for, or its error message.
     let detail = record.detail(state);
     // The row's `detail`, a short status text, is the first of these that is not empty.
-    let details = [detail.as_str(), exit_detail.unwrap_or_default(), summary.last_sentence.as_str()];
+    let details = [
+        detail.as_str(),
+        &summary.problem,
+        exit_detail.unwrap_or_default(),
+        &summary.missing,
+        summary.last_sentence.as_str(),
+    ];
     let command = command_line(&record.spec);
     let row = OverviewRow {
         id: record.id.to_string(),
