@@ -1,6 +1,6 @@
-//! Tests a rolling upgrade from each release to the current one, while a user works with the old CLI. No runner
+//! Tests a rolling upgrade from the first release to the current one, while a user works with the old CLI. No runner
 //! ends, no command fails, no output is lost, and all nodes have the same state at every step. Each step can be rolled
-//! back until `cluster finalize`.
+//! back until `cluster finalize`. [`sessions`] takes the same steps from the second release.
 
 mod sessions;
 
@@ -162,12 +162,6 @@ fn agent_with(farm: &mut LocalFarm, at: usize, programs: &Binaries) {
 #[test]
 fn p22_a_live_cluster_of_the_first_release_becomes_todays() {
     let old = programs::first();
-    survival::each_round(|| upgrade(&old));
-}
-
-#[test]
-fn p22_a_live_cluster_of_the_second_release_becomes_todays() {
-    let old = programs::second();
     survival::each_round(|| upgrade(&old));
 }
 
