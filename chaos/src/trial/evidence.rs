@@ -33,7 +33,7 @@ pub(super) struct Story {
     pub(super) sent: Vec<Sent>,
     /// Its requests to the model, oldest first.
     pub(super) requests: Vec<Heard>,
-    /// When its row said that something is missing.
+    /// When its row began to say that something is missing, or said it of another host.
     pub(super) told: Vec<Duration>,
     /// Whether one of its programs started while an earlier one was alive.
     pub(super) ran_beside_itself: bool,

@@ -152,10 +152,13 @@ impl World {
         };
         for row in &rows {
             let name = row["name"].as_str().unwrap_or_default();
-            if gist(row) != gist(&self.row(name)) {
+            let before = self.row(name);
+            if gist(row) != gist(&before) {
                 self.note(&format!("row {}", gist(row)));
             }
-            let says_missing = row["missing"].as_str().is_some_and(|text| !text.is_empty());
+            // A text that has been there all along does not tell of a new loss.
+            let says_missing = row["missing"].as_str().is_some_and(|text| !text.is_empty())
+                && ["missing", "host"].iter().any(|field| row[field] != before[field]);
             if says_missing
                 && let Some(story) = self.evidence().sessions.iter_mut().find(|story| story.name == name)
             {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::conversation::Entry;
-use super::evidence::{Evidence, Heard, Story};
+use super::evidence::{Evidence, Heard, Sent, Story};
 use super::schedule::Kind;
 
 /// A fault may show its effect this long after it was undone.
@@ -137,7 +137,7 @@ impl<'a> Case<'a> {
                         &format!("message {number}, sent at {at} s, never reached the model"),
                     );
                 }
-                (0, Some(heard)) if self.fell_into_a_named_gap(number, *heard, last) => {
+                (0, Some(heard)) if self.fell_into_a_named_gap(sent, *heard, last) => {
                     self.verdict.excused.push(Excuse::LostLines);
                 }
                 (0, Some(heard)) => {
@@ -178,11 +178,12 @@ impl<'a> Case<'a> {
         self.evidence.disaster.is_some_and(|disaster| sent_at < disaster && still_waited(disaster))
     }
 
-    /// A coding agent drops the lines that it cannot write to a full disk. The model must then be told.
-    fn fell_into_a_named_gap(&self, number: u32, heard: Duration, last: &Heard) -> bool {
-        let is_earlier = |entry: &Entry| matches!(entry, Entry::Message(other) if *other < number);
+    /// A coding agent drops the lines that it cannot write to a full disk, and may reach the model only later.
+    /// The model must then be told.
+    fn fell_into_a_named_gap(&self, sent: &Sent, heard: Duration, last: &Heard) -> bool {
+        let is_earlier = |entry: &Entry| matches!(entry, Entry::Message(other) if *other < sent.number);
         let mut since = last.entries.iter().rev().take_while(|entry| !is_earlier(entry));
-        was_played(self.evidence, heard, heard, |kind| kind == Kind::FillHost)
+        was_played(self.evidence, sent.at, heard, |kind| kind == Kind::FillHost)
             && since.any(|entry| *entry == Entry::Warning)
     }
 

@@ -1,4 +1,4 @@
-use super::super::evidence::{Played, Sent};
+use super::super::evidence::Played;
 use super::*;
 
 fn at(seconds: u64) -> Duration {
@@ -91,6 +91,7 @@ fn the_loss_of_all_nodes_excuses_only_a_message_that_still_waited() {
 fn the_model_may_forget_only_what_fell_on_a_full_disk_and_is_then_told() {
     let full = |last| with(session(&["1", "1 2", last]), Kind::FillHost, 195);
     assert_holds(&full("1 ! 3"), &[Excuse::LostLines]);
+    assert_holds(&with(session(&["1", "1", "1 2", "1 ! 3"]), Kind::FillHost, 195), &[Excuse::LostLines]);
     assert_breaks(&full("! 1 3"), Promise::Remembers, "message 2");
     assert_breaks(&full("2 ! 3"), Promise::Remembers, "message 1");
     assert_breaks(&session(&["1", "1 2", "1 ! 3"]), Promise::Remembers, "message 2");
