@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::archive::Archive;
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::wire::{Cursor, Reply, Request, Verb, not_understood_error};
 use crate::{CHUNK_MAX, Error, Result};
 
@@ -19,9 +19,12 @@ impl Node {
             Verb::List | Verb::Delete => request.key.check_stream_or_scope()?,
             // Fetch missing data from the other nodes here. `execute_on_disk` then only syncs it.
             Verb::CatchUp => self.catch_up(&request.sources).await?,
-            Verb::Scopes | Verb::Changes | Verb::Initialize | Verb::Retire => {}
+            Verb::Scopes | Verb::Changes | Verb::Initialize => {}
         }
         check_chunk_length(&request.chunk.bytes)?;
+        if request.pauses {
+            self.pause();
+        }
         let reply = self.run_disk_job(move |node| node.execute_on_disk(verb, &request)).await?;
         // Every reply also reports whether this node has a problem with the archive, the store's copy in S3.
         let archive_error = self.archive.as_ref().and_then(Archive::local_error);
@@ -64,10 +67,9 @@ impl Node {
             // `Initialize` is sent only when the store is first used, so there is no data to catch up on.
             Verb::Initialize => disk.mark_caught_up()?,
             Verb::CatchUp => disk.sync()?,
-            Verb::Retire => *lock(&self.retired_until) = self.machine.now() + self.pace.max_wait * 3,
         }
         if matches!(verb, Verb::Write | Verb::Delete) {
-            self.check_not_retired()?;
+            self.check_not_paused()?;
         }
         Ok(reply)
     }

@@ -30,8 +30,8 @@ pub(crate) struct Node {
     pub call_limits: Mutex<HashMap<u64, Arc<Semaphore>>>,
     /// Locks that keep a stream from being fetched from two peers at once. The hash of the stream's name selects the lock.
     pub fetch_locks: [tokio::sync::Mutex<()>; 64],
-    /// Until this time the node acknowledges no write. It is only a pause, since the removal that it prepares might never come.
-    pub retired_until: Mutex<Instant>,
+    /// While the voters are these and until this time, the node acknowledges no write, because a removal is under way.
+    pub pause: Mutex<Option<(Vec<Vec<u64>>, Instant)>>,
     /// Whether this instance was closed. Every file operation holds the read lock, so closing waits for them all, and none
     /// is still running when the store is reopened.
     is_closed: RwLock<bool>,
@@ -54,7 +54,7 @@ impl Node {
             search: Search::default(),
             call_limits: Mutex::default(),
             fetch_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
-            retired_until: Mutex::new(machine.now()),
+            pause: Mutex::default(),
             is_closed: RwLock::new(false),
             config,
             cluster,

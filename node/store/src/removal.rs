@@ -37,7 +37,7 @@ impl Node {
         }
         let Some(answering) = self.answering_unless_majority(&voter_sets).await else {
             self.replicate_to_majority_of(&staying, Vec::new()).await?;
-            return self.retire(leaving, &staying).await.map(|()| Removal::Lossless);
+            return self.hand_over_last_writes(&staying).await.map(|()| Removal::Lossless);
         };
         let silent: Vec<u64> = voters.into_iter().filter(|voter| !answering.contains(voter)).collect();
         if silent.is_empty() {
@@ -52,32 +52,31 @@ impl Node {
         Ok(Removal::LossAccepted { silent })
     }
 
-    /// The removal is committed a moment later, and might leave a voter alone that missed a write of that moment. So the leaving node, if it
-    /// answers, stops acknowledging writes, and hands over the last ones.
-    async fn retire(self: &Arc<Self>, leaving: u64, staying: &[u64]) -> Result<()> {
-        let request = Request::new(Verb::Retire, &Key::default());
-        match self
-            .machine
-            .timeout(self.pace.max_wait / 5, self.with_retries(|| self.ask(leaving, request.clone())))
-            .await
-        {
-            Some(Ok(_)) => self.replicate_to_majority_of(staying, vec![leaving]).await,
-            _ => Ok(()),
-        }
+    /// The removal is committed a moment later, and might leave a voter alone that missed a write of that moment. So a majority of the
+    /// staying voters pauses, which stops all writes, and the last ones are fetched from them.
+    async fn hand_over_last_writes(self: &Arc<Self>, staying: &[u64]) -> Result<()> {
+        let paused = self.ask_majority_of(staying, Request { pauses: true, ..ping() }).await?;
+        self.replicate_to_majority_of(staying, paused).await
+    }
+
+    /// Acknowledges no write until the voters change. The time limit is for a removal that never comes.
+    pub(crate) fn pause(&self) {
+        *lock(&self.pause) = Some((self.cluster.voters(), self.machine.now() + self.pace.max_wait * 3));
     }
 
     /// Call this after a write and before its acknowledgement.
-    pub(crate) fn check_not_retired(&self) -> Result<()> {
-        match *lock(&self.retired_until) > self.machine.now() {
-            true => Err(Error::Unavailable("it is being removed from the cluster".into())),
-            false => Ok(()),
+    pub(crate) fn check_not_paused(&self) -> Result<()> {
+        match &*lock(&self.pause) {
+            Some((voters, until)) if self.machine.now() < *until && *voters == self.cluster.voters() => {
+                Err(Error::Unavailable("a node is being removed".into()))
+            }
+            _ => Ok(()),
         }
     }
 
     /// The voters that answer, or `None` as soon as those of them that have caught up are a majority.
     async fn answering_unless_majority(self: &Arc<Self>, voter_sets: &[Vec<u64>]) -> Option<Vec<u64>> {
-        // Any request will do, since every reply says whether the node has caught up. No scope sorts after this one.
-        let request = &Request::new(Verb::Scopes, &Key::of_scope("~"));
+        let request = &ping();
         let ask =
             |voter| async move { (voter, self.with_retries(|| self.ask(voter, request.clone())).await) };
         let mut asked: FuturesUnordered<_> =
@@ -99,7 +98,13 @@ impl Node {
         staying: &[u64],
         sources: Vec<u64>,
     ) -> Result<()> {
-        let request = &Request { sources, ..Request::new(Verb::CatchUp, &Key::default()) };
+        let request = Request { sources, ..Request::new(Verb::CatchUp, &Key::default()) };
+        self.ask_majority_of(staying, request).await.map(drop)
+    }
+
+    /// Returns the nodes that have carried out the request, as soon as they are a majority of `staying`.
+    async fn ask_majority_of(self: &Arc<Self>, staying: &[u64], request: Request) -> Result<Vec<u64>> {
+        let request = &request;
         let ask = |peer| async move { (peer, self.ask(peer, request.clone()).await) };
         let mut asked: FuturesUnordered<_> = staying.iter().copied().map(ask).collect();
         let (mut done, mut errors) = (BTreeSet::new(), Vec::new());
@@ -109,11 +114,16 @@ impl Node {
                 Err(error) => errors.push(error),
             }
             if is_majority(staying, |peer| done.contains(peer)) {
-                return Ok(());
+                return Ok(done.into_iter().collect());
             }
         }
         Err(still_copying(&errors))
     }
+}
+
+/// A request that costs nothing and that every release answers. No scope sorts after this one.
+fn ping() -> Request {
+    Request::new(Verb::Scopes, &Key::of_scope("~"))
 }
 
 fn still_copying(errors: &[Error]) -> Error {

@@ -139,8 +139,6 @@ pub(crate) enum Verb {
     Initialize = 7,
     /// Immediately fetch any missing data from all `sources` or, if there are none, from a majority of the voters.
     CatchUp = 8,
-    /// Acknowledge no write or deletion for a while, because the node is about to be removed.
-    Retire = 9,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -161,6 +159,9 @@ pub(crate) struct Request {
     pub cursor: Cursor,
     #[prost(uint64, repeated, tag = "8")]
     pub sources: Vec<u64>,
+    /// With any verb: acknowledge no write or deletion until the voters have changed.
+    #[prost(bool, tag = "9")]
+    pub pauses: bool,
 }
 
 impl Request {

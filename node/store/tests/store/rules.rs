@@ -133,13 +133,15 @@ async fn s4_remaining_voters_get_all_data_before_others_are_removed() {
 }
 
 #[tokio::test]
-async fn s4_a_leaving_voter_acknowledges_nothing_that_a_remaining_one_lacks() {
+async fn s4_writes_pause_from_the_check_of_a_removal_until_the_voters_change() {
     let mut farm = Farm::plan(3);
     farm.pace.max_wait *= 25;
     let mut farm = farm.without_loops().await;
     assert_eq!(retrying!(farm.store(1).prepare_removal(3, false)), Ok(Removal::Lossless));
     farm.stop(1).await;
     assert_unavailable!(farm.store(2).append(&journal("a"), 0, "line\n".into()));
+    farm.world().voters = vec![vec![2]];
+    assert_eq!(farm.store(2).append(&journal("a"), 0, "line\n".into()).await, Ok(5));
 }
 
 #[tokio::test]
