@@ -25,6 +25,9 @@
 //!  peer (other nodes) <--> Raft messages, renewals (forwarded to the leader), terminal I/O (forwarded to a host's gateway)
 //! ```
 
+// The futures of the session store are nested too deeply for the default.
+#![recursion_limit = "256"]
+
 mod address;
 mod api;
 mod changes;

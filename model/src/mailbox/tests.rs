@@ -1,7 +1,7 @@
 use super::*;
 use crate::command::{
     AnswerQuestion, CollectMessages, Command, DrainHost, JoinSession, MoveSession, OpenQuestion,
-    RecordPrograms, RecordSessionSummaries, RemoveHost, SendMessages, SessionNote, WithdrawMessage,
+    RecordSessionSummaries, RemoveHost, SendMessages, SessionNote, WithdrawMessage,
 };
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::inbox::{ALLOW, QuestionContent, TOOL};
@@ -24,8 +24,7 @@ impl Chat {
         lab.create_project("web", 10).unwrap();
         let hosts = ["a", "b"].map(|name| lab.add_connected_host(name, 10));
         for host in hosts {
-            let features = vec!["program:claude".into(), MESSAGES_FEATURE.into()];
-            lab.as_host(host, Command::RecordPrograms(RecordPrograms { host, features })).unwrap();
+            lab.connect_with_features(host, &["pidns", "program:claude", MESSAGES_FEATURE]);
         }
         lab.confirm_normal_deadlines(hosts[0]).unwrap();
         let mut launch = lab.launch_command("web", 1);
@@ -39,7 +38,7 @@ impl Chat {
         let runner = launch.ids[0];
         lab.apply_as_admin(Command::Launch(launch)).unwrap();
         let session = lab.state.sessions().next().unwrap().id;
-        let mut chat = Self { lab, hosts, runner, session, run: (hosts[0], Epoch::default()) };
+        let mut chat = Self { lab, hosts, runner, session, run: (hosts[0], Epoch { incarnation: 0, index: 0 }) };
         chat.place(0);
         chat
     }

@@ -9,7 +9,7 @@ use stratavore_model::{
 };
 use uuid::Uuid;
 
-use crate::lab::{Lab, admin, lab_at_cluster_version};
+use super::lab::{Lab, admin, lab_at_cluster_version};
 
 fn lab_with_project(version: u32) -> Lab {
     let mut lab = lab_at_cluster_version(version);

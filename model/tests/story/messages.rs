@@ -1,7 +1,7 @@
 //! The part of the fixed history (see `mod.rs`) in which messages wait for a chat, and a move leaves work behind.
 
 use stratavore_model::command::{
-    CollectMessages, JoinSession, MoveSession, RecordPrograms, RecordSessionSummaries, SendMessages,
+    CollectMessages, JoinSession, MoveSession, RecordSessionSummaries, SendMessages,
     SessionNote, WithdrawMessage,
 };
 use stratavore_model::mailbox::{Collection, MESSAGES_FEATURE, Part, Piece, Take};
@@ -13,8 +13,7 @@ use super::Lab;
 pub(super) fn life(lab: &mut Lab) {
     let [host, _] = ["east", "west"].map(|name| {
         let host = super::time::joined(lab, name);
-        let features = vec!["program:claude".into(), MESSAGES_FEATURE.into()];
-        lab.as_host(host, Command::RecordPrograms(RecordPrograms { host, features })).unwrap();
+        lab.connect_with_features(host, &["pidns", "program:claude", MESSAGES_FEATURE]);
         host
     });
     let mut launch = lab.launch_command("seven", 1);

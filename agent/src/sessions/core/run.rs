@@ -360,7 +360,10 @@ impl Run {
     fn last_step(&mut self, now_ms: u64) -> Option<Action> {
         let has_work =
             self.jobs.iter().any(|(job, next)| next.is_none() && !matches!(job, Job::AwaitMail | Job::Park));
-        while !has_work {
+        if has_work {
+            return None;
+        }
+        loop {
             let (next, action) = match self.phase {
                 Phase::Running | Phase::Closed => return None,
                 // Until the disk has room, nothing can say where the conversation ends.
@@ -394,7 +397,6 @@ impl Run {
                 return action;
             }
         }
-        None
     }
 
     /// Says whether a turn was interrupted, so that the next run can continue it.

@@ -175,9 +175,18 @@ impl HostRun {
         let outcome = match action {
             Action::Look => self.look(at),
             Action::Write(entry) => self.write(at, self.history.records_for(entry)),
-            Action::Upload => Ok(drop(self.upload(at))),
-            Action::Checkpoint { reason: Some(reason), .. } => Ok(self.checkpoint(at, reason)),
-            Action::Report => Ok(self.report(at)),
+            Action::Upload => {
+                drop(self.upload(at));
+                Ok(())
+            }
+            Action::Checkpoint { reason: Some(reason), .. } => {
+                self.checkpoint(at, reason);
+                Ok(())
+            }
+            Action::Report => {
+                self.report(at);
+                Ok(())
+            }
             // The node has carried out the call, and its answer is lost.
             Action::Mail { call, ticket } if at.random.chance(100) => {
                 at.cluster.collect(self.epoch, call.clone(), None);

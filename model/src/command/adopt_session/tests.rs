@@ -35,6 +35,7 @@ fn restore_with_orphan(lab: &mut Lab) -> (RunnerId, SessionRecord) {
         active_at: Millis(1),
         losses: Vec::new(),
         deleted: false,
+        loss_accepted_for: None,
     };
     (runner, from_store)
 }
