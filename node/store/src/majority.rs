@@ -109,10 +109,16 @@ impl Node {
         let (began, operation) = (self.machine.now(), &operation);
         let (mut asked, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut answers, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        let mut asked_sets = self.cluster.voters();
         loop {
             // The voters are read in every iteration, because they can change and a majority of former voters guarantees nothing.
             // During a membership change there are two sets of voters, the old and the new, and each set needs a majority.
             let voter_sets = self.cluster.voters();
+            // A voter may have given its answer before it fetched the data of those that have left, so all are asked again.
+            if voter_sets != asked_sets {
+                asked_sets.clone_from(&voter_sets);
+                (asked, running, answers, errors) = Default::default();
+            }
             if voter_sets.iter().all(Vec::is_empty) {
                 return Err(Error::Unavailable("this node does not know the voters yet; try again".into()));
             }
