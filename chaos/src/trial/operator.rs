@@ -129,6 +129,8 @@ impl World {
         })?;
         self.machines().start_node(0);
         self.uncordon_all()?;
-        self.grow()
+        self.grow()?;
+        // A host that died before it had reported would hold up all older runners, until a person declared it dead.
+        self.await_hosts()
     }
 }
