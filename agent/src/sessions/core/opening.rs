@@ -209,6 +209,13 @@ impl Circumstances {
             if self.is_same_tree { INTERRUPTED_TEXT } else { MOVED_TEXT },
             if self.after_lack_of_memory { LACK_OF_MEMORY_TEXT } else { "" },
         ];
+        // A start on the old host can have failed before its request was sent, and that request says nothing of a move.
+        let is_outdated = |record: &MessageRecord| {
+            record.source == MessageSource::Continue && !record.text.starts_with(MOVED_TEXT)
+        };
+        if was_cut && !self.is_same_tree && history.messages.pending().any(is_outdated) {
+            opening.drop_pending(history, MessageSource::Continue);
+        }
         let was_asking = run.ending.is_some_and(|ending| ending.was_asking);
         for (name, source, text) in [
             (
