@@ -38,7 +38,8 @@ impl Chat {
         let runner = launch.ids[0];
         lab.apply_as_admin(Command::Launch(launch)).unwrap();
         let session = lab.state.sessions().next().unwrap().id;
-        let mut chat = Self { lab, hosts, runner, session, run: (hosts[0], Epoch { incarnation: 0, index: 0 }) };
+        let mut chat =
+            Self { lab, hosts, runner, session, run: (hosts[0], Epoch { incarnation: 0, index: 0 }) };
         chat.place(0);
         chat
     }

@@ -292,7 +292,8 @@ impl Lab {
     pub(crate) fn connect_with_features(&mut self, host: HostId, features: &[&str]) {
         let record = self.state.host(host).unwrap();
         let seen = Epoch { incarnation: self.state.incarnation(), index: self.index };
-        let mut connect = self.connect_command(host, &record.boot_id, record.connection + 1, Some(seen), vec![]);
+        let mut connect =
+            self.connect_command(host, &record.boot_id, record.connection + 1, Some(seen), vec![]);
         connect.facts.features = features.iter().map(|feature| (*feature).into()).collect();
         self.as_host(host, Command::HostConnect(connect)).unwrap();
     }

@@ -1,8 +1,8 @@
 //! The part of the fixed history (see `mod.rs`) in which messages wait for a chat, and a move leaves work behind.
 
 use stratavore_model::command::{
-    CollectMessages, JoinSession, MoveSession, RecordSessionSummaries, SendMessages,
-    SessionNote, WithdrawMessage,
+    CollectMessages, JoinSession, MoveSession, RecordSessionSummaries, SendMessages, SessionNote,
+    WithdrawMessage,
 };
 use stratavore_model::mailbox::{Collection, MESSAGES_FEATURE, Part, Piece, Take};
 use stratavore_model::session::Summary;

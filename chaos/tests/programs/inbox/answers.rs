@@ -67,7 +67,7 @@ fn s7_a_question_closes_when_its_session_moves_or_ends() {
     farm.cli(&["move", &name, "--to", &to, "--now"]).ok();
     // On its new host the session gets the message "Continue", and the scripted agent asks whether it may run that as a command.
     let after = farm.await_question(&name, "Continue");
-    answer(&farm, &before, &["allow"]).refused(5, &["is closed"]);
+    assert!(answer(&farm, &before, &["allow"]).ok().stderr.contains("as text, which allows nothing"));
     assert_eq!(farm.question(&after)["state"], "open");
     farm.rest(&name);
     answer(&farm, &after, &["allow"]).refused(5, &["is closed"]);

@@ -72,7 +72,8 @@ fn a_session_whose_host_dies_within_a_turn_resumes_elsewhere_with_its_conversati
         (&session["id"], &session["own_id"], 1 - first)
     );
     assert_eq!(farm.beside("work-1", &format!("rm done; {FINGERPRINT}")), before);
-    terminal.shows("Heard: Continue");
+    terminal.shows("Heard: [Stratavore] Note that the previous host");
+    assert!(request.contains("later changes are missing"));
     terminal.receives("stratavore fork work-1");
     assert!(
         farm.said("work-1", "transcript", "note")
