@@ -89,7 +89,7 @@ died=$SECONDS
 kill -9 "${started[$first]}"
 unset "started[$first]"
 until_so "its files are gone" quietly rm -rf "${own:?}/$first"
-until_so "the terminal shows the session again" shows "Heard: Continue"
+until_so "the terminal shows the session again" shows "Heard: [Stratavore]"
 until_so "that turn is over" is state idle
 [ "$(session host)" != "$first" ] || fail "it is still shown on $first"
 held "After $((SECONDS - died)) s (--hold 20s) it went on at $(session host) by itself, and the terminal followed."
