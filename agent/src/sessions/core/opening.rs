@@ -110,8 +110,9 @@ impl Circumstances {
         let when = humantime::format_rfc3339_seconds(
             UNIX_EPOCH + Duration::from_millis(newest.at_ms.min(self.now_ms)),
         );
+        let any = if is_certain { "" } else { "any " };
         let about = format!(
-            "the previous host did not store the session's final state: the files date from {when}, after {} of {} turns; later changes are missing",
+            "the previous host did not store the session's final state: the files date from {when}, after {} of {} turns; {any}later changes are missing",
             newest.turn, history.turns
         );
         (is_certain || is_possible).then_some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain })
