@@ -110,7 +110,19 @@ async fn full_screen_programs_redraw_at_another_size() {
         let (rows, cols) = (31, 97);
         let mut second = Viewer::open(&client, sized(rows, cols)).await;
         second.until("a snapshot", |viewer| viewer.snapshots == 1).await;
-        second.until("the redraw", |viewer| viewer.output.len() > 200).await;
+        // A quick program has redrawn before the snapshot is taken, and then no output follows.
+        second
+            .until("the redraw", |viewer| {
+                let shown = grid(&[&viewer.screen, &viewer.output], 31, 97);
+                let is_drawn = |(row, col)| {
+                    shown.screen().cell(row, col).is_some_and(|cell| cell.has_contents() || cell.inverse())
+                };
+                (0..31)
+                    .flat_map(|row| [(row, 0), (row, 90)])
+                    .filter(|&(row, col)| row >= 24 || col >= 80)
+                    .any(is_drawn)
+            })
+            .await;
         // Wait until the viewer's terminal matches the shim's screen.
         for attempt in 0.. {
             let shown = grid(&[&second.screen, &second.output], 31, 97);
