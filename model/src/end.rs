@@ -25,8 +25,8 @@
 //!
 //! - `stays`: the runner stays ended.
 //! - `policy`: it restarts after the back-off of `--restart`, unless it has reached the limit on restarts.
-//! - `elsewhere`: it restarts on any host that fits, as often as needed, with a back-off that grows to five minutes. The first
-//!   restart after a host failure is immediate.
+//! - `elsewhere`: it restarts on any host that fits, as often as needed, with a back-off that grows to five minutes. After a
+//!   host failure or a deadline the first restart is immediate, and from cluster version 7 on the back-off grows to 8 s only.
 //! - `at once`: it restarts without a back-off.
 //! - `-`: a drain does not stop a `keep` runner.
 //! - (*): a runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/protocol.md).
@@ -51,6 +51,10 @@ pub(crate) mod version_5;
 /// How many extra times the back-off is doubled when a session has run out of memory. The first delay is then 8 s. That gives the
 /// host time to report that it is short of memory, so that it is not chosen again.
 const MEMORY_BACKOFF_STEPS: u32 = 3;
+
+/// How often the back-off after host failures is doubled at most. The runner is not their cause, so a longer wait would only
+/// keep it from working after the hosts have recovered.
+const HOST_FAILURE_BACKOFF_STEPS_MAX: u32 = 3;
 
 /// What ended an epoch: a row of the table. "It" is the runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,6 +219,10 @@ pub(crate) fn decide(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> En
             let backoff_steps = match cause {
                 Cause::StartFailed => Some(counters.involuntary_restarts),
                 Cause::Memory => Some(counters.involuntary_restarts.saturating_add(MEMORY_BACKOFF_STEPS)),
+                _ if state.is_version_at_least(VERSION_7) => counters
+                    .involuntary_restarts
+                    .checked_sub(1)
+                    .map(|steps| steps.min(HOST_FAILURE_BACKOFF_STEPS_MAX)),
                 _ => counters.involuntary_restarts.checked_sub(1),
             };
             let delay_ms = backoff_steps.map_or(0, backoff_ms);

@@ -398,7 +398,8 @@ fn p9_restartable_work_survives_outages_and_shutdowns_and_hosts_that_cannot_star
             let backoffs =
                 [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 128_000, 256_000, 300_000, 300_000];
             let at_once = if start_failed { None } else { Some(0) };
-            let waits: Vec<u64> = at_once.into_iter().chain(backoffs).collect();
+            let longest = if start_failed { 300_000 } else { 8000 };
+            let waits: Vec<u64> = at_once.into_iter().chain(backoffs.map(|wait| wait.min(longest))).collect();
             for wait in waits.iter().copied() {
                 let epoch = lab.assign(runner, a).unwrap();
                 lab.report(a, vec![ended(&lab, runner, epoch, because(reason))]).unwrap();

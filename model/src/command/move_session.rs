@@ -9,16 +9,18 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::restart::cancel_back_off;
 use crate::audit::Arguments;
 use crate::canonical::Format;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
+    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7, hash_request,
 };
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected, Reply};
-use crate::runner::Want;
+use crate::restart::Retry;
+use crate::runner::{RunnerRecord, Want};
 use crate::session::{SessionState, owner, require_session};
 use crate::tx::Tx;
 
@@ -102,6 +104,9 @@ impl CommandHandler for MoveSession {
         if runner.state.is_placed() {
             let force = false;
             ask_to_stop(tx, runner, force, AfterStop::Move);
+        } else if tx.state().is_version_at_least(VERSION_7) {
+            let retry = runner.retry.clone().map(Retry::reset_counts);
+            cancel_back_off(tx, RunnerRecord { retry, ..runner });
         }
         Ok(Success::done(Reply::Done))
     }

@@ -88,7 +88,7 @@ const REQUESTED_BY_USER: &str = "asked for";
 
 /// Ends the back-off of a pending runner, if it has one. `runner` is the new record, in which the caller has already cleared the
 /// back-off. So this function looks at the old record in the state to see whether the runner had a back-off.
-fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
+pub(super) fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let is_backing_off =
         |runner: &RunnerRecord| runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     if tx.state().runner(runner.id).is_some_and(is_backing_off) {

@@ -194,3 +194,17 @@ fn a_secret_reaches_only_its_person_or_project_and_appears_in_no_event() {
         ["own-value", "shared-value", ""]
     );
 }
+
+#[test]
+fn a_move_ends_the_wait_for_a_restart() {
+    let (mut lab, a, b) = two_host_cluster();
+    let (runner, session) = launch(&mut lab, None).unwrap();
+    let epoch = lab.assign(runner, a).unwrap();
+    let mut failed = lab.build_observation(runner, epoch, 2, crate::RunnerState::Failed);
+    failed.exit = Some(crate::runner::Exit { reason: "start_failed".into(), ..Default::default() });
+    lab.report(a, vec![failed]).unwrap();
+    assert_eq!(lab.assign(runner, b).unwrap_err(), crate::restart::RESTART_BACKOFF);
+    let to_b = MoveSession { session, host: "b".into(), accept_loss: false };
+    lab.apply_as_admin(Command::MoveSession(to_b)).unwrap();
+    lab.assign(runner, b).unwrap();
+}

@@ -73,6 +73,7 @@ impl Reference {
     /// Decides whether and when the runner restarts, and updates its restart counters.
     fn wait(&mut self, at: usize, cause: Cause, now: u64) -> Wait {
         let (stable, gave_up) = (self.stable(at, now), self.gave_up(at, now));
+        let longest_after_failure = if self.since_v7 { 8000 } else { 300_000 };
         let runner = &mut self.runners[at];
         // A user has killed it.
         if runner.stop.is_some() && !runner.moves && !runner.again {
@@ -96,7 +97,11 @@ impl Reference {
         let wait = |before: u32| WAITS.get(before as usize).copied().unwrap_or(300_000);
         if elsewhere {
             runner.involuntary += 1;
-            return Some(if runner.involuntary == 1 { 0 } else { wait(runner.involuntary - 2) });
+            return Some(if runner.involuntary == 1 {
+                0
+            } else {
+                wait(runner.involuntary - 2).min(longest_after_failure)
+            });
         }
         if !by_policy {
             return None;
