@@ -106,10 +106,15 @@ fn attach(runner: &str, from: u64) -> Request {
 async fn killing_the_agent_during_output_neither_loses_nor_repeats_bytes() {
     let farm = Farm::joined().await;
     let runner = unique_id();
-    let run = run_order(&runner, 10, "i=0; while [ $i -lt 4000 ]; do i=$((i+1)); echo line $i; done; exit 3");
+    // Without the wait, the runner can end before the agent has reported it running.
+    let gate = tempfile::tempdir().unwrap();
+    let wait = format!("until [ -e {}/open ]; do sleep 0.01; done", gate.path().display());
+    let lines = "i=0; while [ $i -lt 4000 ]; do i=$((i+1)); echo line $i; done; exit 3";
+    let run = run_order(&runner, 10, &format!("{wait}; {lines}"));
     let (agent, mut control) = farm.agent_with(10, vec![run.clone()]).await;
     control.wait_for_state(&runner, Running).await;
     let (_viewer, mut reader) = control.stream(attach(&runner, 0)).await;
+    std::fs::write(gate.path().join("open"), "").unwrap();
     let (mut bytes, offset) = read_output(&mut reader, 0, |bytes, _| bytes.len() > 1000).await;
 
     agent.kill().await;

@@ -32,7 +32,10 @@ fn allow(farm: &SessionFarm, name: &str, question: &str, word: &str) {
 }
 
 fn move_away(farm: &SessionFarm, name: &str) {
-    farm.cli(&["move", name, "--to", &format!("host-{}", 1 - farm.host_of(name))]).ok();
+    let other = format!("host-{}", 1 - farm.host_of(name));
+    // After a restore, each host returns in its own time.
+    farm.await_host(&other, "ready");
+    farm.cli(&["move", name, "--to", &other]).ok();
     farm.await_session(name, "idle", |session| session["state"] == "idle");
 }
 

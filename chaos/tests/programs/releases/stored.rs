@@ -157,7 +157,10 @@ fn assert_cluster_resumes(release: &Path, later_s: i64) {
             if runner["state"] == "running" { Ok(()) } else { Err(runner) }
         });
     }
-    farm.await_runner(&text(&named("kept"), "id"), "failed");
+    eventually("the hold of what was kept to pass", 2 * HELD + SOON, || {
+        let runner = named("kept");
+        if runner["state"] == "failed" { Ok(()) } else { Err(runner) }
+    });
     if later_s == 0 {
         assert!(farm.cli(&["logs", "kept"]).ok().stdout.contains("it lives"));
     }
