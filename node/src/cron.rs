@@ -9,6 +9,22 @@ use crate::time_zone;
 
 const PATTERN_BYTES_MAX: usize = 256;
 
+/// Classic cron wants both day fields to match if one of them begins with `*`, and otherwise either. The parser takes either
+/// unless the weekday begins with `+`. The mark is added to a new schedule's pattern, so that stored ones keep their days.
+pub(crate) fn with_classic_days(pattern: &str) -> String {
+    let mut fields: Vec<_> = pattern.split_whitespace().map(str::to_owned).collect();
+    // A longer pattern begins with seconds.
+    let day_field = if fields.len() > 5 { 3 } else { 2 };
+    let Some([day, _, weekday, ..]) = fields.get_mut(day_field..) else { return pattern.into() };
+    let (is_any, has_star) =
+        (|field: &str| matches!(field, "*" | "?"), day.starts_with('*') || weekday.starts_with('*'));
+    if !has_star || is_any(day) || is_any(weekday) || weekday.starts_with('+') {
+        return pattern.into();
+    }
+    weekday.insert(0, '+');
+    fields.join(" ")
+}
+
 /// The first time after `now` that matches `pattern` in the time zone `zone`, or `None` if there is none.
 pub fn next_occurrence(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
     let bad_pattern = |reason: String| {
@@ -46,6 +62,18 @@ mod tests {
         let from_and_occurrences =
             std::iter::successors(Some(from), |now| next_occurrence(pattern, "Europe/Berlin", *now).unwrap());
         from_and_occurrences.skip(1).take_while(|at| *at <= to).take(1000).count()
+    }
+
+    #[test]
+    fn a_new_pattern_has_the_days_of_classic_cron_and_a_stored_one_keeps_its_own() {
+        let february = ["2027-02-01T00:00+01", "2027-03-01T00:00+01"];
+        for (pattern, classic, stored) in
+            [("0 9 */1 * 3", 4, 28), ("0 9 */2 * 1", 2, 16), ("0 9 2 * 1", 5, 5), ("0 9 * * 1", 4, 4)]
+        {
+            let counts =
+                [&with_classic_days(pattern), pattern].map(|pattern| count_occurrences(pattern, february));
+            assert_eq!(counts, [classic, stored], "{pattern}");
+        }
     }
 
     #[test]

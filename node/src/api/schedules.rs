@@ -48,6 +48,7 @@ impl Api {
                 |state: &State| Some(state.project(&launch.project.parse().ok()?)?.time_zone.clone());
             time_zone = self.raft.read(project_time_zone).unwrap_or_default();
         }
+        let cron = cron::with_classic_days(&cron);
         // Without a cron pattern, the schedule launches once, at `at_unix_ms`. The value 0 means that no time was given. If
         // the request has neither a pattern nor a time, `next_occurrence` rejects the empty pattern.
         let first_launch_at = match (cron.as_str(), at_unix_ms) {
