@@ -109,22 +109,22 @@ impl Pull<'_> {
             .filter_map(with_repository_path)
             .map(|entry| (entry.path.clone(), entry))
             .collect();
-        if subdirectory.is_some() {
-            // The session ran in a subdirectory, so the checkpoint was taken without the ignore rules of the directories above.
-            // Drop the added files that `local` ignores.
-            let added = new_files
-                .keys()
-                .filter(|name| !parent_files.contains_key(*name))
-                .map(|name| [b"./", &name[..]].concat());
-            let ignored = local
-                .query("check-ignore --no-index -z --stdin")
-                .with_user_config()
-                .accept_exit_code(1)
-                .run_with_input(&join_terminated(added, 0))?;
-            split_at_nul(&ignored)
-                .filter_map(|name| name.get(2..))
-                .for_each(|name| drop(new_files.remove(name)));
+        // A file that the session has staged is wanted, even against an ignore rule.
+        let is_staged = |name: &[u8]| {
+            state.is_some_and(|state| state.index.staged.iter().any(|(staged, _)| staged.0 == name))
+        };
+        let added = new_files.keys().filter(|name| !parent_files.contains_key(*name));
+        let mut ignored = self.find_ignored(local, subdirectory.is_some(), added)?;
+        ignored.retain(|name| !is_staged(name));
+        if let Some(first) = ignored.first() {
+            let more =
+                if ignored.len() > 1 { format!(" and {} more", ignored.len() - 1) } else { String::new() };
+            notes.push(format!(
+                "Not committed, because git ignores it here: {}{more}.",
+                printable_tail(first, 80)
+            ));
         }
+        ignored.iter().for_each(|name| drop(new_files.remove(name)));
         let gitlinks = submodule_gitlinks(&parent_files, state);
         new_files.retain(|name, _| !ancestors(name).any(|parent| gitlinks.contains_key(parent)));
         for (name, mut gitlink) in gitlinks {
@@ -161,6 +161,23 @@ impl Pull<'_> {
             state.is_some_and(|state| state.lfs),
         )?;
         self.commit_tree(local, &tree, parent)
+    }
+
+    /// The names that `local` ignores by rules which the session's host might have lacked: the person's own, and for a session in a
+    /// subdirectory those of the directories above it.
+    fn find_ignored<'a>(
+        &self,
+        local: &Repository,
+        in_subdirectory: bool,
+        names: impl Iterator<Item = &'a Vec<u8>>,
+    ) -> Result<Vec<Vec<u8>>> {
+        const CHECK: &str = "check-ignore --no-index -z --stdin";
+        // An empty work tree has no `.gitignore`, of which the session might have a newer one.
+        let empty = tempfile::tempdir_in(&self.store.scratch).with_path(&self.store.scratch)?;
+        let git = if in_subdirectory { local.query(CHECK) } else { local.git_in(empty.path(), CHECK) };
+        let input = join_terminated(names.map(|name| [b"./", &name[..]].concat()), 0);
+        let ignored = git.with_user_config().accept_exit_code(1).run_with_input(&input)?;
+        Ok(split_at_nul(&ignored).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
     }
 
     /// Copies the session's commits into `local`, and returns the session's HEAD.

@@ -99,3 +99,13 @@ fn work_in_a_submodule_is_pulled_into_the_submodule() {
     assert_eq!(world.sh("a", "git -C sub show $(git rev-parse s:sub):f s^:f"), "3\n2");
     assert!(world.pull("without").unwrap().notes[0].contains("submodule sub/"));
 }
+
+#[test]
+fn pull_commits_no_file_that_only_the_persons_own_rules_ignore() {
+    let work = "echo key >.env; mkdir -p a/cache; touch a/cache/x new forced.env; git add forced.env";
+    let world = session_elsewhere(SMALL, "a", work);
+    world.sh("a", "printf '*.env\\ncache/\\n' >../ignore; git config core.excludesFile \"$PWD/../ignore\"");
+    let notes = world.pull("a").unwrap().notes;
+    assert_eq!(world.sh("a", "git diff --name-only s^ s"), "forced.env\nnew");
+    assert_eq!(notes, ["Not committed, because git ignores it here: .env and 1 more."]);
+}
