@@ -159,12 +159,26 @@ impl Journal {
             self.queue(records.into_iter().map(|record| redact_record(secrets, record)));
             (asking, self.typed_end) = (outbox.asking, outbox.typed_end);
         }
-        for (name, length) in transcripts {
+        let on_disk: BTreeSet<_> = transcripts.iter().map(|(path, _)| path.clone()).collect();
+        for (path, length) in transcripts {
+            let name = self.recorded_name(&path, &on_disk);
             if length != self.last_lines.get(&name).map_or(0, |last| last.end) {
-                self.append_lines((session_dir, plan), &name, length, secrets)?;
+                self.append_lines((session_dir, plan), (&path, &name), length, secrets)?;
             }
         }
         self.sync().map(|()| asking)
+    }
+
+    /// The name under which the journal has the transcript at `path`. Claude Code moves a transcript to another folder of
+    /// `projects` when it enters a worktree. It keeps its first name, or a resume would find two and take the shorter.
+    fn recorded_name(&self, path: &str, on_disk: &BTreeSet<String>) -> String {
+        if self.kind != Kind::Claude || self.last_lines.contains_key(path) {
+            return path.into();
+        }
+        let has_moved = |name: &&String| {
+            name.splitn(3, '/').nth(2) == path.splitn(3, '/').nth(2) && !on_disk.contains(*name)
+        };
+        self.last_lines.keys().find(has_moved).map_or(path, String::as_str).into()
     }
 
     /// Appends the new lines among the first `length` bytes of a transcript.
@@ -173,11 +187,11 @@ impl Journal {
     fn append_lines(
         &mut self,
         run: (&SessionDir, &RunPlan),
-        name: &str,
+        (path, name): (&str, &str),
         length: u64,
         secrets: &[String],
     ) -> io::Result<()> {
-        let mut file = run.0.owner.open(&run.0.coding_agent_home().join(name), Access::Read)?;
+        let mut file = run.0.owner.open(&run.0.coding_agent_home().join(path), Access::Read)?;
         let mut last = self.last_lines.get(name).copied().unwrap_or_default();
         let text_of = |line: &[u8]| {
             line.strip_suffix(b"\n").map(|text| redact(secrets, String::from_utf8_lossy(text).into_owned()))
