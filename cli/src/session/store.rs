@@ -69,10 +69,14 @@ pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &
     // `Home` holds the settings files that go into the session's home directory.
     let home = Home::collect(kind, &env_variable, dir).map_err(failed_to("read your personal settings"))?;
     if !home.left_out.is_empty() {
-        view::print_message(&filter::one_line(&format!(
-            "some of your personal settings were not uploaded: {}",
-            home.left_out.join(", ")
-        )));
+        const LINES_MAX: usize = 12;
+        view::print_message("some of your personal settings were not uploaded:");
+        for line in home.left_out.iter().take(LINES_MAX) {
+            view::print_message(&format!("  {}", filter::one_line(line)));
+        }
+        if home.left_out.len() > LINES_MAX {
+            view::print_message(&format!("  and {} more", home.left_out.len() - LINES_MAX));
+        }
     }
     let (store, content) = (Store::new(app, "send your settings"), home.to_bytes());
     // All sessions of the project share the object. Its name, `object_key.file`, contains a hash of the content.

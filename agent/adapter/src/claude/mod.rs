@@ -65,6 +65,7 @@ impl Adapter for Claude {
             user_settings_files: &[
                 "CLAUDE.md",
                 "settings.json",
+                "hooks",
                 "keybindings.json",
                 "rules",
                 "commands",

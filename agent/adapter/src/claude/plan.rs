@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{CREDENTIALS_FILE, Claude, GRAMMAR, status, stream::StreamJsonDialogue};
 use crate::adapter::{Adapter, Host, Launch};
-use crate::home::json;
+use crate::home::json::{self, set_nested};
 use crate::questions::hook;
 use crate::transcript_text::LenientJson;
 use crate::{Error, MEMORY_FOLDER, Mode, Result, Start, files};
@@ -22,6 +22,8 @@ use crate::{Error, MEMORY_FOLDER, Mode, Result, Start, files};
 const SETTINGS_FILE: &str = "run/settings.json";
 /// The file in which Claude Code remembers its account and the answers to its setup dialogs.
 const STATE_FILE: &str = ".claude.json";
+/// Names the folder of [`CREDENTIALS_FILE`], if that is not Claude Code's home.
+const LOGIN_FOLDER_VARIABLE: &str = "CLAUDE_SECURESTORAGE_CONFIG_DIR";
 /// Each of these environment variables provides or selects a login.
 const LOGIN_VARIABLES: [&str; 6] = [
     "ANTHROPIC_API_KEY",
@@ -33,6 +35,9 @@ const LOGIN_VARIABLES: [&str; 6] = [
 ];
 const NO_LOGIN_WARNING: &str = "Claude Code has no login on this host. To give all hosts a login, run `stratavore secrets set \
     ANTHROPIC_API_KEY`, or set CLAUDE_CODE_OAUTH_TOKEN to the token that `claude setup-token` prints.";
+
+const OWN_NETWORK_WARNING: &str = "Claude Code has no login, because stored keys do not go where its settings send them. Move \
+    the endpoint, proxy or certificates from its settings to `-e` or `stratavore secrets set`.";
 
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     // `GRAMMAR` describes Claude Code's options. The methods of `user_args` take option names as a space-separated list.
@@ -93,17 +98,6 @@ fn read_object(host: &Host, path: &Path) -> Value {
     (host.read)(path).and_then(|bytes| json::parse(&bytes)).unwrap_or_else(|| json!({}))
 }
 
-/// Sets a nested value. Any value along the path that is not an object is replaced by an object.
-fn set_nested(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
-    for key in path {
-        if !target.is_object() {
-            *target = json!({});
-        }
-        target = &mut target[key];
-    }
-    *target = value.into();
-}
-
 /// Adds the files [`SETTINGS_FILE`] and [`STATE_FILE`] to `launch`. Both are written for this host, and are not copied if the
 /// session moves to another host. `settings_argument` is the value of the user's `--settings` option: JSON text or the path of a
 /// file.
@@ -161,7 +155,11 @@ fn configure(
             && state["primaryApiKey"].is_null()
             && ![&settings, &user_settings, &local_settings].into_iter().any(has_login)
         {
-            launch.warnings.push(NO_LOGIN_WARNING.to_owned());
+            let has_own_network =
+                has_own_endpoint_or_proxy(start, host, (host.env)("ANTHROPIC_BASE_URL").is_some());
+            launch
+                .warnings
+                .push(if has_own_network { OWN_NETWORK_WARNING } else { NO_LOGIN_WARNING }.to_owned());
         }
     }
     // An API URL in another settings file would override the URL in the runner's environment. To prevent that, the URL from the
@@ -194,6 +192,10 @@ fn use_host_login(host: &Host, settings: &mut Value, state: &mut Value, launch: 
         return;
     };
     launch.login = Some(config_dir.join(CREDENTIALS_FILE)).filter(|file| (host.read)(file).is_some());
+    // Claude Code renews a login by replacing its file, which would leave the link behind and the shared login stale.
+    if launch.login.is_some() && (host.env)(LOGIN_FOLDER_VARIABLE).is_none() {
+        launch.env.push((LOGIN_FOLDER_VARIABLE, config_dir.display().to_string()));
+    }
     // The state file is inside a custom directory, but next to the default one.
     let has_custom_config_dir = (host.env)("CLAUDE_CONFIG_DIR").is_some();
     let host_user_state = read_object(

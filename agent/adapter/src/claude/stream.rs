@@ -20,6 +20,8 @@ pub(super) struct StreamJsonDialogue {
     awaits_idle_report: bool,
     /// The error of the last `result` line.
     error: Option<String>,
+    /// Why a hook has kept this turn's message from the model. The `result` line calls that a success.
+    blocked: Option<String>,
 }
 
 impl Dialogue for StreamJsonDialogue {
@@ -67,6 +69,12 @@ impl Dialogue for StreamJsonDialogue {
                 );
                 vec![Effect::note(&text), Effect::Busy(Activity::Throttled { until_ms })]
             }
+            ("system", "informational") if line["prompt_submit_outcome"]["kind"] == "blocked_by_hook" => {
+                let reason = line["prompt_submit_outcome"]["reason"].text();
+                self.blocked =
+                    Some(format!("A hook has blocked the message, so the model did not get it: {reason}"));
+                Vec::new()
+            }
             ("conversation_reset", _) => vec![Effect::note("A new conversation begins.")],
             // A message with an error is skipped, because the `result` line repeats the error.
             ("assistant" | "user", _) if line["error"].is_null() => {
@@ -88,6 +96,7 @@ impl Dialogue for StreamJsonDialogue {
                     [line["result"].content_text(), line["errors"].content_text(), subtype.to_owned()];
                 self.error =
                     error_texts.into_iter().find(|text| line["is_error"] == true && !text.is_empty());
+                self.error = self.blocked.take().or_else(|| self.error.take());
                 let mut effects =
                     Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId));
                 effects.extend(

@@ -81,3 +81,14 @@ fn remove_credentials(value: &mut Value, parent_key: &str, removed: &mut Vec<Str
         _ => {}
     }
 }
+
+/// Sets a nested value. Any value along the path that is not an object is replaced by an object.
+pub(crate) fn set_nested(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
+    for key in path {
+        if !target.is_object() {
+            *target = serde_json::json!({});
+        }
+        target = &mut target[key];
+    }
+    *target = value.into();
+}

@@ -2,6 +2,7 @@
 //! encodes them, and installs them on a host. There the files go into the session's *private home*: a directory for the coding
 //! agent's settings that only this session uses. Credentials are never copied.
 
+mod hooks;
 pub(crate) mod json;
 mod secret;
 pub(crate) mod toml;
@@ -67,6 +68,7 @@ impl Home {
             bytes_left: BYTES_MAX - MAGIC.len(),
             visits: 0,
             ancestors: Vec::new(),
+            packages: Some(Vec::new()),
         };
         let identity = git::read_identity(env, cwd);
         if !identity.is_empty() {
@@ -85,11 +87,17 @@ impl Home {
             {
                 collector.visit(&settings_dir.join(name), name);
             }
+            if let Some(home) = env("HOME").filter(|_| kind == Kind::Claude) {
+                collector.carry_hooks(&hooks::Places { home: home.into(), settings_dir });
+            }
         }
         // The coding agent Codex also loads skills from `~/.agents/skills`, a folder that several coding agents share.
         let shared = env("HOME").map(|home| Path::new(&home).join(".agents/skills"));
         if let Some(shared) = shared.filter(|path| kind == Kind::Codex && path.exists()) {
             collector.visit(&shared, "skills");
+        }
+        for (source, path) in collector.packages.take().unwrap_or_default() {
+            collector.visit_whole(&source, &path);
         }
         Ok(collector.home)
     }
@@ -127,7 +135,12 @@ impl Home {
     pub fn install(&self, dir: &Path) -> Result<()> {
         self.files.keys().try_for_each(|path| check_path(path))?;
         self.files.iter().try_for_each(|(path, file)| {
-            files::write_atomically(dir, path, &file.bytes, if file.executable { 0o700 } else { 0o600 })
+            let placed = (path == SETTINGS).then(|| {
+                let quoted = serde_json::Value::from(dir.to_string_lossy()).to_string();
+                String::from_utf8_lossy(&file.bytes).replace(hooks::PLACEHOLDER, &quoted[1..quoted.len() - 1])
+            });
+            let bytes = placed.as_ref().map_or(&file.bytes[..], String::as_bytes);
+            files::write_atomically(dir, path, bytes, if file.executable { 0o700 } else { 0o600 })
         })
     }
 }
@@ -148,14 +161,45 @@ struct Collector {
     visits: usize,
     /// The canonical paths of the folders that are being walked, to detect symlink loops.
     ancestors: Vec<PathBuf>,
+    /// The `node_modules` folders. They come last, so that they push nothing else over the limit. `None` once it is their turn.
+    packages: Option<Vec<(PathBuf, String)>>,
 }
+
+/// Claude Code's settings file.
+const SETTINGS: &str = "settings.json";
 
 const OVER_LIMIT: &str = "exceeds the total limit of 16 MiB or 20,000 files";
 const UNREADABLE: &str = "cannot be read";
 
 impl Collector {
+    fn carry_hooks(&mut self, places: &hooks::Places) {
+        let Some(file) = self.home.files.get_mut(SETTINGS) else { return };
+        let Some(mut settings) = json::parse(&file.bytes) else { return };
+        let carried = places.carry(&mut settings);
+        let bytes = format!("{settings:#}\n").into_bytes();
+        self.bytes_left = (self.bytes_left + file.bytes.len()).saturating_sub(bytes.len());
+        file.bytes = bytes;
+        self.home.left_out.splice(..0, carried.left_out);
+        carried.scripts.iter().for_each(|(source, path)| self.visit(source, path));
+    }
+
+    /// Collects a folder, or none of it if it exceeds the limit.
+    fn visit_whole(&mut self, source: &Path, path: &str) {
+        let before = (self.home.left_out.len(), self.bytes_left, self.visits);
+        self.visit(source, path);
+        if self.home.left_out[before.0..].iter().any(|line| line.contains(OVER_LIMIT)) {
+            self.home.files.retain(|name, _| !Path::new(name).starts_with(path));
+            self.home.left_out.truncate(before.0);
+            self.home.left_out.push(format!("{} ({OVER_LIMIT})", path.escape_debug()));
+            (self.bytes_left, self.visits) = (before.1, before.2);
+        }
+    }
+
     /// Collects the file or folder `source` under `path` in the private home, or records why it is left out.
     fn visit(&mut self, source: &Path, path: &str) {
+        if let Some(packages) = self.packages.as_mut().filter(|_| path.ends_with("/node_modules")) {
+            return packages.push((source.into(), path.into()));
+        }
         self.visits += 1;
         if let Err(reason) = self.try_collect(source, path) {
             self.home.left_out.push(format!("{} ({reason})", path.escape_debug()));
@@ -190,7 +234,7 @@ impl Collector {
         let mut bytes = files::read_limited(&canonical).ok_or(UNREADABLE)?;
         // Credentials are removed from the coding agent's settings files. A TOML file inside a skill is not a settings file.
         let mut removed_keys = Vec::new();
-        if path == "settings.json" {
+        if path == SETTINGS {
             bytes =
                 json::without_credentials(&bytes, &mut removed_keys).ok_or("not a JSON object")?.into_bytes();
         } else if path.ends_with(".toml") && !path.starts_with("skills/") {

@@ -99,3 +99,53 @@ fn a_conversation_is_found_and_installing_it_keeps_diverged_local_lines() {
         [from_cluster, local]
     );
 }
+
+#[test]
+fn a_hook_travels_with_its_scripts_or_is_named_and_its_tools_ask() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let hook = |matcher: &str, command: &str| serde_json::json!({"matcher": matcher, "hooks": [{"type": "command", "command": command}]});
+    let absolute = format!("sh '{}/bin/b.sh' >>~/log", root.display());
+    let hooks = serde_json::json!({
+        "Stop": [hook("", "python3 ~/.claude/hooks/a.py"), hook("", &absolute), hook("", "sh \"$HOME\"/bin/b.sh a~/b")],
+        "PreToolUse": [hook("Bash|Edit", "~/bin/missing"), hook("Read", "cat $HOME/diary")],
+    });
+    write(root, ".claude/settings.json", serde_json::json!({"hooks": hooks}).to_string());
+    for (path, text) in [(".claude/hooks/a.py", "a"), ("bin/b.sh", "b"), ("diary", "HIDDEN")] {
+        write(root, path, text);
+    }
+    let (home, dir) = (Home::collect(Kind::Claude, &env(root), root).unwrap(), root.join("dir"));
+    assert!(
+        home.left_out.len() == 2 && home.left_out[0].contains("Bash, Edit will ask"),
+        "{:?}",
+        home.left_out
+    );
+    assert_eq!(Vec::from_iter(home.files.keys()), ["hooks/.home/bin/b.sh", "hooks/a.py", "settings.json"]);
+    home.install(&dir).unwrap();
+    let text = fs::read_to_string(dir.join("settings.json")).unwrap().replace(dir.to_str().unwrap(), "D");
+    let settings: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(
+        [0, 1, 2].map(|at| settings["hooks"]["Stop"][at]["hooks"][0]["command"].as_str().unwrap()),
+        [
+            "python3 D/hooks/a.py",
+            "sh 'D/hooks/.home/bin/b.sh' >>$HOME/log",
+            "sh \"D\"/hooks/.home/bin/b.sh a~/b"
+        ]
+    );
+    assert_eq!(settings["permissions"]["ask"], serde_json::json!(["Bash", "Edit", "Read"]));
+}
+
+#[test]
+fn the_packages_of_one_skill_do_not_push_out_another() {
+    let root = tempfile::tempdir().unwrap();
+    for (path, megabytes) in [("a/node_modules/x", 6), ("a/node_modules/y", 6), ("b/SKILL.md", 6)] {
+        write(root.path(), &format!(".claude/skills/{path}"), vec![b'a'; megabytes << 20]);
+    }
+    let home = Home::collect(Kind::Claude, &env(root.path()), root.path()).unwrap();
+    assert_eq!(Vec::from_iter(home.files.keys()), ["skills/b/SKILL.md"]);
+    assert!(
+        home.left_out.len() == 1 && home.left_out[0].starts_with("skills/a/node_modules ("),
+        "{:?}",
+        home.left_out
+    );
+}

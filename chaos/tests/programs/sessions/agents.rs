@@ -161,3 +161,44 @@ fn claudes_screen_in_an_attach_is_cell_by_cell_that_of_claude_run_directly() {
     }
     same("the screen after a resize and keys");
 }
+
+#[test]
+fn a_personal_hook_runs_on_the_farm_and_a_blocked_prompt_fails_the_task() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    let hook = serde_json::json!({"type": "command", "command": "sh ~/.claude/hooks/note.sh"});
+    let settings = serde_json::json!({"hooks": {"UserPromptSubmit": [{"hooks": [hook]}]}});
+    let script = "if grep -q forbidden; then echo not that >&2; exit 2; fi; echo quince";
+    farm.laptop(&format!("mkdir -p ~/.claude/hooks; cd ~/.claude; echo '{settings}' >settings.json; echo '{script}' >hooks/note.sh"));
+    for (name, prompt, code) in [("web-1", "allowed", 0), ("web-2", "forbidden", 1)] {
+        farm.cli(&["launch", "web", "-d", "--from", ".", "--name", name, "--", "claude", "-p", prompt]).ok();
+        let ended = farm.await_session(name, "its end", |session| {
+            session["state"] == "resting" || session["state"] == "failed"
+        });
+        assert_eq!(farm.cli(&["wait", name, "--propagate-exit"]).code, Some(code), "{ended}");
+    }
+    assert!(farm.request_with("allowed").contains("quince") && farm.stub.requests().len() == 1);
+    assert!(farm.cli(&["logs", "web-2"]).ok().stdout.contains("did not get it: not that"));
+}
+
+#[test]
+fn a_conversation_stays_whole_after_claude_code_has_moved_its_transcript_to_a_worktree() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    farm.running(
+        "web",
+        &["--from", ".", "--chat"],
+        &["claude", "--tools", "EnterWorktree", "--allowedTools", "EnterWorktree"],
+    );
+    farm.await_session("web-1", "idle", |session| session["state"] == "idle");
+    for message in ["say: apricot", r#"tool: EnterWorktree {"name": "own"}"#, "say: bergamot"] {
+        farm.turn("web-1", message);
+    }
+    assert!(farm.beside("web-1", "ls ../agent/projects/*worktrees-own").contains(".jsonl"));
+    farm.rest("web-1");
+    farm.cli(&["resume", "web-1"]).ok();
+    farm.await_session("web-1", "idle", |session| session["state"] == "idle");
+    assert_eq!(farm.turn("web-1", "and then")["turns"], 4);
+    let request = farm.request_with("and then");
+    assert!(request.contains("apricot") && request.contains("bergamot"));
+}
