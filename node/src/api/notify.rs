@@ -95,9 +95,6 @@ impl Api {
             self.raft.read(|state| caller.roles(state).require(UserRole::Viewer, Some(&project)))?;
         }
         let owner = user_name(&caller)?;
-        // `notes` are hints for the user about settings that were limited or will have no effect.
-        let Settings { name, destination, preferences, notes } =
-            Settings::from_request(&request, self.notifier.web_url.is_some())?;
         // A channel's buttons answer questions in the name of the channel's owner. Someone who has stolen an API token or the
         // credential of a device (an admitted browser) could add a channel, and keep answering even after the credential was
         // revoked. So a token or a device must not add a channel. `state.key` returns the record of the caller's credential. Its
@@ -111,6 +108,18 @@ impl Api {
                 Rejected::new(Code::NotAllowed, "a token or a device cannot add a channel", next).into()
             );
         }
+        // The command would be refused too, but only after the check below has called the server.
+        self.raft.read(|state| {
+            let roles = caller.roles(state);
+            if roles.has_in_any_project(UserRole::Developer) {
+                Ok(())
+            } else {
+                roles.require(UserRole::Developer, None)
+            }
+        })?;
+        // `notes` are hints for the user about settings that were limited or will have no effect.
+        let Settings { name, destination, preferences, notes } =
+            Box::pin(Settings::checked(&request, &self.notifier)).await?;
         // The channel's id is derived from the request id, so a retry gets the same one.
         let id_hash = canonical::hash(&(owner, id::parse_request_id(&request.request_id)?));
         // This key signs the buttons and links in the channel's messages.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use stratavore_model::channel::ChannelRecord;
 use stratavore_model::command::AnswerQuestion;
+use stratavore_model::inbox::OPTIONS;
 use stratavore_model::{Actor, Command, Entry, State, canonical};
 use stratavore_raft::Handle;
 
@@ -133,7 +134,17 @@ impl VerifiedTicket {
             match Box::pin(propose::propose_until_committed(raft, entry, PROPOSAL_TIMEOUT)).await {
                 Ok(applied) => match applied.reply.into_result() {
                     Ok(_) => {
-                        Outcome::Answered(if choice.is_empty() { "with your text" } else { choice }.into())
+                        let is_denial = |state: &State| {
+                            state
+                                .question(&self.ticket.question)
+                                .is_some_and(|question| question.asked.kind != OPTIONS)
+                        };
+                        let label = match choice {
+                            "" if raft.read(is_denial) => "deny, with your text",
+                            "" => "with your text",
+                            choice => choice,
+                        };
+                        Outcome::Answered(label.into())
                     }
                     Err(refusal) => Outcome::Refused(refusal.message),
                 },

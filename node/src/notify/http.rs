@@ -12,6 +12,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
 use rustls::CertificateError;
+use serde_json::Value;
 
 use super::address::{self, AddressError};
 
@@ -20,6 +21,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a response can stay silent. To receive messages from a service, the node keeps a response open. Such a response has
 /// long pauses: the push service ntfy sends a keepalive only every 45 s, and Telegram sends nothing until the end of a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a call to a notification service failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,22 +115,32 @@ pub(super) fn build_client() -> Result<Client, ServiceError> {
 }
 
 /// Sends a request and returns the response. A status other than 2xx is an error.
-pub(super) async fn fetch_response(request: RequestBuilder) -> Result<Response, ServiceError> {
-    let response = request.send().await?;
+///
+/// `explain` gets that status and the JSON body, and can return a better reason than the status gives. It must not quote the body.
+pub(super) async fn fetch_explained(
+    request: RequestBuilder,
+    explain: impl FnOnce(u16, &Value) -> Option<String>,
+) -> Result<Response, ServiceError> {
+    let mut response = request.send().await?;
     if response.status().is_success() {
         return Ok(response);
     }
     let retry_after_secs =
         response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    // An error's body is short, and so arrives in one piece.
+    let body =
+        tokio::time::timeout(ERROR_BODY_TIMEOUT, response.chunk()).await.ok().and_then(Result::ok).flatten();
+    let body = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
     Err(ServiceError {
-        reason: describe_status(response.status()),
+        reason: explain(response.status().as_u16(), &body)
+            .unwrap_or_else(|| describe_status(response.status())),
         retry_after: Duration::from_secs(retry_after_secs.unwrap_or(0)),
     })
 }
 
 /// Sends a request within [`TIMEOUT`], and ignores the response body.
 pub(super) async fn send(request: RequestBuilder) -> Result<(), ServiceError> {
-    fetch_response(request.timeout(TIMEOUT)).await.map(drop)
+    fetch_explained(request.timeout(TIMEOUT), |_, _| None).await.map(drop)
 }
 
 /// Describes an HTTP error status for the user. The "key" in these texts is the secret with which the node authenticates to the

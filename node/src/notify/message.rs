@@ -10,7 +10,7 @@
 
 use serde_json::{Value, json};
 use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
-use stratavore_model::inbox::{DENY, OPTIONS, PLAN, QuestionRecord};
+use stratavore_model::inbox::{ALLOW, DENY, OPTIONS, PLAN, QuestionRecord};
 use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, canonical, session};
 
 use super::classify::{self, Person};
@@ -52,8 +52,8 @@ pub(crate) struct Message {
     /// The events as JSON, for webhooks.
     pub(super) events: Vec<Value>,
     pub(super) buttons: Vec<Button>,
-    /// Whether a reply to the message counts as a free-text answer to its question.
-    pub(super) takes_reply: bool,
+    /// What a reply to the message does, if it answers its question.
+    pub(super) reply_hint: Option<&'static str>,
     /// The URL of the web page on which the question can be answered.
     pub(super) link: Option<String>,
 }
@@ -80,7 +80,7 @@ impl Message {
             hint: String::new(),
             events: Vec::new(),
             buttons: Vec::new(),
-            takes_reply: false,
+            reply_hint: None,
             link: None,
         }
     }
@@ -294,7 +294,15 @@ impl Composer<'_> {
                 })
             };
             message.buttons = offered.filter_map(button).collect();
-            message.takes_reply = !message.buttons.is_empty();
+            message.reply_hint = (!message.buttons.is_empty()).then(|| {
+                if question.asked.kind == OPTIONS {
+                    "Reply to this message to answer in words."
+                } else if message.buttons.iter().any(|button| button.label == ALLOW) {
+                    "Reply yes to allow. Any other reply denies, and the agent reads it."
+                } else {
+                    "Any reply denies, and the agent reads it."
+                }
+            });
         }
         message
     }
@@ -378,7 +386,7 @@ mod tests {
             ..Default::default()
         };
         let Settings { name, destination, preferences, .. } =
-            Settings::from_request(&request, false).unwrap();
+            Settings::from_request(&request, false, false).unwrap();
         let channel = &ChannelRecord {
             id: "c".into(),
             owner: "nobody".parse().unwrap(),

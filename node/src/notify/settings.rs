@@ -37,9 +37,33 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Validates a request. `has_web_url` says whether the nodes have the setting `web.url`. Without it, a notification cannot
+    /// Validates a request. Without the nodes' setting `web.url`, a notification cannot
     /// link to the page on which a question is answered.
-    pub(crate) fn from_request(request: &AddChannelRequest, has_web_url: bool) -> Result<Self, Rejected> {
+    pub(crate) async fn checked(
+        request: &AddChannelRequest,
+        notifier: &super::Notifier,
+    ) -> Result<Self, Rejected> {
+        let build =
+            |is_topic_closed| Self::from_request(request, notifier.web_url.is_some(), is_topic_closed);
+        let settings = build(false)?;
+        let destination = &settings.destination;
+        if destination.service == Service::Ntfy
+            && !request.token.is_empty()
+            && ntfy::has_short_name(destination)
+            && let Ok(client) = notifier.client()
+            && ntfy::is_open_to_strangers(client, destination).await == Some(false)
+        {
+            return build(true);
+        }
+        Ok(settings)
+    }
+
+    /// `is_topic_closed` says that an ntfy server has refused to show the topic without a login.
+    pub(super) fn from_request(
+        request: &AddChannelRequest,
+        has_web_url: bool,
+        is_topic_closed: bool,
+    ) -> Result<Self, Rejected> {
         let service = parse_choice("service", &request.service, None, Service::from_word, Service::WORDS)?;
         let name = if request.name.is_empty() { service.as_str() } else { &request.name };
         if name.len() > NAME_BYTES_MAX
@@ -51,8 +75,8 @@ impl Settings {
         }
         let destination = parse_destination(service, request)?;
         let (mut preferences, mut notes) = (parse_preferences(request)?, Vec::new());
-        // The ntfy service publishes to a named topic. Without an access token, anyone who guesses the name can read the topic.
-        if service == Service::Ntfy && ntfy::is_guessable(&destination) {
+        // The ntfy service publishes to a named topic. On an open server, anyone who guesses the name can read the topic.
+        if service == Service::Ntfy && ntfy::has_short_name(&destination) && !is_topic_closed {
             preferences.buttons_ms = 0;
             // The setting `text` says how much a notification is allowed to reveal. Restrict it only if the request did not set it.
             if request.text.is_empty() {
@@ -60,7 +84,8 @@ impl Settings {
             }
             notes.push(format!(
                 "strangers may guess this topic, so its notifications have no buttons, and by default show only the names \
-                 of projects, sessions, hosts and tools; to remove these restrictions, use an access token, or a random \
+                 of projects, sessions, hosts and tools; to remove these restrictions, use an access token on a server that lets nobody \
+                 read the topic without one, or a random \
                  topic name of at least {} characters",
                 ntfy::SECRET_TOPIC_MIN
             ));
@@ -253,7 +278,7 @@ mod tests {
             let url = format!("{scheme}://169.254.0.7/topic");
             let request = AddChannelRequest { service: (*service).into(), url, ..Default::default() };
             assert!(
-                Settings::from_request(&request, true).unwrap_err().message.contains("link-local"),
+                Settings::from_request(&request, true, false).unwrap_err().message.contains("link-local"),
                 "{service}"
             );
         }

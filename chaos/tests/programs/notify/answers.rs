@@ -75,7 +75,7 @@ fn a_telegram_reply_becomes_the_answer_text_and_a_truncated_command_has_no_allow
     assert!(text(&message, "text").contains("<b>&amp;</b> <!channel>"), "{message}");
     assert_harmless(&text(&message, "text"));
     bot.reply(&message, "not <b>this</b>\nbut that");
-    bot.message("Answered: with your text");
+    bot.message("Answered: deny, with your text");
     let answered = farm.question(&id);
     assert!(
         answered["choice"] == "deny" && answered["answer_text"] == "not <b>this</b>\nbut that",
@@ -86,6 +86,13 @@ fn a_telegram_reply_becomes_the_answer_text_and_a_truncated_command_has_no_allow
     // The agent gets the text as its next message, which the scripted agent treats as a command.
     let next = farm.await_question(&session, "but that");
     farm.cli(&["inbox", "answer", &next, "deny"]).ok();
+    farm.await_session(&session, "idle", |session| session["state"] == "idle");
+
+    let id = ask_to_run(&farm, &session, "true");
+    let message = bot.question(&id);
+    assert!(text(&message, "text").contains("Reply yes to allow"), "{message}");
+    bot.reply(&message, "Yes");
+    bot.message("Answered: allow");
     farm.await_session(&session, "idle", |session| session["state"] == "idle");
 
     let id = ask_to_run(&farm, &session, &format!(": {}; echo unseen", "x".repeat(3500)));

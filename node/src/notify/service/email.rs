@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 
 use lettre::message::Mailbox;
-use lettre::message::header::{ContentType, HeaderName, HeaderValue};
+use lettre::message::header::{ContentType, HeaderName, HeaderValue, MIME_VERSION_1_0};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{CertificateStore, Tls, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use stratavore_model::Rejected;
 use stratavore_model::channel::{Destination, Priority};
@@ -68,6 +69,7 @@ fn compose(destination: &Destination, message: &Message) -> Option<lettre::Messa
         .from(Mailbox::new(Some("Stratavore".into()), from))
         .to(Mailbox::new(None, destination.to.parse().ok()?))
         .subject(&message.title)
+        .header(MIME_VERSION_1_0)
         .header(ContentType::TEXT_PLAIN)
         .raw_header(header("Importance", importance))
         .raw_header(header("Auto-Submitted", "auto-generated"))
@@ -127,6 +129,12 @@ fn build_transport(
     let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string())
         .port(server.port())
         .tls(tls);
+    // Some relays refuse the default greeting, `[127.0.0.1]`, and a host name without a domain.
+    if let Ok(from) = destination.from.parse::<Address>()
+        && from.domain().bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+    {
+        builder = builder.hello_name(ClientId::Domain(from.domain().into()));
+    }
     if !destination.login.is_empty() {
         // The destination's token is the SMTP password.
         let credentials = Credentials::new(destination.login.clone(), super::credential(destination).into());

@@ -28,6 +28,8 @@ pub(in crate::notify) const SECRET_TOPIC_MIN: usize = 24;
 /// The maximum number of buttons in a notification. ntfy calls them actions.
 const ACTIONS_MAX: usize = 3;
 const LINE_BYTES_MAX: usize = 64 * 1024;
+/// Somebody waits for `notify add` meanwhile.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause after each received line. Anybody can write to a reply topic, and a flood must not keep the leader busy.
 const PAUSE_PER_LINE: Duration = Duration::from_millis(20);
 
@@ -73,10 +75,30 @@ pub(in crate::notify) fn check_url_and_token(url: &Url, token: &str) -> Result<(
     Ok(())
 }
 
-/// Whether a stranger could find the topic: it has a short name and no access token.
-pub(in crate::notify) fn is_guessable(destination: &Destination) -> bool {
-    super::credential(destination).is_empty()
-        && super::parse_url(destination).is_ok_and(|url| topic(&url).len() < SECRET_TOPIC_MIN)
+pub(in crate::notify) fn has_short_name(destination: &Destination) -> bool {
+    super::parse_url(destination).is_ok_and(|url| topic(&url).len() < SECRET_TOPIC_MIN)
+}
+
+/// Whether the server lets somebody without a login read the topic, or `None` if it does not say. Having a token proves nothing:
+/// by default, a server with accounts is open to everybody.
+pub(in crate::notify) async fn is_open_to_strangers(
+    client: &Client,
+    destination: &Destination,
+) -> Option<bool> {
+    let url = super::parse_url(destination).ok()?;
+    let request = client
+        .get(with_topic(&url, &format!("{}/json", topic(&url))))
+        .query(&[("poll", "1"), ("since", "1s")]);
+    match request.timeout(PROBE_TIMEOUT).send().await.ok()?.status().as_u16() {
+        200..=299 => Some(true),
+        401 | 403 => Some(false),
+        _ => None,
+    }
+}
+
+/// ntfy decodes `=?…?=` as in a mail header, also in JSON. A zero-width space keeps it text.
+fn as_plain_text(text: &str) -> String {
+    text.replace("=?", "=\u{200b}?")
 }
 
 fn with_access_token(request: RequestBuilder, destination: &Destination) -> RequestBuilder {
@@ -103,7 +125,7 @@ pub(super) async fn send(
     let reply_url = with_topic(&url, &format!("{}{REPLY_SUFFIX}", topic(&url)));
     let mut actions: Vec<_> = (message.buttons.iter())
         .map(|button| {
-            json!({"action": "http", "label": button.label, "url": reply_url.as_str(), "body": button.ticket, "clear": true})
+            json!({"action": "http", "label": as_plain_text(&button.label), "url": reply_url.as_str(), "body": button.ticket, "clear": true})
         })
         .collect();
     // Add an "Open" button for the message's link, unless there are exactly `ACTIONS_MAX` choices, which need all the room. If
@@ -114,7 +136,7 @@ pub(super) async fn send(
     }
     actions.truncate(ACTIONS_MAX);
     let body = json!({
-        "title": message.title,
+        "title": as_plain_text(&message.title),
         "message": message.text(),
         // ntfy counts priorities from 1.
         "priority": message.priority as u8 + 1,
@@ -132,12 +154,23 @@ pub(in crate::notify) async fn listen(
 ) -> Result<(), ServiceError> {
     let (client, destination) = (listener.notifier.client()?, &channel.destination);
     let url = super::parse_url(destination)?;
+    // An earlier release did not check this when the channel was added, and the server's settings can change.
+    if has_short_name(destination) && is_open_to_strangers(client, destination).await == Some(true) {
+        return Err(ServiceError::new(
+            "strangers can read this topic, so its buttons do not count; deny them access, or use a long random topic",
+        ));
+    }
     // Ask for the messages after the last one that was handled, or for all messages if none was.
     let since = Some(channel.progress.last_answer_id.as_str()).filter(|id| !id.is_empty()).unwrap_or("all");
     let request = client
         .get(with_topic(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url))))
         .query(&[("since", since)]);
-    let mut response = http::fetch_response(with_access_token(request, destination)).await?;
+    let forbidden = |status, _: &Value| {
+        (status == 403).then(|| {
+            format!("the server does not let the key read the topic that ends in {REPLY_SUFFIX} (HTTP 403)")
+        })
+    };
+    let mut response = http::fetch_explained(with_access_token(request, destination), forbidden).await?;
     // Record that receiving works: there is no new message id, and the failure text is empty.
     listener.record_status(&channel.id, None, "").await;
     let mut buffer = Vec::new();

@@ -11,6 +11,7 @@ use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 use stratavore_model::Rejected;
 use stratavore_model::channel::{ChannelRecord, Destination, Priority};
+use stratavore_model::inbox::{ALLOW, DENY};
 
 use crate::notify::answer::VerifiedTicket;
 use crate::notify::http::{self, ServiceError};
@@ -41,7 +42,7 @@ pub(in crate::notify) fn check_token_and_chat(token: &str, chat: &str) -> Result
         return Err(Rejected::bad_argument("token", "that is not a bot token", next_step));
     }
     chat.parse::<i64>().map(drop).map_err(|_| {
-        let next_step = "send the bot a message, then call the Bot API method getUpdates and find the chat's id in the response";
+        let next_step = "write to the bot: if the cluster uses it already, it answers with the number; otherwise its getUpdates has it";
         Rejected::bad_argument("to", "the chat id must be a number", next_step)
     })
 }
@@ -76,9 +77,7 @@ pub(super) async fn send(
         );
     }
     let mut text = format!("{}\n{}", message.title, message.text());
-    if message.takes_reply {
-        text.push_str("\nReply to this message to answer in words.");
-    }
+    text.extend(message.reply_hint.iter().map(|hint| format!("\n{hint}")));
     // The message's link is sent as text rather than as a button. Telegram refuses the whole message if it does not accept a
     // button's URL, such as one in a private network.
     text.extend(message.link.iter().map(|link| format!("\n{link}")));
@@ -92,7 +91,29 @@ pub(super) async fn send(
         "disable_notification": message.priority < Priority::Default,
         "reply_markup": {"inline_keyboard": buttons.collect::<Vec<_>>()},
     });
-    http::send(build_request(client, destination, "sendMessage", &body)?).await
+    let request = build_request(client, destination, "sendMessage", &body)?;
+    http::fetch_explained(request.timeout(http::TIMEOUT), explain_refusal).await.map(drop)
+}
+
+/// The everyday reasons for which Telegram refuses a message, with their remedies.
+fn explain_refusal(_status: u16, body: &Value) -> Option<String> {
+    if let Some(chat) = body["parameters"]["migrate_to_chat_id"].as_i64() {
+        return Some(format!("the group has become a supergroup; add the channel again with --chat={chat}"));
+    }
+    let reasons = [
+        ("blocked by the user", "you have blocked the bot; unblock it in Telegram"),
+        (
+            "chat not found",
+            "the bot does not know this chat; write to the bot first, and check the chat's number",
+        ),
+        ("can't initiate conversation", "the bot may not write first; send it a message"),
+        ("kicked", "the bot was removed from the group; add it again"),
+        ("not a member", "the bot is not in the group; add it"),
+        ("not enough rights", "the bot may not write in the group; allow that in the group's settings"),
+        ("deactivated", "the Telegram account of this chat was deleted"),
+    ];
+    let description = body["description"].as_str()?;
+    reasons.iter().find(|(words, _)| description.contains(words)).map(|(_, reason)| (*reason).to_owned())
 }
 
 /// Polls one bot and handles its button presses and replies, until a call fails. `channels` are the notification channels that
@@ -145,8 +166,11 @@ impl Bot<'_> {
         let kinds = ["message", "callback_query"];
         let body =
             json!({"offset": offset, "timeout": timeout, "limit": UPDATES_MAX, "allowed_updates": kinds});
-        let mut response =
-            http::fetch_response(build_request(self.client, self.destination, "getUpdates", &body)?).await?;
+        let mut response = http::fetch_explained(
+            build_request(self.client, self.destination, "getUpdates", &body)?,
+            explain_refusal,
+        )
+        .await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await?.filter(|_| bytes.len() < UPDATES_BYTES_MAX) {
             bytes.extend_from_slice(&chunk);
@@ -211,20 +235,40 @@ impl Bot<'_> {
     /// Handles a text message as a free-text answer. The message must be a reply to a notification. The ticket in that
     /// notification's first button identifies the question.
     async fn handle_reply(&self, message: &Value, update_id: i64) -> Result<(), ServiceError> {
-        let Some(free_text) = message["text"].as_str().filter(|_| self.channels_in(message).next().is_some())
-        else {
+        let Some(free_text) = message["text"].as_str() else { return Ok(()) };
+        if self.channels_in(message).next().is_none() {
+            // This poll uses up the update, so the person could not find the number there.
+            if let Some(chat) =
+                message["chat"]["id"].as_i64().filter(|_| message["chat"]["type"] == "private")
+            {
+                let text = format!(
+                    "This chat gets no notifications. To add it, run: stratavore notify add telegram --chat {chat}"
+                );
+                self.call_best_effort("sendMessage", json!({"chat_id": chat, "text": text})).await;
+            }
             return Ok(());
-        };
+        }
         let Listener { notifier, term: leader_term } = self.listener;
         let replied_to = &message["reply_to_message"];
         let feedback = match self
             .verify_button(&replied_to["reply_markup"]["inline_keyboard"][0][0]["callback_data"], message)
         {
             Some(verified) => {
-                let no_choice = "";
-                let outcome = verified
-                    .answer(notifier, &leader_term.raft, &update_id.to_string(), (no_choice, free_text))
-                    .await?;
+                // "yes" is the button's answer. Where the message had no such button, it is a text like any other.
+                let said = match free_text.trim().trim_end_matches(['.', '!']).to_lowercase().as_str() {
+                    "y" | "yes" | "allow" => Some(ALLOW),
+                    "n" | "no" | "deny" => Some(DENY),
+                    _ => None,
+                };
+                let mut buttons =
+                    replied_to["reply_markup"]["inline_keyboard"].as_array().into_iter().flatten();
+                let pressed = buttons.find(|row| said.is_some_and(|label| row[0]["text"] == label));
+                let (raft, id) = (&leader_term.raft, update_id.to_string());
+                let outcome =
+                    match pressed.and_then(|row| self.verify_button(&row[0]["callback_data"], message)) {
+                        Some(button) => button.answer_question(notifier, raft, &id).await?,
+                        None => verified.answer(notifier, raft, &id, ("", free_text)).await?,
+                    };
                 if outcome.is_answered() {
                     self.remove_buttons(replied_to).await;
                 }
@@ -249,5 +293,29 @@ impl Bot<'_> {
     async fn remove_buttons(&self, message: &Value) {
         let body = json!({"chat_id": message["chat"]["id"], "message_id": message["message_id"]});
         self.call_best_effort("editMessageReplyMarkup", body).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_its_cause_and_quotes_nothing() {
+        let reason = |body| explain_refusal(400, &body);
+        assert!(
+            reason(json!({"description": "Forbidden: bot was blocked by the user"}))
+                .unwrap()
+                .contains("unblock")
+        );
+        assert!(
+            reason(json!({"description": "Bad Request: chat not found"}))
+                .unwrap()
+                .contains("write to the bot")
+        );
+        assert!(
+            reason(json!({"parameters": {"migrate_to_chat_id": -1007}})).unwrap().ends_with("--chat=-1007")
+        );
+        assert_eq!(reason(json!({"description": "anything else"})), None);
     }
 }
