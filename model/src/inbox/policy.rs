@@ -61,13 +61,19 @@ pub(crate) fn matching_policy<'a>(
     subject: &str,
     is_complete: bool,
 ) -> Option<&'a PolicyRecord> {
+    // More blanks between its words leave a command the same, and must not get it past a denial.
+    let is_denied_without_blanks = |policy: &PolicyRecord| {
+        !policy.allows
+            && state.is_version_at_least(crate::command::VERSION_7)
+            && deny_pattern_matches(&collapse_blanks(&policy.pattern), &collapse_blanks(subject))
+    };
     let applies = |policy: &&PolicyRecord| {
         question.asked.kind == TOOL
             && policy.project.as_ref().is_none_or(|project| *project == question.project)
             && policy.tool.eq_ignore_ascii_case(&question.asked.tool)
             && (is_complete || !policy.allows)
             && policy.is_author_allowed_to_answer(state, Some(&question.project))
-            && policy.matches_subject(subject)
+            && (policy.matches_subject(subject) || is_denied_without_blanks(policy))
     };
     // `false` sorts first, so a denying policy wins. Among policies of the same kind, the oldest wins.
     state.policies().filter(applies).min_by_key(|policy| (policy.allows, policy.created_at))
@@ -104,6 +110,10 @@ fn allow_pattern_matches(pattern: &str, subject: &str) -> bool {
 fn deny_pattern_matches(pattern: &str, subject: &str) -> bool {
     glob_matches(pattern, subject)
         || subject.split(is_operator).any(|part| glob_matches(pattern, part.trim()))
+}
+
+fn collapse_blanks(text: &str) -> String {
+    text.split([' ', '\t']).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
 /// Glob matching in which `*` stands for any text.
@@ -156,5 +166,6 @@ mod tests {
                 && deny_pattern_matches("git push*", "echo $(git push)")
         );
         assert!(!deny_pattern_matches("git push*", "git pull"));
+        assert!(deny_pattern_matches("git push*", &collapse_blanks("make;  git \t push")));
     }
 }

@@ -108,6 +108,7 @@ impl Api {
             async { while self.raft.read(is_starting) && applied.changed().await.is_ok() {} };
         tokio::time::timeout(SESSION_START_TIMEOUT, wait_for_setup).await.ok();
         let runs_command = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
+        let forwards = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Port(_)));
         let tunnel_details = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let env =
@@ -130,8 +131,12 @@ impl Api {
         let header =
             stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env, secrets, person });
         let host_stream = route.open(host, caller.actor(), header).await?;
-        if runs_command {
-            TerminalAudit::new(self, caller.actor(), runner).record("exec");
+        if runs_command || forwards {
+            TerminalAudit::new(self, caller.actor(), runner).record(if forwards {
+                "forward"
+            } else {
+                "exec"
+            });
         }
         let input = requests.map_while(|request| match request.message? {
             Message::Input(input) => Some(input),

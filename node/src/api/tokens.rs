@@ -90,6 +90,15 @@ impl Api {
         if request.role() == Role::Api {
             return self.create_api_token(caller, request).await;
         }
+        // Whoever joins with the token would outlast the removal of a lost phone.
+        let is_device = |state: &State| {
+            let bearer = state.key(&caller.credential_hash()).and_then(|key| key.bearer.as_ref());
+            bearer.is_some_and(|bearer| bearer.kind != stratavore_model::bearer::BearerKind::Token)
+        };
+        if self.raft.read(is_device) {
+            let next = "use `stratavore token create` on a machine where you are logged in";
+            return Err(Rejected::new(Code::NotAllowed, "a device cannot create tokens", next).into());
+        }
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
         if request.roles.is_some() {
