@@ -299,7 +299,10 @@ fn clear_reboot_if_resolved(tx: &mut Tx<'_>, host: HostId) {
 
 /// Cordons a host whose identity two machines share, so that it gets no new runners, and emits an alert (rule P8).
 fn mark_cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
-    tx.emit_host_event(EventKind::SystemAlert, &host, &clone_message(&host));
+    // The two machines take turns for as long as both run. Uncordoning the host clears the mark.
+    if !host.cloned || !tx.state().is_version_at_least(crate::command::VERSION_7) {
+        tx.emit_host_event(EventKind::SystemAlert, &host, &clone_message(&host));
+    }
     if !host.cordoned {
         tx.emit_host_event(EventKind::HostCordoned, &host, "duplicate_host");
     }
