@@ -136,7 +136,9 @@ pub(crate) async fn adopt_all(
 /// The epochs that have a directory under `runners/`. Other entries are ignored with a warning.
 pub(crate) fn list_epochs(dir: &DataDir) -> io::Result<Vec<RunnerKey>> {
     let mut keys = Vec::new();
-    for entry in std::fs::read_dir(dir.runners())? {
+    let with_path =
+        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", dir.runners().display()));
+    for entry in std::fs::read_dir(dir.runners()).map_err(with_path)? {
         let name = entry?.file_name();
         match name.to_string_lossy().parse::<RunnerKey>() {
             Ok(key) => keys.push(key),

@@ -154,6 +154,14 @@ pub(crate) fn project_name_for_dir(dir: &Path) -> Result<String> {
 /// Returns the project's directory as an absolute path. A relative path is resolved against the current directory on this
 /// machine.
 pub(super) fn absolute_project_path(path_argument: Option<&str>) -> Result<String> {
+    let is_url = |path: &&str| {
+        path.contains("://") || path.split_once(':').is_some_and(|(host, _)| host.starts_with("git@"))
+    };
+    if path_argument.filter(is_url).is_some() {
+        return Err(Failure::usage("--path is a URL")
+            .cause("a project's path is a directory on the hosts")
+            .advise("clone the repository, then run `stratavore launch PROJECT --from DIR`"));
+    }
     let path = std::path::absolute(path_argument.unwrap_or(".")).map_err(|error| {
         Failure::usage("cannot tell which directory is meant").cause(error.to_string()).advise("give --path")
     })?;
@@ -172,6 +180,9 @@ mod tests {
     fn paths_are_absolute() {
         assert_eq!(absolute_project_path(Some("/srv/x/")).unwrap(), "/srv/x");
         assert_eq!(absolute_project_path(Some("/")).unwrap(), "/");
+        for url in ["https://example.org/a/b.git", "git@example.org:a/b.git"] {
+            assert!(absolute_project_path(Some(url)).is_err());
+        }
         let here = std::env::current_dir().unwrap().into_os_string().into_string().unwrap();
         assert_eq!(absolute_project_path(None).unwrap(), here);
         assert_eq!(absolute_project_path(Some("sub")).unwrap(), format!("{here}/sub"));

@@ -178,5 +178,8 @@ async fn remove_project(app: &App, project: &str, request_id: Option<Uuid>) -> R
     };
     app.client()?.mutate(&format!("remove project {project}"), request_id, send_request).await?;
     view::print_message(&format!("project {project} is removed"));
+    if app.output() == crate::args::Output::Json {
+        view::json::print(&view::json::Object::new("RemovedProject", serde_json::json!({"name": project})))?;
+    }
     OK
 }

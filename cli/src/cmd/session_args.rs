@@ -78,7 +78,15 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
     else {
         return Ok(Kind::Command);
     };
-    let kind = choose_adapter(args, &project_settings, spec)?;
+    // Where nothing else says what to run, the options of a coding agent mean Claude Code.
+    let names_nothing =
+        spec.command.is_empty() && project_settings.command.is_empty() && project_settings.agent.is_empty();
+    let implied = (names_nothing && launch.tuning.needs_coding_agent()).then_some(Kind::Claude);
+    let kind = choose_adapter(
+        &SessionArgs { agent: args.agent.or(implied), ..args.clone() },
+        &project_settings,
+        spec,
+    )?;
     if kind == Kind::Command && !needs_own_tree {
         return Ok(kind);
     }

@@ -14,7 +14,7 @@ use stratavore_proto::v1;
 
 use super::launch::{self, LaunchArgs};
 use super::new::{self, NewArgs};
-use super::{attach, resume, runners};
+use super::{attach, resume, runners, status};
 use crate::app::App;
 use crate::command_line::usage;
 use crate::errors::{Exit, Failure, Result};
@@ -50,6 +50,10 @@ impl SmartArgs {
 pub(crate) async fn run(app: &App, args: SmartArgs) -> Result<ExitCode> {
     let project = args.launch.project.clone();
     match Box::pin(attach_or_launch(app, args)).await {
+        // The cluster acts on every change by itself, so there is only its status to show. A project of that name comes first.
+        Err(failure) if project == "reconcile" && might_be_mistyped_command(&failure) => {
+            Box::pin(status::run(app, status::StatusCommandArgs::default())).await
+        }
         Err(failure) if might_be_mistyped_command(&failure) => {
             Err(usage::mistyped_command(&project).unwrap_or(failure))
         }
@@ -100,11 +104,14 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
         Ok(response) => launch::print_or_attach(app, response, should_attach).await,
         Err(failure) if failure.reason() == "project_not_found" => {
             let project = &args.launch.project;
-            if usage::mistyped_command(project).is_some() || app.globals.no_input || !term::is_interactive() {
+            if usage::is_meant_as_command(project) || app.globals.no_input || !term::is_interactive() {
                 return Err(failure.advise(format!("stratavore new {project}")));
             }
+            let similar = usage::similar_command(project)
+                .map(|command| format!(" (a similar command exists: {command})"));
+            let similar = similar.unwrap_or_default();
             if !ask_yes_no(&format!(
-                "There is no project \"{project}\". Create it for the current directory? [y/N] "
+                "There is no project \"{project}\"{similar}. Create it for the current directory? [y/N] "
             ))? {
                 return Err(failure.advise(format!("stratavore new {project}")));
             }

@@ -17,14 +17,14 @@ use crate::view;
 /// How long to wait for an answer that a quorum confirms, before falling back to the node's own state.
 const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct StaleReadArgs {
     /// Answer from the node's own state, without asking the leader.
     #[arg(long)]
     pub(crate) stale: bool,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct StatusCommandArgs {
     #[command(flatten)]
     stale_read: StaleReadArgs,

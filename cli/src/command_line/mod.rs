@@ -38,6 +38,9 @@ struct Cli {
     command: Command,
 }
 
+/// The words after `daemon`, and the commands that they stand for.
+const DAEMON_COMMANDS: [(&str, &str); 3] = [("start", "up"), ("stop", "down"), ("status", "status")];
+
 /// A parsed command line.
 #[derive(Debug, Clone)]
 pub(crate) struct Invocation {
@@ -85,10 +88,20 @@ pub(crate) fn command_names() -> Vec<String> {
 /// # Errors
 /// Returns clap's error if the command line is invalid. clap also reports `--help` and `--version` as errors.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
-    let Cli { globals, command } = Cli::try_parse_from(reorder_quotas_set(join_god_reason(line)))?;
+    let line = reorder_quotas_set(join_god_reason(line));
+    let Cli { globals, command } = Cli::try_parse_from(&line)?;
     let Command::Smart(unparsed_words) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };
+    // `daemon start` cannot mean a project of that name, whose command would follow a `--`.
+    if let [first, second, rest @ ..] = &unparsed_words[..]
+        && first == "daemon"
+        && let Some((_, command)) = DAEMON_COMMANDS.iter().find(|(word, _)| second == word)
+    {
+        let before = &line[..line.len().saturating_sub(unparsed_words.len())];
+        let Cli { globals, command } = Cli::try_parse_from([before, &[command.into()], rest].concat())?;
+        return Ok(Invocation { globals, action: Action::Command(command) });
+    }
     let matches = SmartCli::command()
         .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(unparsed_words))?;
     let trailing_globals = Globals::from_arg_matches(&matches)?;

@@ -11,7 +11,7 @@ use clap::error::{ContextKind, ErrorKind};
 use crate::errors::{Exit, Failure};
 use crate::filter;
 
-/// Names that are planned as commands of later releases.
+/// Names that stand for a command, or will in a later release, unless a project has them.
 const PLANNED_COMMANDS: &[&str] = &["reconcile", "daemon", "chaos"];
 
 /// Words that users often try as commands, each with the real command.
@@ -179,9 +179,33 @@ fn innermost_command(line: &[OsString]) -> clap::Command {
     names.fold(&root, |command, (name, _)| command.find_subcommand(name).unwrap_or(command)).clone()
 }
 
+/// The command that is within a typo or two of `name`.
+pub(crate) fn similar_command(name: &str) -> Option<String> {
+    let lowercase_name = name.to_lowercase();
+    let distances = super::command_names()
+        .into_iter()
+        .map(|command| (strsim::damerau_levenshtein(&lowercase_name, &command), command));
+    let is_near = |(distance, command): &(usize, String)| {
+        *distance <= if name.len() >= LONG_WORD_LENGTH && command.len() > LONG_WORD_LENGTH { 2 } else { 1 }
+    };
+    distances.filter(is_near).min().map(|(_, command)| command)
+}
+
+/// Whether `name` is surely no new project. One that only resembles a command might be.
+pub(crate) fn is_meant_as_command(name: &str) -> bool {
+    PLANNED_COMMANDS.contains(&name)
+        || COMMON_GUESSES.iter().any(|(word, _)| *word == name)
+        || super::command_names().contains(&name.to_lowercase())
+}
+
 /// The error for `stratavore NAME` when no such project exists and NAME resembles a command or is a planned one. Returns `None`
 /// if NAME is more likely a missing project.
 pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
+    if name == "daemon" {
+        let failure =
+            Failure::usage("daemon needs start, stop or status").cause("they stand for up, down and status");
+        return Some(failure.advise("stratavore daemon status"));
+    }
     if PLANNED_COMMANDS.contains(&name) {
         let failure = Failure::usage(format!("there is no command \"{name}\" yet"));
         return Some(
@@ -194,14 +218,7 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
             failure.cause(format!("a similar command exists: {command}")).advise(format!("{command} --help")),
         );
     }
-    let lowercase_name = name.to_lowercase();
-    let distances = super::command_names()
-        .into_iter()
-        .map(|command| (strsim::damerau_levenshtein(&lowercase_name, &command), command));
-    let is_near = |(distance, command): &(usize, String)| {
-        *distance <= if name.len() >= LONG_WORD_LENGTH && command.len() > LONG_WORD_LENGTH { 2 } else { 1 }
-    };
-    let (_, nearest) = distances.filter(is_near).min()?;
+    let (lowercase_name, nearest) = (name.to_lowercase(), similar_command(name)?);
     let (similar_hint, create_command) =
         (format!("a similar command exists: {nearest}"), format!("stratavore new {lowercase_name}"));
     Some(match (lowercase_name == nearest, DESTRUCTIVE.contains(&nearest.as_str())) {
@@ -311,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_planned_command_is_reported_as_not_available_yet() {
-        let failure = mistyped_command("daemon").unwrap();
+        let failure = mistyped_command("chaos").unwrap();
         assert_eq!(failure.exit_status(), Exit::Usage);
         assert!(failure.render().contains("later release"));
     }

@@ -87,7 +87,11 @@ fn execute(args: Args) -> Result<(), Failure> {
         return print(&format!("the configuration is valid\n{servers_report}"));
     }
     match command {
-        None => Err(Failure::from_message(Code::Usage, "no command was given", "see `stratavored --help`")),
+        None => Err(Failure::from_message(
+            Code::Usage,
+            "no command was given",
+            "run `stratavore up` for a cluster on this machine, or see `stratavored --help`",
+        )),
         Some(Command::Version) => print(concat!("stratavored ", env!("CARGO_PKG_VERSION"), "\n")),
         Some(Command::Config { command: ConfigCommand::Show { source } }) => {
             print(&print_warnings(Config::load(shared.sources())?).show(source))

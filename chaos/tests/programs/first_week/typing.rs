@@ -13,6 +13,9 @@ use super::{farm, utf16, words};
 fn each_typing_error_gets_a_specific_hint_and_no_hint_is_destructive() {
     let farm = farm();
     farm.running("web", &[], &["cat"]);
+    for line in [&["daemon", "status", "-o", "json"][..], &["reconcile", "-o", "json"]] {
+        assert!(farm.cli(line).ok().stdout.contains("\"quorum\""), "{line:?}");
+    }
     for (line, code, answer) in [
         ("docs", 3, "stratavore new docs"),
         ("town", 2, "stratavore new town"),
@@ -21,7 +24,7 @@ fn each_typing_error_gets_a_specific_hint_and_no_hint_is_destructive() {
         ("runer --all", 2, "a similar command exists: runners"),
         ("lgos web-1 -f", 2, "a similar command exists: logs"),
         ("Status", 2, "lower case"),
-        ("daemon start now", 2, "no command \"daemon\" yet"),
+        ("daemon restart", 2, "start, stop or status"),
         ("drain host-0", 2, "stratavore hosts drain"),
         ("web claude", 2, "stratavore web -- claude"),
         ("launch web claude", 2, "-- claude"),
