@@ -223,6 +223,7 @@ fn a_session_without_budget_is_parked_first_and_resumes_only_with_budget() {
     let ask = Some(GrantRequest { next: Cost { tokens: 100, micro_usd: 0 }, ..GrantRequest::default() });
     let (session, epoch) = (runner.spec.session.as_ref().unwrap().id, runner.epoch.unwrap());
     let report = UsageReport {
+        payer: None,
         session,
         epoch,
         project,

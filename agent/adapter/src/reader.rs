@@ -43,15 +43,18 @@ pub struct Summary {
     pub output_tokens: u64,
     /// Tokens that were read from the provider's prompt cache or written to it.
     pub cache_tokens: u64,
+    /// Those of them that were written.
+    #[serde(default)]
+    pub cache_write_tokens: u64,
 }
 
-/// The numbers of input, output and cache tokens.
-pub(crate) type Tokens = [u64; 3];
+/// The numbers of input, output and cache tokens, and of the cache writes among the last.
+pub(crate) type Tokens = [u64; 4];
 
 /// Returns `sum` plus the increase from `before` to `now`, for each of the three counts. A decrease counts as zero. Therefore
 /// `add_increase(a, a, b)` is the element-wise maximum of `a` and `b`.
 pub(crate) fn add_increase(sum: Tokens, before: Tokens, now: Tokens) -> Tokens {
-    [0, 1, 2].map(|i| sum[i].saturating_add(now[i].saturating_sub(before[i])))
+    [0, 1, 2, 3].map(|i| sum[i].saturating_add(now[i].saturating_sub(before[i])))
 }
 
 /// The state of one conversation.
@@ -199,7 +202,7 @@ impl Reader {
                 .cloned()
                 .unwrap_or_default()
         };
-        let [input_tokens, output_tokens, cache_tokens] = self.tokens;
+        let [input_tokens, output_tokens, cache_tokens, cache_write_tokens] = self.tokens;
         Summary {
             own_id: current.and_then(|thread| thread.id.clone()),
             title: newest_non_empty(|thread| &thread.title),
@@ -212,6 +215,7 @@ impl Reader {
             input_tokens,
             output_tokens,
             cache_tokens,
+            cache_write_tokens,
         }
     }
 

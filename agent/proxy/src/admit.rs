@@ -12,15 +12,18 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use stratavore_proto::v1::{Price, RateLimit, Usage, UsageItem};
+use stratavore_proto::v1::{RateLimit, Usage, UsageItem};
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
 use crate::ledger::{Ledger, Position, Slot, Tally};
-use crate::usage::{Counter, Tokens, cost, price_of};
+use crate::price::{Service, Tariff};
+use crate::usage::{Counter, Tokens, cost};
 use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, lock_ignoring_poison, random_bytes};
 
 /// The most models whose rate limits are remembered for one runner.
 const LIMITS_MAX: usize = 16;
+/// While an answer streams, the ledger lags by fewer output tokens than this.
+const UNWRITTEN_TOKENS_MAX: u64 = 32;
 
 /// The state that one process of the proxy keeps for a runner.
 #[derive(Debug)]
@@ -51,6 +54,10 @@ pub struct PendingRequest {
     pub estimate: Tokens,
     /// The most output tokens that the response can have.
     pub output_max: u64,
+    /// Whether it uses Anthropic's API, and not OpenAI's.
+    pub speaks_anthropic: bool,
+    /// Whether it asks for fast mode, to which the account's ordinary rate limits do not apply.
+    pub is_fast: bool,
 }
 
 #[derive(Debug)]
@@ -98,7 +105,7 @@ impl PendingRequest {
     ///
     /// This function blocks on file I/O. The caller must sync the returned ledger entry to disk.
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
-        let RunnerContext { name, path, dir, has_ended, clocks, accounting, .. } = &*self.runner;
+        let RunnerContext { name, route, path, dir, has_ended, clocks, accounting, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
         // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/protocol.md).
         if has_ended(dir, name) {
@@ -107,17 +114,25 @@ impl PendingRequest {
         let (mut accounting, _lock) = (lock_ignoring_poison(accounting), files::lock(path)?);
         let (terms, limits): (Terms, Limits) =
             (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
+        if route.payer.is_some() && !path.join(TERMS).try_exists()? {
+            // The cluster hears of a command that is no session only now, and says which budgets bind it.
+            self.publish_waiting(Waiting::default(), boot_ms())?;
+            return Ok(AdmitDecision::AwaitsGrant);
+        }
         // `limits` holds the rate limits that this runner has hit, and `waits` holds those that the cluster knows of.
         let rate_limits = limits.all.iter().chain(&terms.from_cluster.waits);
-        let applicable =
-            rate_limits.filter(|limit| limit.account == self.item.account && limit.model == self.item.model);
+        let applicable = rate_limits.filter(|limit| {
+            !self.is_fast && limit.account == self.item.account && limit.model == self.item.model
+        });
         let (until_ms, now) = (applicable.map(|limit| limit.until_ms).fold(not_before, u64::max), boot_ms());
         if now < until_ms {
             self.publish_waiting(Waiting { until_ms, ..Waiting::default() }, now)?;
             return Ok(AdmitDecision::Throttled(until_ms));
         }
-        let price = price_of(&dir.prices(), &self.item.model);
-        let (usage, (ledger, tally)) = (self.estimate.to_usage(price), &mut *accounting);
+        let tariff = Tariff::of(&dir.prices(), &self.item.model, self.speaks_anthropic);
+        let speed = if self.is_fast { "fast" } else { "" };
+        let service = Service { tiers: [speed, "", ""].map(Into::into), web_searches: 0 };
+        let (usage, (ledger, tally)) = (tariff.usage(self.estimate, &service), &mut *accounting);
         if !terms.from_cluster.allowances.is_empty() {
             let sync_to_disk = false;
             tally.refresh(path, sync_to_disk)?;
@@ -137,14 +152,23 @@ impl PendingRequest {
         // The check above used only the estimate, so this request might overshoot the grant. The slot therefore reserves the most
         // that the request can cost. Concurrent requests count that reservation, so at most one request of this runner can
         // overshoot.
-        let max_cost = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.to_usage(price));
-        let item = UsageItem { estimated: true, unpriced: price.is_none(), ..self.item.clone() };
+        let max_cost =
+            cost(&self.item, tariff.usage(Tokens { output: self.output_max, ..self.estimate }, &service));
+        let item = UsageItem { estimated: true, unpriced: tariff.is_unpriced, ..self.item.clone() };
         let slot = Slot { item, usage, unix_ms: unix_ms(), reserved: Some(max_cost) };
         let ledger = match ledger {
             Some(ledger) => ledger,
             None => ledger.insert(Ledger::open(path, &format!("{:x}", u64::from_le_bytes(random_bytes()?)))?),
         };
-        let entry = LedgerEntry { position: ledger.append(&slot)?, slot, price, counter: None };
+        let entry = LedgerEntry {
+            position: ledger.append(&slot)?,
+            ledger: ledger.clone(),
+            dir: dir.clone(),
+            speaks_anthropic: self.speaks_anthropic,
+            slot,
+            tariff,
+            counter: None,
+        };
         self.clear_waiting();
         Ok(AdmitDecision::Admitted(Box::new(entry)))
     }
@@ -191,8 +215,11 @@ impl Drop for PendingRequest {
 #[derive(Debug)]
 pub struct LedgerEntry {
     pub(crate) position: Position,
+    ledger: Ledger,
+    dir: Dir,
+    speaks_anthropic: bool,
     slot: Slot,
-    price: Option<Price>,
+    tariff: Tariff,
     /// Counts the tokens in the response. While it is `None`, the provider has charged nothing for the request.
     pub counter: Option<Counter>,
 }
@@ -209,24 +236,58 @@ impl LedgerEntry {
         }
         let is_final = counter.has_final_event || chunk.is_none();
         // Write the partial count, so that the ledger has a better figure than the estimate if this process is killed.
-        if counter.tokens != before && !is_final {
+        let has_streamed = counter.count().0.output >= self.slot.usage.output + UNWRITTEN_TOKENS_MAX;
+        if (counter.tokens != before || has_streamed) && !is_final {
             self.write();
         }
         is_final
     }
 
     fn write(&mut self) {
-        (self.slot.usage, self.slot.item.estimated) = match self.counter.as_ref().map(Counter::count) {
-            Some((tokens, estimated)) => (tokens.to_usage(self.price), estimated),
+        (self.slot.usage, self.slot.item.estimated) = match &self.counter {
+            Some(counter) => {
+                let (tokens, estimated) = counter.count();
+                (self.tariff.usage(tokens, &counter.service), estimated)
+            }
             None => (Usage::default(), false),
         };
         // If the write fails, the estimate stays in the ledger. The response is still relayed, since it is paid for anyway.
         self.position.write(&self.slot).ok();
     }
+
+    /// Gives the work of other models slots of their own, each at its model's price.
+    fn charge_other_models(&mut self) {
+        let Some(counter) = &self.counter else { return };
+        let priced = |model: &String| {
+            let tariff = Tariff::of(&self.dir.prices(), model, self.speaks_anthropic);
+            let item = UsageItem {
+                model: model.clone(),
+                estimated: false,
+                unpriced: tariff.is_unpriced,
+                ..self.slot.item.clone()
+            };
+            (item, tariff)
+        };
+        for (model, tokens) in &counter.side_work {
+            let (item, tariff) = priced(model.as_ref().unwrap_or(&self.slot.item.model));
+            // An advisor answers at standard speed, in the request's region.
+            let mut service = Service { web_searches: 0, ..counter.service.clone() };
+            if model.is_some() {
+                service.tiers[0].clear();
+            }
+            let usage = Usage { requests: 0, ..tariff.usage(*tokens, &service) };
+            self.ledger.append(&Slot { item, usage, unix_ms: self.slot.unix_ms, reserved: None }).ok();
+        }
+        if let Some(served) = counter.fallback_model.as_ref().map(priced) {
+            (self.slot.item, self.tariff) = served;
+        }
+    }
 }
 
 impl Drop for LedgerEntry {
     fn drop(&mut self) {
+        self.counter.take_if(|counter| counter.has_failed);
+        self.charge_other_models();
         self.slot.reserved = None;
         self.write();
     }

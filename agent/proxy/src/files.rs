@@ -57,6 +57,12 @@ impl Dir {
         File::open(self.0.join("routes"))?.sync_all()
     }
 
+    /// Whether the cluster need not hear of the runner: it is not metered, or it is no session and has never sent a request.
+    pub fn is_unreported(&self, runner: &str) -> bool {
+        self.route(runner)
+            .is_some_and(|route| !route.is_metered() || is_dormant(&route, &self.runner_dir(runner)))
+    }
+
     pub fn prices(&self) -> PriceList {
         read(&self.0.join("prices")).unwrap_or_default()
     }
@@ -119,6 +125,11 @@ pub struct Waiting {
     /// When the file was last written, in milliseconds since boot.
     #[prost(uint64, tag = "5")]
     pub(crate) written_ms: u64,
+}
+
+/// Whether the route is that of a command that is no session, and has never sent a request.
+pub(crate) fn is_dormant(route: &Route, runner_dir: &Path) -> bool {
+    route.payer.is_some() && [WAITING, TERMS].iter().all(|name| !runner_dir.join(name).exists())
 }
 
 /// Reads a runner's `waiting` file. Returns `None` if the file is missing or stale.

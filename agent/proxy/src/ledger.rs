@@ -12,7 +12,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use prost::Message;
 use stratavore_proto::v1::{Cost, Usage, UsageItem, UsageTotal};
@@ -41,10 +41,10 @@ pub(crate) struct Slot {
 }
 
 /// A ledger that is open for writing. Its file stays locked for as long as any slot can still change.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Ledger {
     file: Arc<File>,
-    next_offset: u64,
+    next_offset: Arc<Mutex<u64>>,
 }
 
 /// Where a slot is.
@@ -68,16 +68,17 @@ impl Ledger {
         while read_slot_bytes(&file, next_offset)?.is_some() {
             next_offset += SLOT_BYTES as u64;
         }
-        Ok(Self { file: Arc::new(file), next_offset })
+        Ok(Self { file: Arc::new(file), next_offset: Arc::new(next_offset.into()) })
     }
 
-    pub(crate) fn append(&mut self, slot: &Slot) -> io::Result<Position> {
-        if self.next_offset.is_multiple_of((SLOT_BYTES * PREALLOCATED_SLOTS) as u64) {
-            self.file.write_all_at(&vec![0; SLOT_BYTES * PREALLOCATED_SLOTS], self.next_offset)?;
+    pub(crate) fn append(&self, slot: &Slot) -> io::Result<Position> {
+        let mut next_offset = crate::lock_ignoring_poison(&self.next_offset);
+        if next_offset.is_multiple_of((SLOT_BYTES * PREALLOCATED_SLOTS) as u64) {
+            self.file.write_all_at(&vec![0; SLOT_BYTES * PREALLOCATED_SLOTS], *next_offset)?;
         }
-        let position = Position { file: Arc::clone(&self.file), offset: self.next_offset };
+        let position = Position { file: Arc::clone(&self.file), offset: *next_offset };
         position.write(slot)?;
-        self.next_offset += SLOT_BYTES as u64;
+        *next_offset += SLOT_BYTES as u64;
         Ok(position)
     }
 }

@@ -23,6 +23,8 @@ mod admit;
 mod files;
 mod ledger;
 mod limits;
+mod network;
+mod price;
 mod relay;
 mod report;
 mod route;
@@ -38,7 +40,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use files::{Dir, Waiting};
 pub use report::{Reporter, record_estimated_usage};
 pub use route::{
-    Provider, Route, Variables, choose_pool_logins, is_credential_variable, take_explicit_logins,
+    Provider, Route, Variables, choose_pool_logins, drop_overridden_logins, is_credential_variable,
+    take_explicit_logins,
 };
 
 /// A function that tells whether the named runner has ended. [`Dir`] is the directory with the files listed above. The proxy

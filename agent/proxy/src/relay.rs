@@ -28,7 +28,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest};
-use crate::serve::Proxy;
+use crate::route::Endpoint;
+use crate::serve::{Gate, Proxy};
 use crate::usage::{self, Counter, RequestFields};
 use crate::{Provider, RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, unix_ms, upstream};
 
@@ -44,6 +45,11 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The last path segments of the API calls that are metered, that is, cost model tokens.
 const METERED_CALLS: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
 const EVENT_STREAM_TYPE: &str = "text/event-stream";
+const OVERLOADED: u16 = 529;
+/// How often, and how long each time, a request waits for an overloaded provider. After that the program hears of it, so that it
+/// can change to its fallback model.
+const OVERLOAD_WAITS_MAX: u32 = 1;
+const OVERLOAD_WAIT_MS_MAX: u64 = 30_000;
 
 pub(crate) type HttpResponse = Response<BoxStream<'static, io::Result<Bytes>>>;
 
@@ -66,7 +72,11 @@ impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
         let variant = if error.is_builder() { Self::Final } else { Self::Retryable };
         let cause = stratavore_settings::format_error_chain(&error.without_url());
-        variant(format!("the provider cannot be reached: {cause}; check its URL and the host's network"))
+        let advice = match cause.contains("certificate") {
+            true => "name a file with its certificate, or that of its CA, in NODE_EXTRA_CA_CERTS",
+            false => "check its URL and the host's network",
+        };
+        variant(format!("the provider cannot be reached: {cause}; {advice}"))
     }
 }
 
@@ -119,21 +129,17 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
     };
     let client = match proxy.client(&endpoint.network) {
         Ok(client) => client,
-        Err(error) => return failure_response(error.into()),
+        Err(cause) => {
+            return refusal(final_status, &format!("check HTTPS_PROXY and NODE_EXTRA_CA_CERTS: {cause}"));
+        }
     };
     let fields: RequestFields = serde_json::from_slice(&body).unwrap_or_default();
     // `item` names the model and the provider account that the cost is charged to.
     let item = UsageItem {
         model: crate::sanitize_name(&fields.model),
-        account: endpoint.account.clone(),
-        subscription: upstream::is_subscription(&headers),
-        ..UsageItem::default()
+        ..upstream::payment(&headers, endpoint, inserted_api_key)
     };
-    let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    // Some coding agents expect the API version to be part of the base URL, and leave it out of the path. The default base URL
-    // has no version, so it is added here.
-    let version = if !endpoint.url_is_explicit && path == "messages" { "v1/" } else { "" };
-    let url = format!("{}/{version}{path}{query}", endpoint.url.trim_end_matches('/'));
+    let url = provider_url(endpoint, path, head.uri.query());
     let last_segment = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     // `number` identifies the request, and `estimate` is its number of input tokens, estimated from its size.
     let number = random_bytes().map_or_else(|_| boot_ms(), u64::from_le_bytes);
@@ -143,6 +149,8 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
         item,
         estimate: usage::estimate(&body),
         output_max: fields.output_tokens_max(),
+        speaks_anthropic: provider == Provider::ANTHROPIC.name,
+        is_fast: fields.speed.as_deref() == Some("fast"),
     });
     let is_metered = head.method == Method::POST
         && METERED_CALLS.contains(&last_segment)
@@ -171,6 +179,14 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
             Err(_) => {}
         }
     }
+}
+
+fn provider_url(endpoint: &Endpoint, path: &str, query: Option<&str>) -> String {
+    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+    // Some coding agents expect the API version to be part of the base URL, and leave it out of the path. The default base URL
+    // has no version, so it is added here.
+    let version = if !endpoint.url_is_explicit && path == "messages" { "v1/" } else { "" };
+    format!("{}/{version}{path}{query}", endpoint.url.trim_end_matches('/'))
 }
 
 /// Reads the whole body into one buffer, so that the connection's own buffer can stay small. `None` if it is incomplete or too
@@ -204,6 +220,10 @@ impl Exchange {
         self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
     }
 
+    fn gate(&self) -> Arc<Gate> {
+        if self.pending.is_fast { Arc::default() } else { self.proxy.gate(&self.pending.item) }
+    }
+
     /// Sends the request, but holds back its last byte until the ledger entry is on disk (rule S9 in docs/protocol.md). No
     /// provider acts on an incomplete request, so connecting and sending can overlap with the sync. Returns `None`, and leaves
     /// the request incomplete, if the gate has closed in the meantime.
@@ -227,7 +247,7 @@ impl Exchange {
             never = send_during_sync => never,
         };
         sync_result.map_err(io::Error::other)??;
-        if self.proxy.gate(&self.pending.item).closed_until_ms() > boot_ms() {
+        if self.gate().closed_until_ms() > boot_ms() {
             return Ok(None);
         }
         self.check_not_ended()?;
@@ -238,8 +258,8 @@ impl Exchange {
         release.send(()).ok();
         sending.as_mut().await;
         let response = sending.take_output().transpose().inspect_err(|error| {
-            // After these errors the request has not reached the provider, so it costs nothing.
-            if error.is_connect() || error.is_builder() {
+            // A provider that stays silent might be working. One that refuses or closes the connection is not.
+            if error.is_connect() || !error.is_timeout() {
                 entry.counter = None;
             }
         })?;
@@ -248,7 +268,7 @@ impl Exchange {
 
     /// Sends the request, and sends it again for as long as the provider answers with a rate limit.
     async fn run(self) -> Result<HttpResponse, Failure> {
-        let mut not_before = 0;
+        let (mut not_before, mut overloads) = (0, 0);
         loop {
             let admitted =
                 if self.is_metered { Some(self.wait_for_admission(not_before).await?) } else { None };
@@ -274,7 +294,16 @@ impl Exchange {
                 };
                 entry.counter = (status.is_success() && !is_web_page).then(counter);
             }
-            if let Some(until) = self.is_metered.then(|| self.record_rate_limits(&response)).flatten() {
+            overloads += u32::from(status == OVERLOADED);
+            let is_worth_waiting = |until: &u64| {
+                status != OVERLOADED
+                    || (overloads <= OVERLOAD_WAITS_MAX && *until <= boot_ms() + OVERLOAD_WAIT_MS_MAX)
+            };
+            // When fast mode is refused, the program goes on at standard speed.
+            let is_limited = self.is_metered && !self.pending.is_fast;
+            if let Some(until) =
+                is_limited.then(|| self.record_rate_limits(&response)).flatten().filter(is_worth_waiting)
+            {
                 not_before = until;
             } else if self.is_metered && (status.is_redirection() || (status.is_success() && is_web_page)) {
                 let what = if status.is_success() { "a web page" } else { "a redirect" };
@@ -305,7 +334,7 @@ impl Exchange {
 
     /// Waits until rate limits and budgets admit the request, and at least until the time `not_before`.
     async fn wait_for_admission(&self, not_before: u64) -> Result<Admitted, Failure> {
-        let (gate, began) = (self.proxy.gate(&self.pending.item), Instant::now());
+        let (gate, began) = (self.gate(), Instant::now());
         loop {
             let (pending, until) = (Arc::clone(&self.pending), gate.closed_until_ms().max(not_before));
             let (decision_sender, decision_receiver) = oneshot::channel();
@@ -354,11 +383,13 @@ impl Exchange {
             limits::requested_wait_ms(response.status().as_u16(), headers, unix_ms()).map(|wait| now + wait);
         // A window is one of the provider's limits, with how much of it is left and when it resets.
         let windows = limits::parse_windows(headers, unix_ms(), now);
-        if until.is_some() || !windows.is_empty() {
+        // An overload holds no other request, whose program might have a fallback.
+        let shared_until = until.filter(|_| response.status() != OVERLOADED);
+        if shared_until.is_some() || !windows.is_empty() {
             let limit = RateLimit {
                 account: item.account.clone(),
                 model: item.model.clone(),
-                until_ms: until.unwrap_or(0),
+                until_ms: shared_until.unwrap_or(0),
                 windows,
                 seen_ms: now,
             };

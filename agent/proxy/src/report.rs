@@ -16,7 +16,8 @@ use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, Usag
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, Waiting};
 use crate::ledger::{Ledger, Slot, Tally};
-use crate::usage::{Tokens, price_of};
+use crate::price::{Service, Tariff};
+use crate::usage::Tokens;
 use crate::{Clocks, Dir, Route, unix_ms};
 
 /// The name of the ledger in which the host agent records usage that it has estimated from transcripts (a coding agent's own
@@ -67,6 +68,16 @@ impl Reporter {
         let (tally, reported_limits, last_report) = Default::default();
         let route = dir.route(runner).filter(Route::is_metered)?;
         Some(Self { runner_dir: dir.runner_dir(runner), route, clocks, tally, reported_limits, last_report })
+    }
+
+    /// Whether there is nothing to report yet. Most plain commands never send a request.
+    pub fn is_dormant(&self) -> bool {
+        files::is_dormant(&self.route, &self.runner_dir)
+    }
+
+    /// Whether the runner is a session, and not a plain command or an `exec`.
+    pub const fn is_session(&self) -> bool {
+        self.route.payer.is_none()
     }
 
     /// Whether a report should be sent now, because the proxy has started to hold back a model request since the last report.
@@ -141,6 +152,7 @@ impl Reporter {
                 .map(|limit| with_relative_times(limit.clone(), now))
                 .collect(),
             closed: runner_has_ended && in_flight_cost.is_none(),
+            payer: self.route.payer.clone(),
         };
         self.last_report = LastReport {
             at_ms: now,
@@ -159,7 +171,9 @@ impl Reporter {
             return std::fs::remove_dir_all(&self.runner_dir);
         }
         // `known` is false if the cluster does not track the spending of this runner.
-        if !reply.known {
+        // Before version 7 that is so for every command that is no session. Empty terms let its requests pass.
+        let has_terms = self.runner_dir.join(TERMS).try_exists()?;
+        if !reply.known && (has_terms || self.is_session()) {
             return Ok(());
         }
         self.reported_limits = self.last_report.limits.clone();
@@ -183,7 +197,11 @@ impl Reporter {
             wait.until_ms = (self.clocks.boot_ms)().saturating_add(wait.until_ms);
         }
         let terms = Terms { from_cluster: reply, returned: false, request_number: *waiting_request };
-        if terms == old_terms { Ok(()) } else { files::write(&self.runner_dir.join(TERMS), &terms) }
+        if terms == old_terms && has_terms {
+            Ok(())
+        } else {
+            files::write(&self.runner_dir.join(TERMS), &terms)
+        }
     }
 }
 
@@ -203,54 +221,66 @@ fn with_relative_times(mut limit: RateLimit, now: u64) -> RateLimit {
 
 /// Records the usage that has been added to the runner's transcripts since the last call. `transcript_usage` is the total in the
 /// transcripts. Nothing is recorded if the runner's requests go through the proxy, which counts them itself. The first call for a
-/// runner only stores the baseline: the usage that the transcripts had before the runner started.
+/// runner only stores the baseline: the usage that the transcripts had before the runner started. Returns whether
+/// anything was recorded.
 pub fn record_estimated_usage(
     dir: &Dir,
     runner: &str,
     model: &str,
     transcript_usage: Usage,
-) -> io::Result<()> {
-    let Some(route) = dir.route(runner).filter(Route::is_metered) else { return Ok(()) };
+) -> io::Result<bool> {
+    let Some(route) = dir.route(runner).filter(Route::is_metered) else { return Ok(false) };
     let (runner_dir, mut tally) = (dir.runner_dir(runner), Tally::default());
     let baseline_path = runner_dir.join("baseline");
     if !baseline_path.try_exists()? {
         return stratavore_settings::write::replace_private(
             &baseline_path,
             &prost::Message::encode_to_vec(&transcript_usage),
-        );
+        )
+        .map(|()| false);
     }
     let sync_ledgers = false;
     tally.refresh(&runner_dir, sync_ledgers)?;
     // The current time only affects the ages of the totals, which are not used here.
     let now_unix_ms = 0;
-    let recorded = tally.totals(now_unix_ms).into_iter().filter_map(|total| total.usage);
-    let counted = recorded.chain([files::read(&baseline_path)?]);
-    let Usage { input, output, cache_read, .. } = transcript_usage;
-    let new_tokens =
-        counted.fold(Tokens { input, output, cache_read, ..Tokens::default() }, |rest, counted| Tokens {
+    let (recorded, proxied): (Vec<_>, Vec<_>) =
+        tally.totals(now_unix_ms).into_iter().partition(|total| total.ledger == TRANSCRIPT_LEDGER);
+    // A request in flight might be the one that the transcript already has.
+    let is_counted_by_proxy = (tally.reserved().is_some() && !route.uses_cloud)
+        || proxied
+            .iter()
+            .filter_map(|total| total.item.as_ref())
+            .any(|item| route.might_be_own_request(item));
+    let counted = recorded.into_iter().filter_map(|total| total.usage).chain([files::read(&baseline_path)?]);
+    let Usage { input, output, cache_read, cache_write, .. } = transcript_usage;
+    let new_tokens = counted.fold(
+        Tokens { input, output, cache_read, cache_write, ..Tokens::default() },
+        |rest, counted| Tokens {
             input: rest.input.saturating_sub(counted.input),
             output: rest.output.saturating_sub(counted.output),
             cache_read: rest.cache_read.saturating_sub(counted.cache_read),
+            cache_write: rest.cache_write.saturating_sub(counted.cache_write),
             ..rest
-        });
-    // Any other ledger was written by the proxy, which then counts the requests itself.
-    if new_tokens == Tokens::default() || tally.ledger_names().any(|name| name != TRANSCRIPT_LEDGER) {
-        return Ok(());
+        },
+    );
+    if new_tokens == Tokens::default() || is_counted_by_proxy {
+        return Ok(false);
     }
-    let price = price_of(&dir.prices(), model);
+    let tariff =
+        Tariff::of(&dir.prices(), model, route.provider == crate::Provider::ANTHROPIC.name).for_sums();
     let item = UsageItem {
         model: crate::sanitize_name(model),
         account: route.account,
         subscription: route.subscription,
         estimated: true,
-        unpriced: price.is_none(),
+        unpriced: tariff.is_unpriced,
     };
     // A `Slot` is one record in a ledger.
     let slot = Slot {
         item,
-        usage: Usage { requests: 0, ..new_tokens.to_usage(price) },
+        usage: Usage { requests: 0, ..tariff.usage(new_tokens, &Service::default()) },
         unix_ms: unix_ms(),
         reserved: None,
     };
-    Ledger::open(&runner_dir, TRANSCRIPT_LEDGER)?.append(&slot)?.sync()
+    Ledger::open(&runner_dir, TRANSCRIPT_LEDGER)?.append(&slot)?.sync().map(|()| true)
 }

@@ -15,12 +15,18 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use prost::Message;
-use stratavore_proto::v1::Epoch;
+use stratavore_proto::v1::{Epoch, Payer, UsageItem};
 
+use crate::network::Network;
 use crate::random_bytes;
 
 pub(crate) const ENCRYPTED_KEY_PREFIX: &str = "sk-stratavore-";
 const SUBSCRIPTION_VARIABLE: &str = "CLAUDE_CODE_OAUTH_TOKEN";
+/// With one of these, Claude Code sends its requests to a cloud's own API.
+const CLOUD_VARIABLES: [&str; 3] =
+    ["CLAUDE_CODE_USE_BEDROCK", "CLAUDE_CODE_USE_FOUNDRY", "CLAUDE_CODE_USE_VERTEX"];
+/// With this, a program obtains tokens for workload identity. They look like a subscription's, but are charged like a key.
+const FEDERATION_VARIABLE: &str = "ANTHROPIC_FEDERATION_RULE_ID";
 /// These variables switch off Claude Code's timeouts, since a request can wait in the proxy for a long time. By default Claude
 /// Code abandons a request after ten minutes, and gives up on the user's message after ten such requests. With the timeouts off,
 /// it is the proxy that detects a provider that has stopped responding.
@@ -101,6 +107,16 @@ pub fn is_credential_variable(name: &str) -> bool {
     Provider::ALL.iter().any(|provider| provider.is_login_variable(name))
 }
 
+/// Removes the stored logins of each provider for which the user gave one on the command line. Claude Code would prefer a stored
+/// API key to a subscription's token.
+pub fn drop_overridden_logins(env: &mut Variables, explicit: &Variables) {
+    for provider in Provider::ALL {
+        if explicit.iter().any(|(name, value)| provider.is_login_variable(name) && !value.is_empty()) {
+            env.retain(|name, _| !provider.is_login_variable(name) || explicit.contains_key(name));
+        }
+    }
+}
+
 /// Sets aside the logins that the user gave on the command line, for a command that might ignore the proxy's URL. Such a command
 /// needs them unencrypted, so the caller puts them back after the route has been applied.
 ///
@@ -116,11 +132,11 @@ pub fn take_explicit_logins(env: &mut Variables, mut explicit: Variables) -> Var
     explicit
 }
 
-fn non_empty_value<'a>(env: &'a Variables, name: &str) -> Option<&'a str> {
+pub(crate) fn non_empty_value<'a>(env: &'a Variables, name: &str) -> Option<&'a str> {
     env.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
 }
 
-fn hash(parts: [&str; 2]) -> String {
+pub(crate) fn hash(parts: [&str; 2]) -> String {
     HEXLOWER.encode(digest(&SHA256, parts.join("\0").as_bytes()).as_ref())
 }
 
@@ -152,8 +168,8 @@ pub fn choose_pool_logins(env: &mut Variables, session: &str) -> Variables {
 /// coding agent's transcripts.
 #[derive(Clone, PartialEq, Message)]
 pub struct Route {
-    /// The id of the session (the coding agent's conversation) that the usage is charged to. It is empty for a plain command,
-    /// whose usage is not counted.
+    /// The id of the session that the usage is charged to, or with `payer` a random one. It is empty in the routes that release
+    /// 0.2.0 made for plain commands, whose usage is not counted.
     #[prost(string, tag = "1")]
     pub(crate) session: String,
     /// Identifies this start of the runner.
@@ -175,6 +191,15 @@ pub struct Route {
     /// Whether the coding agent logs in with a subscription instead of an API key.
     #[prost(bool, tag = "8")]
     pub(crate) subscription: bool,
+    /// Who is charged for a command that is no session.
+    #[prost(message, optional, tag = "9")]
+    pub payer: Option<Payer>,
+    /// The provider of the runner's coding agent, if it is known.
+    #[prost(string, tag = "10")]
+    pub(crate) provider: String,
+    /// Whether that coding agent uses Bedrock, Foundry or Vertex, so that only its tools can use the proxy.
+    #[prost(bool, tag = "11")]
+    pub(crate) uses_cloud: bool,
 }
 
 /// Where the proxy sends the requests for one provider.
@@ -192,45 +217,9 @@ pub(crate) struct Endpoint {
     uses_host_key: bool,
     #[prost(message, required, tag = "5")]
     pub(crate) network: Network,
-}
-
-/// The network settings with which the runner would have reached the provider without the model proxy.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub(crate) struct Network {
-    /// The URL of an HTTP proxy, as in `HTTPS_PROXY`.
-    #[prost(string, tag = "1")]
-    pub(crate) proxy: String,
-    #[prost(string, tag = "2")]
-    pub(crate) no_proxy: String,
-    #[prost(string, tag = "3")]
-    pub(crate) ca_file: String,
-    /// Whether the provider's URL uses TLS.
-    #[prost(bool, tag = "4")]
-    pub(crate) tls: bool,
-    /// The content of the CA file. It replaces `ca_file` if the runner runs as a separate Unix user. Given only a path, the model
-    /// proxy could be made to open a file that the runner is not allowed to read.
-    #[prost(bytes = "vec", tag = "5")]
-    pub(crate) ca_bundle: Vec<u8>,
-}
-
-impl Network {
-    fn from_env(env: &Variables, url: &str) -> Self {
-        let first_set = |names: &[&str]| {
-            let found = names.iter().find_map(|name| {
-                non_empty_value(env, &name.to_lowercase()).or_else(|| non_empty_value(env, name))
-            });
-            found.unwrap_or_default().to_owned()
-        };
-        let tls = !url.starts_with("http://");
-        Self {
-            // `HTTPS_PROXY` is skipped for a URL without TLS.
-            proxy: first_set(&["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"][usize::from(!tls)..]),
-            no_proxy: first_set(&["NO_PROXY"]),
-            ca_file: first_set(&["NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]),
-            tls,
-            ca_bundle: Vec::new(),
-        }
-    }
+    /// Whether the runner has logins, but none of a subscription.
+    #[prost(bool, tag = "6")]
+    pub(crate) has_no_subscription: bool,
 }
 
 impl Route {
@@ -284,6 +273,11 @@ impl Route {
                 },
             );
             if runner_provider == Some(provider) {
+                let is_on = |name: &&str| {
+                    non_empty_value(env, name).is_some_and(|value| !matches!(value, "0" | "false"))
+                };
+                self.uses_cloud = provider == Provider::ANTHROPIC && CLOUD_VARIABLES.iter().any(is_on);
+                self.provider = provider.name.into();
                 (self.account, self.subscription) =
                     (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION_VARIABLE));
             }
@@ -301,7 +295,9 @@ impl Route {
                     account,
                     url_is_explicit,
                     uses_host_key: usable_host_keys.is_some(),
-                    network: Network::from_env(source, url),
+                    network: Network::from_env(source, url).for_url(url),
+                    has_no_subscription: non_empty_value(env, SUBSCRIPTION_VARIABLE).is_none()
+                        && (login.is_some() || non_empty_value(env, FEDERATION_VARIABLE).is_some()),
                 };
                 self.endpoints.insert(provider.name.into(), endpoint);
             }
@@ -310,6 +306,14 @@ impl Route {
 
     pub fn is_proxied(&self) -> bool {
         !self.endpoints.is_empty()
+    }
+
+    /// Whether a request that the proxy has counted can be one of the coding agent, which its transcript has too.
+    pub(crate) fn might_be_own_request(&self, item: &UsageItem) -> bool {
+        let is_other_provider = |(name, endpoint): (&String, &Endpoint)| {
+            *name != self.provider && endpoint.account == item.account
+        };
+        !self.uses_cloud && (self.provider.is_empty() || !self.endpoints.iter().any(is_other_provider))
     }
 
     /// Whether the runner's usage of models is counted.

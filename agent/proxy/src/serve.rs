@@ -27,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::admit::RunnerContext;
-use crate::route::Network;
-use crate::{Clocks, Dir, HasRunnerEnded, boot_ms, lock_ignoring_poison, relay, upstream, watchdog};
+use crate::network::Network;
+use crate::{Clocks, Dir, HasRunnerEnded, boot_ms, lock_ignoring_poison, relay, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
 /// The limit for a connection's buffer. It is small because a buffer keeps its peak size for as long as the response streams.
@@ -99,10 +99,10 @@ impl Proxy {
             .then(|| (Arc::clone(runner), provider, parts.next().unwrap_or_default()))
     }
 
-    pub(crate) fn client(&self, network: &Network) -> reqwest::Result<reqwest::Client> {
+    pub(crate) fn client(&self, network: &Network) -> Result<reqwest::Client, String> {
         let mut clients = lock_ignoring_poison(&self.clients);
         if !clients.contains_key(network) {
-            clients.insert(network.clone(), upstream::build_client(network)?);
+            clients.insert(network.clone(), network.build_client()?);
         }
         Ok(clients[network].clone())
     }

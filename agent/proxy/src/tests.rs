@@ -183,6 +183,8 @@ fn an_unusual_response_is_relayed_or_explained_and_charged_only_if_a_model_answe
         ("307 Moved\r\nlocation: /elsewhere", "", "402", "a redirect", None),
         ("401 No", "made-up is wrong", "402", "refuses the key ANTHROPIC_API_KEY:", None),
         ("429 No", "some time", "429", "some time", None),
+        ("529 No\r\nretry-after: 600", "busy", "529", "busy", None),
+        (STREAM, "data: {\"type\":\"response.failed\"}\n\n", "200", "failed", None),
         ("503 No\r\ncontent-type: text/html", "<p>", "503", "<p>", None),
     ] {
         let host = Host::new();
@@ -293,9 +295,15 @@ async fn requests_pass_the_gate_one_at_a_time() {
 
 #[test]
 fn https_uses_the_sessions_https_proxy_and_reaches_only_trusted_servers() {
-    for is_trusted in [true, false] {
-        let [own, other] =
-            [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".into()]).unwrap());
+    for (is_trusted, is_ca) in [(true, false), (true, true), (false, false), (false, true)] {
+        let [own, other] = [(); 2].map(|()| {
+            let mut params = rcgen::CertificateParams::new(["localhost".into()]).unwrap();
+            if is_ca {
+                params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            }
+            let signing_key = rcgen::KeyPair::generate().unwrap();
+            rcgen::CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key }
+        });
         let roots = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&roots, if is_trusted { &own } else { &other }.cert.pem()).unwrap();
         let host = Host::with(|address| {
@@ -321,4 +329,66 @@ fn https_uses_the_sessions_https_proxy_and_reaches_only_trusted_servers() {
         assert!(read_until(&program, END).contains(if is_trusted { END } else { "certificate" }));
         assert_eq!(totals(&host.dir, "one"), Vec::from_iter(is_trusted.then_some((70, 5, false))));
     }
+}
+
+#[test]
+fn a_connection_that_closes_without_an_answer_costs_nothing() {
+    let host = Host::new();
+    let program = host.ask();
+    read_until(eventually(|| host.provider.accept().ok()).0, BODY);
+    assert!(read_until(&program, "\n").contains(" 502 ") && totals(&host.dir, "one").is_empty());
+}
+
+#[test]
+fn a_broken_stream_is_charged_by_its_text_even_if_the_proxy_is_killed() {
+    let host = Host::new();
+    let delta =
+        format!("data: {{\"delta\":{{\"type\":\"text_delta\",\"text\":\"{}\"}}}}\n\n", "a".repeat(4000));
+    let program = host.ask();
+    let _provider = host.answer(STREAM, &[START, &delta].concat());
+    read_until(&program, &delta);
+    for file in host.dir.runner_dir("one").read_dir().unwrap().flatten() {
+        std::fs::copy(file.path(), host.dir.runner_dir("other").join(file.file_name())).unwrap();
+    }
+    assert_eq!(totals(&host.dir, "other"), [(70, 1000, true)]);
+}
+
+#[test]
+fn on_a_cloud_the_transcript_counts_besides_the_requests_of_tools() {
+    let host = Host::with(|_| variables(&[("CLAUDE_CODE_USE_FOUNDRY", "1")]));
+    record_estimated_usage(&host.dir, "one", "m", Usage::default()).unwrap();
+    let tool = host.ask();
+    host.answer(STREAM, &[START, END].concat());
+    read_until(&tool, END);
+    let usage = Usage { input: 2000, cache_write: 900, ..Usage::default() };
+    assert_eq!(
+        [(); 2].map(|()| record_estimated_usage(&host.dir, "one", "m", usage).unwrap()),
+        [true, false]
+    );
+    let totals = Reporter::new(&host.dir, "one").unwrap().build_report(false).unwrap().totals;
+    let counts: Vec<_> =
+        totals.iter().map(|total| total.usage.map(|it| (it.input, it.cache_write))).collect();
+    assert_eq!(counts, [Some((70, 0)), Some((2000, 900))]);
+}
+
+#[test]
+fn a_request_is_charged_to_the_login_that_it_really_uses() {
+    let token = "Bearer sk-ant-oat01-made-up";
+    for (login, (header, value), is_routes_key, expected) in [
+        ("CLAUDE_CODE_OAUTH_TOKEN", ("authorization", token), false, ("CLAUDE_CODE_OAUTH_TOKEN", true)),
+        ("NONE", ("authorization", token), false, ("login@h", true)),
+        ("ANTHROPIC_FEDERATION_RULE_ID", ("authorization", token), false, ("login@h", false)),
+        ("ANTHROPIC_AUTH_TOKEN", ("authorization", token), true, ("ANTHROPIC_AUTH_TOKEN", false)),
+        ("ANTHROPIC_API_KEY", ("x-api-key", "the repository's"), false, ("program", false)),
+    ] {
+        let (mut route, none) = (Route::new("s", Default::default(), "p", "h").unwrap(), Variables::new());
+        route.choose_endpoints(Some(Provider::ANTHROPIC), &variables(&[(login, "x")]), &none, Some(&none));
+        let headers = http::HeaderMap::from_iter([(header.parse().unwrap(), value.parse().unwrap())]);
+        let item = upstream::payment(&headers, &route.endpoints["anthropic"], is_routes_key);
+        assert_eq!((item.account.split(':').next().unwrap(), item.subscription), expected);
+    }
+    let explicit = variables(&[("CLAUDE_CODE_OAUTH_TOKEN", "x")]);
+    let mut env = variables(&[("ANTHROPIC_API_KEY", "stored"), ("CLAUDE_CODE_OAUTH_TOKEN", "x")]);
+    drop_overridden_logins(&mut env, &explicit);
+    assert_eq!(env, explicit);
 }

@@ -3,17 +3,11 @@
 //! The proxy forwards the requests of runners (the programs that the cluster runs), and counts the model tokens that they use.
 //! Runners hold only encrypted API keys, which this module replaces with the real keys.
 
-use std::time::Duration;
-
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION};
 use http::{HeaderMap, HeaderValue};
-use reqwest::{Certificate, Client, NoProxy, Proxy};
+use stratavore_proto::v1::UsageItem;
 
-use crate::route::{ENCRYPTED_KEY_PREFIX, Endpoint, Network, Route};
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A little longer than the ten minutes that providers allow themselves for a non-streaming response.
-const READ_TIMEOUT: Duration = Duration::from_secs(630);
+use crate::route::{ENCRYPTED_KEY_PREFIX, Endpoint, Route, hash};
 const HOP_BY_HOP_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
@@ -26,32 +20,6 @@ const HOP_BY_HOP_HEADERS: [&str; 10] = [
     "trailer",
     "transfer-encoding",
 ];
-
-/// Builds the HTTP client. It follows no redirects, because a redirect would send the API key elsewhere. It makes no retries,
-/// because the proxy would not count their token usage.
-///
-/// `network` holds the settings with which the runner would have reached the provider directly. `network.proxy` is the URL of an
-/// ordinary HTTP proxy, not of the model proxy.
-pub(crate) fn build_client(network: &Network) -> reqwest::Result<Client> {
-    let mut builder = Client::builder()
-        .redirect(reqwest::redirect::Policy::none())
-        .retry(reqwest::retry::never())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .read_timeout(READ_TIMEOUT)
-        .no_proxy();
-    if !network.proxy.is_empty() {
-        builder =
-            builder.proxy(Proxy::all(&network.proxy)?.no_proxy(NoProxy::from_string(&network.no_proxy)));
-    }
-    // Extra root certificates are given either as a path (`ca_file`) or as the file's content (`ca_bundle`).
-    // A missing CA file is not an error, because coding agents such as Claude Code also ignore a missing file.
-    let ca_path = Some(std::path::Path::new(&network.ca_file)).filter(|path| path.is_file());
-    let ca_file_content = ca_path.and_then(|path| std::fs::read(path).ok());
-    let extra_roots = Certificate::from_pem_bundle(ca_file_content.as_ref().unwrap_or(&network.ca_bundle))?;
-    // Without TLS, the system's root certificates are not needed, so they are not loaded.
-    if network.tls { builder.tls_certs_merge(extra_roots) } else { builder.tls_certs_only(extra_roots) }
-        .build()
-}
 
 pub(crate) fn without_hop_by_hop_headers(mut headers: HeaderMap) -> HeaderMap {
     for name in HOP_BY_HOP_HEADERS {
@@ -90,9 +58,19 @@ pub(crate) fn insert_real_api_keys(
     Some(replaced_key)
 }
 
-/// Whether the request authenticates with the OAuth token of a Claude subscription instead of an API key.
-pub(crate) fn is_subscription(headers: &HeaderMap) -> bool {
-    let has_oauth_token =
-        headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer sk-ant-oat"));
-    has_oauth_token && !headers.contains_key("x-api-key")
+/// The account that pays for a request. `has_routes_key` is what [`insert_real_api_keys`] has returned.
+pub(crate) fn payment(headers: &HeaderMap, endpoint: &Endpoint, has_routes_key: bool) -> UsageItem {
+    let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let (api_key, bearer) = (text_of("x-api-key"), text_of(AUTHORIZATION.as_str()));
+    let subscription = !has_routes_key
+        && !endpoint.has_no_subscription
+        && api_key.is_none()
+        && bearer.is_some_and(|token| token.starts_with("Bearer sk-ant-oat"));
+    // The program has brought another key than the one that it was given, such as a repository's.
+    let is_foreign = !has_routes_key && !subscription && !endpoint.account.starts_with("login@");
+    let account = match api_key.or(bearer).filter(|_| is_foreign) {
+        Some(key) => format!("program:{}", &hash([&endpoint.url, key])[..8]),
+        None => endpoint.account.clone(),
+    };
+    UsageItem { account, subscription, ..UsageItem::default() }
 }

@@ -3,7 +3,9 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use stratavore_proto::v1::{Cost, Price, PriceList, Usage, UsageItem};
+use stratavore_proto::v1::{Cost, Usage, UsageItem};
+
+use crate::price::Service;
 
 const BYTES_PER_TOKEN: usize = 4;
 /// A *blob* is a JSON string of more than this many ASCII characters without a space, usually a base64-encoded image. Whatever
@@ -17,6 +19,8 @@ const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// A response's token count is ignored if it is above this limit. Such a count must be wrong, and would use up any spending
 /// budget.
 const TOKENS_MAX: u64 = 100_000_000;
+/// The most models that one answer is charged for, besides its own.
+const SIDE_MODELS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tokens {
@@ -29,47 +33,35 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// Returns the usage of one request with these token counts. Its cost is rounded to a millionth of a dollar, and is 0 if
-    /// `price` is `None`.
-    pub(crate) fn to_usage(self, price: Option<Price>) -> Usage {
-        let (Self { input, output, cache_read, cache_write, .. }, price) = (self, price.unwrap_or_default());
-        let cache_write_1h = self.cache_write_1h.min(cache_write);
-        let parts = [
-            (input, price.input),
-            (output, price.output),
-            (cache_read, price.cache_read),
-            (cache_write - cache_write_1h, price.cache_write),
-            (cache_write_1h, price.cache_write_1h),
+    /// Reads a `usage` object of any API. Also returns whether it has a count of input, and one of output.
+    fn read(usage: &Value) -> (Self, [bool; 2]) {
+        // Returns the count at the first of these JSON paths that has one.
+        let count_at = |paths: &[&str]| {
+            paths.iter().find_map(|path| usage.pointer(path)?.as_u64()).filter(|n| *n <= TOKENS_MAX)
+        };
+        // OpenAI includes cached tokens in the input count; Anthropic reports them separately.
+        let read = count_at(&["/input_tokens_details/cached_tokens", "/prompt_tokens_details/cached_tokens"]);
+        let written = count_at(&[
+            "/input_tokens_details/cache_write_tokens",
+            "/prompt_tokens_details/cache_write_tokens",
+        ]);
+        let (input, output) = (
+            count_at(&["/input_tokens", "/prompt_tokens"]),
+            count_at(&["/output_tokens", "/completion_tokens"]),
+        );
+        let kept_long = [
+            "/cache_creation/ephemeral_1h_input_tokens",
+            "/input_tokens_details/cache_write_tokens_details/ttl_12h_tokens",
         ];
-        // Prices are in millionths of a dollar per million tokens. The sum starts at half a million, so that the division by a
-        // million below rounds to the nearest integer.
-        let sum = parts
-            .map(|(tokens, price)| u128::from(tokens) * u128::from(price))
-            .into_iter()
-            .fold(500_000, u128::saturating_add);
-        Usage {
-            requests: 1,
-            input,
-            output,
-            cache_read,
-            cache_write,
-            micro_usd: (sum / 1_000_000).try_into().unwrap_or(u64::MAX),
-        }
+        let tokens = Self {
+            input: input.unwrap_or(0).saturating_sub(read.unwrap_or(0) + written.unwrap_or(0)),
+            output: output.unwrap_or(0),
+            cache_read: read.or_else(|| count_at(&["/cache_read_input_tokens"])).unwrap_or(0),
+            cache_write: written.or_else(|| count_at(&["/cache_creation_input_tokens"])).unwrap_or(0),
+            cache_write_1h: count_at(&kept_long).unwrap_or(0),
+        };
+        (tokens, [input.is_some(), output.is_some()])
     }
-}
-
-/// Looks up the price of `model`. If the list lacks that exact name, the name is tried without its date suffix, such as
-/// `-20250101` or `-2025-01-01`. No other suffix is removed, because it would denote a different model.
-pub(crate) fn price_of(list: &PriceList, model: &str) -> Option<Price> {
-    // In `date_pattern`, each 0 stands for any digit.
-    let price_without_date = |date_pattern: &str| {
-        let (name, date) = model.split_at_checked(model.len().checked_sub(date_pattern.len())?)?;
-        list.models.get(name).filter(|_| date.replace(|c: char| c.is_ascii_digit(), "0") == date_pattern)
-    };
-    list.models
-        .get(model)
-        .or_else(|| ["-00000000", "-0000-00-00"].into_iter().find_map(price_without_date))
-        .copied()
 }
 
 /// Returns the cost that is charged to spending budgets. If `item` says that the request was made under a flat-rate subscription,
@@ -96,6 +88,7 @@ pub(crate) struct RequestFields {
     pub(crate) stream: Option<bool>,
     #[serde(alias = "max_output_tokens", alias = "max_completion_tokens")]
     max_tokens: Option<u64>,
+    pub(crate) speed: Option<String>,
 }
 
 impl RequestFields {
@@ -140,11 +133,20 @@ pub struct Counter {
     buffer: Vec<u8>,
     /// The counts so far. They start as the estimate, and are updated whenever the provider reports counts.
     pub(crate) tokens: Tokens,
+    pub(crate) service: Service,
+    /// The model that has answered in place of the requested one.
+    pub(crate) fallback_model: Option<String>,
+    /// The work that `tokens` does not include, such as an advisor's or a compaction. `None` stands for the requested model.
+    pub(crate) side_work: Vec<(Option<String>, Tokens)>,
     is_input_reported: bool,
     is_output_reported: bool,
     /// The number of *delta* events so far, the events that each add a piece of the model's output. Each carries at least one
     /// output token, so this is a lower bound for the output count.
     deltas: u64,
+    /// The length of their text.
+    delta_bytes: usize,
+    /// The provider has reported a failure before any output.
+    pub(crate) has_failed: bool,
     /// Whether the response's final event has arrived.
     pub(crate) has_final_event: bool,
 }
@@ -170,61 +172,118 @@ impl Counter {
         let line = std::mem::take(&mut self.buffer);
         let Ok(line) = std::str::from_utf8(&line) else { return };
         let Some(data) = line.strip_prefix(if self.is_stream { "data:" } else { "" }) else { return };
-        self.deltas += u64::from(data.contains("\"delta\""));
         self.has_final_event |= data.trim() == "[DONE]";
-        // `record_event` needs only the events that contain one of these two strings. All others are not parsed as JSON.
-        if (data.contains("\"usage\"") || data.contains("\"message_stop\""))
-            && let Ok(event) = serde_json::from_str(data)
-        {
+        if let Ok(event) = serde_json::from_str(data) {
             self.record_event(&event);
         }
     }
 
     fn record_event(&mut self, event: &Value) {
         let kind = event["type"].as_str().unwrap_or_default();
-        self.has_final_event |=
-            matches!(kind, "message_stop" | "response.completed" | "response.incomplete" | "response.failed");
+        let delta = event.get("delta").or_else(|| event.pointer("/choices/0/delta"));
+        if let Some(delta) = delta.filter(|_| kind != "message_delta") {
+            (self.deltas, self.delta_bytes) = (self.deltas + 1, self.delta_bytes + text_bytes(delta));
+        }
         let places = [&event["usage"], &event["message"]["usage"], &event["response"]["usage"]];
-        let Some(usage) = places.into_iter().find(|usage| usage.is_object()) else { return };
-        // Returns the count at the first of these JSON paths that has one.
-        let count_at = |paths: &[&str]| {
-            paths.iter().find_map(|path| usage.pointer(path)?.as_u64()).filter(|n| *n <= TOKENS_MAX)
-        };
-        // OpenAI includes cached tokens in the input count; Anthropic reports them separately.
-        let cached =
-            count_at(&["/input_tokens_details/cached_tokens", "/prompt_tokens_details/cached_tokens"]);
-        let input =
-            count_at(&["/input_tokens", "/prompt_tokens"]).map(|all| all.saturating_sub(cached.unwrap_or(0)));
-        let output = count_at(&["/output_tokens", "/completion_tokens"]);
+        if let Some(usage) = places.into_iter().find(|usage| usage.is_object()) {
+            // The output count in `message_start` is only a preliminary value.
+            self.record_usage(usage, kind != "message_start");
+            self.record_service(usage, event.get("response").unwrap_or(event));
+            self.record_iterations(usage["iterations"].as_array().map_or(&[], Vec::as_slice));
+        }
+        let is_failure = matches!(kind, "error" | "response.failed") || event["error"].is_object();
+        self.has_failed |=
+            is_failure && self.deltas == 0 && !(self.is_output_reported && self.tokens.output > 0);
+        self.has_final_event |=
+            is_failure || matches!(kind, "message_stop" | "response.completed" | "response.incomplete");
+    }
+
+    fn record_usage(&mut self, usage: &Value, is_output_final: bool) {
+        let (reported, [has_input, has_output]) = Tokens::read(usage);
         // The first reported input count replaces the estimate.
-        if input.is_some() && !std::mem::replace(&mut self.is_input_reported, true) {
+        if has_input && !std::mem::replace(&mut self.is_input_reported, true) {
             self.tokens.input = 0;
         }
-        // The output count in `message_start` is only a preliminary value.
-        self.is_output_reported |= output.is_some() && kind != "message_start";
+        self.is_output_reported |= has_output && is_output_final;
         // The reported counts are running totals, but some API gateways send zero for a count that has not changed. Therefore
         // keep the largest value seen.
         for (count, new_count) in [
-            (&mut self.tokens.input, input),
-            (&mut self.tokens.output, output),
-            (&mut self.tokens.cache_read, cached.or_else(|| count_at(&["/cache_read_input_tokens"]))),
-            (&mut self.tokens.cache_write, count_at(&["/cache_creation_input_tokens"])),
-            (&mut self.tokens.cache_write_1h, count_at(&["/cache_creation/ephemeral_1h_input_tokens"])),
+            (&mut self.tokens.input, reported.input),
+            (&mut self.tokens.output, reported.output),
+            (&mut self.tokens.cache_read, reported.cache_read),
+            (&mut self.tokens.cache_write, reported.cache_write),
+            (&mut self.tokens.cache_write_1h, reported.cache_write_1h),
         ] {
-            *count = new_count.unwrap_or(0).max(*count);
+            *count = new_count.max(*count);
         }
+    }
+
+    /// Anthropic reports these in `usage`, and OpenAI beside it.
+    fn record_service(&mut self, usage: &Value, response: &Value) {
+        for (tier, key) in self.service.tiers.iter_mut().zip(["speed", "service_tier", "inference_geo"]) {
+            if let Some(name) = usage[key].as_str().or_else(|| response[key].as_str()) {
+                *tier = crate::sanitize_name(name);
+            }
+        }
+        let calls = response["output"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|item| item["type"] == "web_search_call");
+        let searches = usage["server_tool_use"]["web_search_requests"].as_u64().filter(|n| *n <= TOKENS_MAX);
+        self.service.web_searches =
+            searches.unwrap_or_else(|| calls.count() as u64).max(self.service.web_searches);
+    }
+
+    /// The top-level counts are those of the model that has answered, without compactions.
+    fn record_iterations(&mut self, iterations: &[Value]) {
+        if iterations.is_empty() {
+            return;
+        }
+        let model_of = |iteration: &Value| iteration["model"].as_str().map(crate::sanitize_name);
+        let fallback = iterations.iter().find(|iteration| iteration["type"] == "fallback_message");
+        self.fallback_model = fallback.and_then(model_of);
+        let is_side_work = |iteration: &&Value| match iteration["type"].as_str() {
+            Some("fallback_message") => false,
+            // An attempt that a model has declined is charged if it had begun to answer.
+            Some("message") => {
+                fallback.is_some()
+                    && model_of(iteration) != self.fallback_model
+                    && iteration["output_tokens"] != 0
+            }
+            _ => true,
+        };
+        let side_work = iterations.iter().filter(is_side_work).take(SIDE_MODELS_MAX);
+        self.side_work =
+            side_work.map(|iteration| (model_of(iteration), Tokens::read(iteration).0)).collect();
     }
 
     /// Returns the token counts, and `true` if any of them is an estimate.
     pub(crate) fn count(&self) -> (Tokens, bool) {
+        let streamed = self.deltas.max(self.delta_bytes.div_ceil(BYTES_PER_TOKEN) as u64);
         let output =
-            if self.is_output_reported { self.tokens.output } else { self.tokens.output.max(self.deltas) };
+            if self.is_output_reported { self.tokens.output } else { self.tokens.output.max(streamed) };
         (Tokens { output, ..self.tokens }, !(self.is_input_reported && self.is_output_reported))
+    }
+}
+
+/// The length of what the model has written in a delta.
+fn text_bytes(delta: &Value) -> usize {
+    match delta {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(text_bytes).sum(),
+        Value::Object(fields) => {
+            let is_text = |key: &str| !matches!(key, "type" | "role" | "id" | "signature");
+            fields.iter().filter(|(key, _)| is_text(key)).map(|(_, value)| text_bytes(value)).sum()
+        }
+        _ => 0,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -234,7 +293,7 @@ mod tests {
         // The expected values are the input, output and cache-read tokens, and whether any count is an estimate.
         for (events, expected) in [
             (&[start, text, r#"{"usage":{"input_tokens":0,"output_tokens":5}}"#][..], (7, 5, 3, false)),
-            (&[start, text, text], (7, 2, 3, true)),
+            (&[start, text, text], (7, 16, 3, true)),
             (
                 &[
                     r#"{"response":{"usage":{"input_tokens":10,"output_tokens":5,"input_tokens_details":{"cached_tokens":3}}}}"#,
@@ -261,18 +320,55 @@ mod tests {
         }
     }
 
+    fn counted(events: &[Value]) -> Counter {
+        let mut counter = Counter::new(Tokens::default(), true);
+        events.iter().for_each(|event| counter.push(format!("data: {event}\n\n").as_bytes()));
+        counter
+    }
+
     #[test]
-    fn each_kind_of_token_has_its_price_and_only_a_date_suffix_of_the_model_is_ignored() {
-        let [input, output, cache_read, cache_write, cache_write_1h] =
-            [1, 10, 100, 1000, 10_000].map(|usd| usd * 1_000_000);
-        let list = PriceList {
-            models: [("m-4".into(), Price { input, output, cache_read, cache_write, cache_write_1h })].into(),
-            ..Default::default()
-        };
-        let tokens = Tokens { input: 1, output: 2, cache_read: 3, cache_write: 9, cache_write_1h: 5 };
-        let costs = ["m-4", "m-4-20250101", "m-4-2025-01-01", "m-4-5", "m-4-5-20250101"]
-            .map(|model| tokens.to_usage(price_of(&list, model)).micro_usd);
-        assert_eq!(costs, [54_321, 54_321, 54_321, 0, 0]);
+    fn cache_writes_tiers_and_searches_are_read_from_openai() {
+        let details = json!({"cached_tokens": 3, "cache_write_tokens": 4, "cache_write_tokens_details": {"ttl_12h_tokens": 1}});
+        let usage = json!({"input_tokens": 10, "output_tokens": 5, "input_tokens_details": details});
+        let output = json!([{"type": "web_search_call"}, {"type": "message"}]);
+        let counter =
+            counted(&[json!({"response": {"usage": usage, "service_tier": "priority", "output": output}})]);
+        assert_eq!(
+            counter.tokens,
+            Tokens { input: 3, output: 5, cache_read: 3, cache_write: 4, cache_write_1h: 1 }
+        );
+        assert_eq!((&*counter.service.tiers[1], counter.service.web_searches), ("priority", 1));
+    }
+
+    #[test]
+    fn only_iterations_that_the_top_level_lacks_are_side_work() {
+        let iterations = [
+            ("compaction", None, 1),
+            ("message", Some("first"), 0),
+            ("message", Some("second"), 2),
+            ("message", Some("last"), 3),
+            ("advisor_message", Some("wise"), 4),
+            ("fallback_message", Some("last"), 5),
+        ];
+        let iterations = iterations
+            .map(|(kind, model, output)| json!({"type": kind, "model": model, "output_tokens": output}));
+        let counter = counted(&[json!({"usage": {"iterations": iterations}})]);
+        let side_work: Vec<_> =
+            counter.side_work.iter().map(|(model, tokens)| (model.as_deref(), tokens.output)).collect();
+        assert_eq!(side_work, [(None, 1), (Some("second"), 2), (Some("wise"), 4)]);
+        assert_eq!(counter.fallback_model.as_deref(), Some("last"));
+    }
+
+    #[test]
+    fn a_failure_is_free_only_before_any_output() {
+        let start =
+            json!({"type": "message_start", "message": {"usage": {"input_tokens": 7, "output_tokens": 1}}});
+        for failure in
+            [json!({"type": "response.failed"}), json!({"type": "error"}), json!({"error": {"code": 1}})]
+        {
+            assert!(counted(&[start.clone(), failure.clone()]).has_failed, "{failure}");
+            assert!(!counted(&[json!({"delta": "a"}), failure]).has_failed);
+        }
     }
 
     #[test]

@@ -47,6 +47,9 @@ impl SessionRun {
             .collect();
         let proxy_client = Client {
             session: self.session_dir.session.clone(),
+            epoch: self.plan.epoch,
+            project: self.plan.project.clone(),
+            payer: Some(v1::Payer { person: caller, runner: String::new() }),
             account,
             env,
             secrets: secret_names,

@@ -15,9 +15,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use stratavore_adapter::Summary;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
-use stratavore_proto::v1::{SessionSummary, Usage, UsageAnswer, UsageReports};
+use stratavore_proto::v1::{Usage, UsageAnswer, UsageReports};
 use stratavore_proxy::{Dir, Reporter};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
@@ -69,16 +70,26 @@ impl Meter {
     }
 
     /// Records the token counts from the session's transcripts. The counts serve as an estimate of the usage if model requests
-    /// bypass the proxy. This function blocks. It is called before the coding agent starts and after each of the agent's turns.
-    pub(super) fn record_transcript_usage(&self, runner: &str, summary: &SessionSummary) -> io::Result<()> {
+    /// bypass the proxy. This function blocks. It is called before the coding agent starts and after each answer.
+    pub(super) fn record_transcript_usage(&self, runner: &str, summary: &Summary) -> io::Result<()> {
         let usage = Usage {
             input: summary.input_tokens,
             output: summary.output_tokens,
-            cache_read: summary.cache_tokens,
+            cache_read: summary.cache_tokens.saturating_sub(summary.cache_write_tokens),
+            cache_write: summary.cache_write_tokens,
             ..Usage::default()
         };
-        stratavore_proxy::record_estimated_usage(&self.dir, runner, &summary.model, usage)
-            .inspect(|()| self.wake.notify_one())
+        stratavore_proxy::record_estimated_usage(
+            &self.dir,
+            runner,
+            summary.model.as_deref().unwrap_or_default(),
+            usage,
+        )
+        .map(|is_recorded| {
+            if is_recorded {
+                self.wake.notify_one();
+            }
+        })
     }
 
     /// If the proxy is holding back a request of this runner, returns the status to show for the session: an activity, an
@@ -164,8 +175,7 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
 /// Sends the reports once, and applies the answers. Returns whether any route exists.
 async fn report_once(sessions: &Arc<Sessions>) -> Result<bool, Error> {
     let shared_sessions = Arc::clone(sessions);
-    // The batches cover the metered routes. `remove_ended_routes` deletes the unmetered routes of runners that have ended, and
-    // returns whether any unmetered route remains.
+    // The batches cover the metered routes. `remove_ended_routes` deletes the others once their runners have ended.
     let (batches, has_unmetered_routes) = run_blocking(move || {
         Ok((build_batches(&shared_sessions), proxy::remove_ended_routes(&shared_sessions.meter.dir)))
     })
@@ -198,6 +208,10 @@ fn build_batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
         else {
             continue; // The runner's route is not metered.
         };
+        if reporter.is_dormant() {
+            reporters.insert(runner, reporter);
+            continue;
+        }
         if bytes >= BATCH_BYTES {
             batches.push((
                 Vec::new(),
@@ -207,7 +221,10 @@ fn build_batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
         }
         // `ports` holds the network ports that are reserved for each runner. The host agent removes a runner's entry only after
         // finishing all work for that runner, so a missing entry shows that the runner has ended.
-        let has_ended = !lock_ignoring_poison(&sessions.ports).contains_key(&runner);
+        let has_ended = match reporter.is_session() {
+            true => !lock_ignoring_poison(&sessions.ports).contains_key(&runner),
+            false => proxy::has_command_ended(dir, &runner),
+        };
         let report = reporter
             .build_report(has_ended)
             .inspect_err(|error| warn!(runner, %error, "a session's usage cannot be read"));

@@ -20,8 +20,8 @@ use stratavore_journal::names;
 use stratavore_proto::v1;
 pub use stratavore_proxy::watchdog::SUBCOMMAND;
 use stratavore_proxy::{
-    Dir, Provider, Route, Variables, choose_pool_logins, is_credential_variable, take_explicit_logins,
-    watchdog,
+    Dir, Provider, Route, Variables, choose_pool_logins, drop_overridden_logins, is_credential_variable,
+    take_explicit_logins, watchdog,
 };
 
 use super::owner::Access;
@@ -79,18 +79,18 @@ pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
     }
 }
 
-/// Removes the unmetered routes of runners that have ended. (A metered route must stay until its final usage has been reported.)
-/// Returns whether any unmetered route remains.
+/// Whether a plain command or an `exec` has ended. A passed deadline is not enough, because it might still be extended.
+pub(super) fn has_command_ended(dir: &Dir, name: &str) -> bool {
+    let runner = dir.0.join("../runners").join(name);
+    must_refuse(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
+}
+
+/// Removes the routes of ended commands that have nothing to report. Returns whether any such route remains.
 pub(super) fn remove_ended_routes(dir: &Dir) -> bool {
-    let has_ended = |name: &str| {
-        // A passed deadline is not enough here, because it might still be extended.
-        let runner = dir.0.join("../runners").join(name);
-        must_refuse(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
-    };
     let mut names = dir.runners();
-    names.retain(|name| dir.route(name).is_some_and(|route| !route.is_metered()));
+    names.retain(|name| dir.is_unreported(name));
     // Delete the routes of ended runners, and keep the names of the routes that still exist.
-    names.retain(|name| !has_ended(name) || fs::remove_dir_all(dir.runner_dir(name)).is_err());
+    names.retain(|name| !has_command_ended(dir, name) || fs::remove_dir_all(dir.runner_dir(name)).is_err());
     !names.is_empty()
 }
 
@@ -115,6 +115,8 @@ pub(super) struct Client {
     /// The runner's epoch, packed into a number. An epoch identifies one start of a runner.
     pub(super) epoch: u64,
     pub(super) project: String,
+    /// Who is charged, if it is no session.
+    pub(super) payer: Option<v1::Payer>,
     /// The separate Unix account under which the client runs, if it is isolated from other users.
     pub(super) account: Option<Account>,
     /// The environment: first the secrets that the cluster stores, then the variables that the user gave with `-e`.
@@ -159,6 +161,9 @@ impl Sessions {
             session: session.map_or_else(|| key.runner_id().into(), |spec| spec.id.clone()),
             epoch: names::pack_epoch(key.epoch().into()),
             project: start.project.clone(),
+            payer: session
+                .is_none()
+                .then(|| v1::Payer { person: start.person.clone(), runner: key.runner_id().into() }),
             account: account.cloned(),
             env: std::mem::take(&mut start.env),
             secrets: start.secrets.clone(),
@@ -221,6 +226,7 @@ impl Sessions {
     fn set_up_route(&self, client: Client) -> io::Result<EnvAndPoolLogins> {
         let (data, dir, known_provider) = (self.registry.data_dir(), &self.meter.dir, provider(client.kind));
         let mut env: Variables = client.env.iter().map(|var| (var.name.clone(), var.value.clone())).collect();
+        drop_overridden_logins(&mut env, &client.explicit_logins());
         // A program without a known provider might ignore the proxy's URL, and would then need real keys. So the logins that the
         // user gave with `-e` are taken out of `env` here, and put back unchanged at the end. This is not done for an isolated
         // program, which must never get a real key.
@@ -239,10 +245,13 @@ impl Sessions {
             Some(route) => route,
             None => {
                 let host = Membership::load(data).map_err(io::Error::other)?.name;
-                // A plain command gets an empty session id, which makes its route unmetered.
-                let session = if client.kind == Kind::Command { "" } else { &client.session };
+                let session = client
+                    .payer
+                    .as_ref()
+                    .map_or_else(|| client.session.clone(), |_| uuid::Uuid::new_v4().to_string());
                 let mut route =
-                    Route::new(session, names::unpack_epoch(client.epoch), &client.project, &host)?;
+                    Route::new(&session, names::unpack_epoch(client.epoch), &client.project, &host)?;
+                route.payer.clone_from(&client.payer);
                 route.choose_endpoints(
                     known_provider,
                     &env,
@@ -256,7 +265,7 @@ impl Sessions {
                         read_ca_bundle(&Owner::for_account(client.account.as_ref()), path)
                     });
                 }
-                if route.is_metered() || route.is_proxied() {
+                if client.kind != Kind::Command || route.is_proxied() {
                     dir.save_route(&client.name, &route)?;
                 }
                 route

@@ -1,7 +1,7 @@
 //! The shell around [`Run`]: it carries out the core's actions on files, program and cluster, and tells it what came of them.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -48,8 +48,8 @@ pub(crate) struct SessionRun {
     /// These allow one checkpoint and one report at a time.
     pub(super) checkpoint_lock: tokio::sync::Mutex<()>,
     report_lock: tokio::sync::Mutex<()>,
-    /// The turn up to which the transcripts' token counts have been recorded for budgets.
-    metered_turn: AtomicU32,
+    /// The sum of the transcripts' turns and tokens when they were last recorded for budgets.
+    metered: AtomicU64,
 }
 
 pub(super) fn outcome_of<T>(result: &Result<T, Error>) -> Result<(), String> {
@@ -104,7 +104,7 @@ impl SessionRun {
                 observed: Notify::new(),
                 checkpoint_lock: ().into(),
                 report_lock: ().into(),
-                metered_turn: 0.into(),
+                metered: 0.into(),
                 sessions,
                 session_dir,
                 plan,
@@ -272,25 +272,24 @@ impl SessionRun {
             drop(core);
             run.observed.notify_one();
             outcome?;
-            if journal.turns == run.metered_turn.load(Ordering::Relaxed) {
-                Ok(())
-            } else {
-                run.meter_transcripts()
+            let summary = journal.reader.summary();
+            let progress = [summary.input_tokens, summary.output_tokens, summary.cache_tokens];
+            let progress = progress.into_iter().fold(summary.turns.into(), u64::wrapping_add);
+            if progress != run.metered.load(Ordering::Relaxed) {
+                sessions.meter.record_transcript_usage(&plan.runner, &summary)?;
+                run.metered.store(progress, Ordering::Relaxed);
             }
+            Ok(())
         })
         .await
     }
 
     /// Records the transcripts' token counts for budgets.
     pub(super) async fn record_token_counts(self: &Arc<Self>) -> Result<(), Error> {
-        self.with_journal(|run, _| run.meter_transcripts()).await
-    }
-
-    fn meter_transcripts(&self) -> std::io::Result<()> {
-        let summary = self.summary();
-        self.sessions.meter.record_transcript_usage(&self.plan.runner, &summary)?;
-        self.metered_turn.store(summary.turns, Ordering::Relaxed);
-        Ok(())
+        self.with_journal(|run, journal| {
+            run.sessions.meter.record_transcript_usage(&run.plan.runner, &journal.reader.summary())
+        })
+        .await
     }
 
     async fn collect_mail(self: &Arc<Self>, call: MailCall, ticket: u32) -> Result<(), Error> {

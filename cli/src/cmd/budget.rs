@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{ListBudgetsRequest, ListBudgetsResponse, ResetBudgetRequest, SetBudgetRequest};
 
-use super::OK;
+use super::{OK, prices};
 use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{client, view};
@@ -98,6 +98,17 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
         }
     };
     view::spending::print_budgets(app.output(), &answer.budgets)?;
+    let in_dollars = answer.budgets.iter().filter(|budget| budget.unit == unit_name(true));
+    if let Some(since) = in_dollars.map(|budget| budget.since_unix_ms.unsigned_abs()).min() {
+        let models = prices::unpriced_models(app, since).await;
+        if !models.is_empty() {
+            view::print_message(&format!(
+                "{}; {}",
+                prices::describe_unpriced(&models),
+                prices::UNPRICED_ADVICE
+            ));
+        }
+    }
     OK
 }
 
@@ -113,7 +124,7 @@ async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResp
 async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsResponse> {
     let amount = parse_amount(&args.amount, args.usd).ok_or_else(|| {
         Failure::usage(format!("{:?} is not a valid amount for a budget", args.amount))
-            .cause("it is below zero, too large, or more precise than one token or one millionth of a dollar")
+            .cause(why_no_amount(&args.amount, args.usd))
             .advise("write it like 500000 or 2.5M, or like 12.50 with --usd")
     })?;
     let request = SetBudgetRequest {
@@ -171,7 +182,22 @@ fn unit_name(usd: bool) -> String {
 /// Parses an amount into whole tokens or, with `usd`, into millionths of a dollar.
 fn parse_amount(text: &str, usd: bool) -> Option<u64> {
     let decimals = if usd { 6 } else { 0 };
-    stratavore_settings::amount::parse_scaled(text, decimals)
+    stratavore_settings::amount::parse_scaled(
+        if usd { text.trim().trim_matches('$') } else { text },
+        decimals,
+    )
+}
+
+fn why_no_amount(text: &str, usd: bool) -> &'static str {
+    if text.contains(',') {
+        "a comma can separate thousands or decimals, so it is not accepted"
+    } else if text.contains('$') && !usd {
+        "an amount in dollars needs --usd"
+    } else if !text.trim_start_matches(['-', '$']).starts_with(|first: char| first.is_ascii_digit()) {
+        "it is not a number; a shell removes an unquoted $ with the digit after it"
+    } else {
+        "it is below zero, too large, or more precise than one token or one millionth of a dollar"
+    }
 }
 
 #[cfg(test)]
@@ -184,6 +210,10 @@ mod tests {
         assert_eq!(
             ["0.000001", "19.99", "1k"].map(|text| parse_amount(text, true)),
             [1, 19_990_000, 1_000_000_000].map(Some)
+        );
+        assert_eq!((parse_amount("$50", true), parse_amount("$50", false)), (Some(50_000_000), None));
+        assert!(
+            why_no_amount("12,50", true).contains("comma") && why_no_amount("$50", false).contains("--usd")
         );
         for text in ["", "k", "-1", "1.5", "100.000", "1,000", "1e3", "18446744073709551616"] {
             assert_eq!(parse_amount(text, false), None, "{text}");

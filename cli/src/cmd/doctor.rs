@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
 
-use super::{OK, status};
+use super::{OK, prices, status};
 use crate::app::App;
 use crate::args::Output;
 use crate::check::{Check, CheckVerdict};
@@ -172,7 +172,21 @@ async fn check_cluster(app: &App) -> Vec<Check> {
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
     checks.extend(check_isolation(&status.hosts));
+    if status.quorum {
+        checks.extend(check_prices(app).await);
+    }
     checks
+}
+
+/// Checks that the models of the last month have prices.
+async fn check_prices(app: &App) -> Option<Check> {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .saturating_sub(Duration::from_hours(31 * 24));
+    let models = prices::unpriced_models(app, since.as_secs() * 1000).await;
+    (!models.is_empty())
+        .then(|| Check::warn("prices", prices::describe_unpriced(&models), prices::UNPRICED_ADVICE))
 }
 
 /// Checks that the session store has a majority and room.

@@ -60,8 +60,8 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
     if !bill.unpriced_models.is_empty() {
         let models = &bill.unpriced_models;
         view::print_message(&format!(
-            "these models are counted in tokens only, for lack of a price: {models:?}; \
-             run `stratavore prices set FILE` to set prices for future requests"
+            "these models had no price, and were charged at their provider's highest: {models:?}; {}",
+            super::prices::UNPRICED_ADVICE
         ));
     }
     OK

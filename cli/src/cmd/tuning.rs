@@ -59,7 +59,7 @@ impl TuningArgs {
         if kind == Kind::Command && self.needs_coding_agent() {
             let flag = if self.model.is_some() { "--model" } else { "--token-limit" };
             return Err(Failure::usage(format!("{flag} needs an agent"))
-                .cause("a plain command has no model, and its tokens are not counted")
+                .cause("a plain command has no model, and no budget of its own")
                 .advise("add --agent claude"));
         }
         spec.token_limit = self.token_limit.unwrap_or_default();

@@ -6,6 +6,7 @@
 use serde_json::{Value, json};
 use stratavore_proto::v1::{
     Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, Price, PriceList, RateLimit, RateWindow,
+    Surcharges,
 };
 
 use super::json::{self, Object, non_empty};
@@ -205,6 +206,20 @@ pub(crate) fn format_bill_as_csv(group_by: &[String], lines: &[BillLine]) -> Str
     lines.iter().fold(header_line, |text, line| text + &row(line).join(",") + "\r\n")
 }
 
+/// The keys of a price list's line that follow the prices of tokens.
+fn surcharge_fields(all: &Surcharges) -> impl Iterator<Item = (&'static str, Value)> + use<> {
+    let factor = |thousandths: u64| thousandths as f64 / 1e3;
+    let tiers: Value = all.tiers.iter().map(|(tier, thousandths)| (tier, factor(*thousandths))).collect();
+    let long =
+        json!({"above": all.long_above, "input": factor(all.long_input), "output": factor(all.long_output)});
+    let fields = [
+        (all.web_search > 0).then(|| ("web_search", json!(all.web_search as f64 / 1e6))),
+        (!all.tiers.is_empty()).then_some(("tiers", tiers)),
+        (all.long_above > 0).then_some(("long", long)),
+    ];
+    fields.into_iter().flatten()
+}
+
 pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
     let price_per_token_kind = |price: &Price| {
         [
@@ -221,15 +236,23 @@ pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
             .iter()
             .map(|(name, price)| (name, Value::from_iter(price_per_token_kind(price))))
             .collect();
+        let surcharges: Value = list
+            .surcharges
+            .iter()
+            .map(|(name, all)| (name, Value::from_iter(surcharge_fields(all))))
+            .collect();
         return json::print(&Object::new(
             "Prices",
-            json!({"date": list.date, "micro_usd_per_million_tokens": models}),
+            json!({"date": list.date, "micro_usd_per_million_tokens": models, "surcharges": surcharges}),
         ));
     }
     let mut text = format!("# US dollars for a million tokens\ndate: {}\nmodels:\n", list.date);
     for (name, price) in &list.models {
-        let fields =
+        let standard =
             price_per_token_kind(price).map(|(kind, micro)| format!("{kind}: {}", format_dollars(micro)));
+        let surcharges = list.surcharges.get(name).into_iter().flat_map(surcharge_fields);
+        let fields: Vec<_> =
+            standard.into_iter().chain(surcharges.map(|(key, value)| format!("{key}: {value}"))).collect();
         text += &format!("  {}: {{{}}}\n", json!(name.replace(char::is_control, " ")), fields.join(", "));
     }
     super::print(&text)

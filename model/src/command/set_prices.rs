@@ -14,7 +14,7 @@ use crate::tx::Tx;
 pub struct SetPrices {
     /// The date that the list states for its prices.
     pub date: String,
-    /// The whole list, exactly as the user sent it.
+    /// The whole list.
     pub text: String,
 }
 

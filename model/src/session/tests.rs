@@ -200,7 +200,7 @@ fn a_move_ends_the_wait_for_a_restart() {
     let (mut lab, a, b) = two_host_cluster();
     let (runner, session) = launch(&mut lab, None).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
-    let mut failed = lab.build_observation(runner, epoch, 2, crate::RunnerState::Failed);
+    let mut failed = lab.build_observation(runner, epoch, 2, RunnerState::Failed);
     failed.exit = Some(crate::runner::Exit { reason: "start_failed".into(), ..Default::default() });
     lab.report(a, vec![failed]).unwrap();
     assert_eq!(lab.assign(runner, b).unwrap_err(), crate::restart::RESTART_BACKOFF);

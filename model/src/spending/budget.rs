@@ -18,6 +18,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{Cost, Grant, Meter, Spending, budgets};
+use crate::command::VERSION_7;
 use crate::event::EventKind;
 use crate::id::{ProjectName, StatePosition};
 use crate::identity::Actor;
@@ -344,7 +345,7 @@ pub(crate) fn check_launch(
     spec: &RunnerSpec,
     no_queue: bool,
 ) -> Result<(), Rejected> {
-    // Budgets apply neither to exempt runners nor to plain commands, whose `agent` is "command".
+    // A plain command, whose `agent` is "command", might never send a request.
     let Some(session) =
         spec.session.as_ref().filter(|session| session.agent != "command" && spec.god.is_empty())
     else {
@@ -354,7 +355,14 @@ pub(crate) fn check_launch(
     // so only a token budget can refuse the launch.
     let might_have_subscription = || {
         let secrets = secret::variables_for_runner(tx.state(), person, project);
-        secrets.keys().any(|name| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN"))
+        let is_token = |name: &str| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN");
+        if !tx.state().is_version_at_least(VERSION_7) {
+            return secrets.keys().any(|name| is_token(name));
+        }
+        // Without any key, the login is the one that the program has stored on its host.
+        let names = || secrets.keys().map(|name| &name[..]).chain(spec.env.iter().map(|(name, _)| &name[..]));
+        names().any(is_token)
+            || !names().any(|name| name.contains("_API_KEY") || name.contains("_AUTH_TOKEN"))
     };
     let refuses = |budget: &&Budget| {
         (budget.action == Action::Stop || (no_queue && budget.action == Action::Park))

@@ -29,7 +29,7 @@ pub use self::budget::{
     Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of_scope, session_scopes, time_zone_of,
 };
 pub(crate) use self::settle::compute_report_effects;
-pub use self::settle::{GrantRequest, Total, UsageReport};
+pub use self::settle::{GrantRequest, Payer, Total, UsageReport};
 use crate::id::{Epoch, HostId, RunnerId, StatePosition};
 use crate::row::Row;
 use crate::state::State;

@@ -20,6 +20,7 @@ use super::{
     Action, Budget, Charge, Cost, Grant, Item, Limit, LimitWindow, METER_RETENTION_MS, Meter, Reading,
     SHARED_RATE_LIMIT_MS, Spending, Usage, find_meter, stored_limits,
 };
+use crate::command::VERSION_7;
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::state::State;
@@ -78,6 +79,16 @@ pub struct UsageReport {
     pub limits: Vec<Limit>,
     /// Whether the coding agent and all its model requests have ended.
     pub closed: bool,
+    /// Set for a command that is no session. `session` is then an id that the host has made up.
+    pub payer: Option<Payer>,
+}
+
+/// Whom a plain command or an `exec` is charged to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Payer {
+    pub person: String,
+    /// `None` for an `exec`.
+    pub runner: Option<RunnerId>,
 }
 
 impl UsageReport {
@@ -177,17 +188,24 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
         session.and_then(|session| session.resume_point).filter(|point| point.epoch == report.epoch);
     // The incarnation is a number that starts at 1 and rises with each restore.
     let predates_restore = (1..state.incarnation()).contains(&report.epoch.incarnation);
-    let runner = session.and_then(|session| state.runner(session.runner?));
+    let payer = report.payer.as_ref().filter(|_| session.is_none() && state.is_version_at_least(VERSION_7));
+    let runner = match payer {
+        Some(payer) => {
+            payer.runner.and_then(|id| state.runner(id)).filter(|runner| runner.host == Some(host))
+        }
+        None => session.and_then(|session| state.runner(session.runner?)),
+    };
     let person =
         runner.map(|runner| &runner.created_by).or_else(|| session.map(|session| &session.created_by));
-    resume_point.map_or(predates_restore, |point| point.host == host).then(|| Meter {
+    let needs_no_epoch = predates_restore || payer.is_some();
+    resume_point.map_or(needs_no_epoch, |point| point.host == host).then(|| Meter {
         session: report.session,
         epoch: report.epoch,
         host,
         runner: runner.map(|runner| runner.id),
         project: session
             .map_or_else(|| sanitize_name(&report.project), |session| session.project.to_string()),
-        person: person.map(person_name).unwrap_or_default(),
+        person: person.map(person_name).or_else(|| Some(sanitize_name(&payer?.person))).unwrap_or_default(),
         account: sanitize_name(&report.account),
         readings: Vec::new(),
         grants: Vec::new(),

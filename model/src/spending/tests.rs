@@ -53,6 +53,7 @@ impl Fixture {
             ask: None,
             limits,
             closed: false,
+            payer: None,
         })
     }
 
@@ -260,5 +261,39 @@ proptest! {
             prop_assert_eq!(granted.sum::<u64>(), budget.granted);
             prop_assert!((believed..=2000).contains(&(budget.spent + budget.granted)), "{believed} {budget:?}");
         }
+    }
+}
+
+#[test]
+fn a_command_that_is_no_session_is_charged_to_its_project_and_person() {
+    let mut fixture = Fixture::new();
+    for scope in [GLOBAL, "project:web", "user:admin"] {
+        fixture.set_budget(scope, Unit::Tokens, 100, Action::Stop);
+    }
+    let payer = Some(Payer { person: "admin".into(), runner: None });
+    let base = UsageReport {
+        session: Uuid::from_u128(7),
+        project: "web".into(),
+        payer,
+        ..fixture.session().unwrap()
+    };
+    fixture.report_usage(&spent(&base, "a", 90));
+    assert_eq!(budgets(&fixture.lab.state, None).map(|budget| budget.spent).collect::<Vec<_>>(), [90; 3]);
+    let line = charges(&fixture.lab.state).next().unwrap();
+    assert_eq!((&*line.project, &*line.person), ("web", "admin"));
+    assert!(fixture.report_usage(&with_grant_request(&base, 0, 11)).stop);
+}
+
+#[test]
+fn a_spent_dollar_budget_refuses_a_launch_only_if_it_would_spend_dollars() {
+    let mut fixture = Fixture::new();
+    fixture.set_budget(GLOBAL, Unit::MicroUsd, 0, Action::Stop);
+    for (login, is_refused) in
+        [("ANTHROPIC_API_KEY", true), ("CLAUDE_CODE_OAUTH_TOKEN", false), ("OTHER", false)]
+    {
+        let mut launch = fixture.lab.launch_command("web", 1);
+        launch.spec.session = Some(Box::new(SessionSpec { needs: "program:x".into(), ..Default::default() }));
+        launch.spec.env.push((login.into(), "x".into()));
+        assert_eq!(fixture.lab.apply_as_admin(Command::Launch(launch)).is_err(), is_refused, "{login}");
     }
 }

@@ -31,6 +31,7 @@ pub(super) fn life(lab: &mut Lab, host: HostId, session: uuid::Uuid, epoch: Epoc
     for (revision, input) in [(0, 100), (1, 950)] {
         let usage = Usage { requests: revision + 1, input, micro_usd: input / 2, ..Usage::default() };
         let report = UsageReport {
+            payer: None,
             session,
             epoch,
             project: String::new(),

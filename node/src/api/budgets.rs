@@ -136,8 +136,9 @@ impl Api {
         caller: Authorized<Administer>,
         request: v1::SetPricesRequest,
     ) -> Result<PriceList, ApiError> {
-        let list = prices::parse(&request.text)?;
-        let command = Command::SetPrices(SetPrices { date: list.date.clone(), text: request.text });
+        self.prepare_read(None).await?;
+        let (text, list) = self.raft.read(prices::Current::of).change(&request.text, request.add)?;
+        let command = Command::SetPrices(SetPrices { date: list.date.clone(), text });
         self.propose_and_respond(
             &caller,
             &request.request_id,

@@ -2,7 +2,7 @@
 //! `stratavore_model`. An *account* is a login at a model provider, and a *session* is one conversation of a coding agent.
 
 use stratavore_model::spending::{
-    self, Allowance, Budget, Cost, GrantRequest, Item, Limit, LimitWindow, Meter, Reading,
+    self, Allowance, Budget, Cost, GrantRequest, Item, Limit, LimitWindow, Meter, Payer, Reading,
     SHARED_RATE_LIMIT_MS, Total, Unit, Usage, UsageReport,
 };
 use stratavore_model::{Millis, State};
@@ -109,6 +109,7 @@ pub(crate) fn report_from_proto(report: v1::UsageReport) -> UsageReport {
         limits: report.limits.into_iter().map(limit_from_proto).collect(),
         // Whether this is the last report, because the coding agent has ended.
         closed: report.closed,
+        payer: report.payer.map(|payer| Payer { person: payer.person, runner: payer.runner.parse().ok() }),
     }
 }
 

@@ -54,8 +54,9 @@ message!(spending::Total as UsageTotal { reading, age_ms });
 // `running` is the maximum cost of the model requests in flight. `next` is the estimated cost of the model request that is
 // waiting for a grant.
 message!(spending::GrantRequest as GrantAsk { revision, running, next });
+message!(spending::Payer as Payer { person, runner });
 message!(spending::UsageReport as UsageReport {
-    session, epoch, project, account, totals, unproxied, ask, limits, closed
+    session, epoch, project, account, totals, unproxied, ask, limits, closed, payer
 });
 message!(spending::Budget as BudgetRow {
     scope, period, unit, amount, action, time_zone, window, opened, spent, granted, wanted, warned

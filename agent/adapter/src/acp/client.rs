@@ -161,7 +161,7 @@ impl Client {
             let cache_tokens =
                 usage.cached_read_tokens.unwrap_or(0).saturating_add(usage.cached_write_tokens.unwrap_or(0));
             effects.push(record(
-                json!({"type": "usage", "tokens": [usage.input_tokens, usage.output_tokens, cache_tokens]}),
+                json!({"type": "usage", "tokens": [usage.input_tokens, usage.output_tokens, cache_tokens, usage.cached_write_tokens]}),
             ));
         }
         let early_stop =

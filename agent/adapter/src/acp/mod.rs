@@ -91,7 +91,7 @@ impl Adapter for Acp {
             }
             // The three numbers count input, output and cache tokens. The line has no response id, hence the empty string.
             "usage" => {
-                thread.count_response("", [0, 1, 2].map(|index| line["tokens"][index].as_count()));
+                thread.count_response("", [0, 1, 2, 3].map(|index| line["tokens"][index].as_count()));
             }
             // The end of a *turn*: one message from the person, and everything that the coding agent does about it.
             "end" => {

@@ -158,16 +158,17 @@ impl OpenCode {
         }
         // `children` are the conversations of sub-agents, whose tokens count too.
         let (info, children) = (self.get(&id)?, self.get(&format!("{id}/children"))?);
-        let total = children.list().iter().chain([&info]).fold([0; 3], |sum, session| {
+        let total = children.list().iter().chain([&info]).fold([0; 4], |sum, session| {
             let tokens_at = |path| session["tokens"].pointer(path).map_or(0, LenientJson::as_count);
-            // The increase from zero is the whole amount, so this adds the three numbers to `sum`.
+            // The increase from zero is the whole amount, so this adds the numbers to `sum`.
             add_increase(
                 sum,
-                [0; 3],
+                [0; 4],
                 [
                     tokens_at("/input"),
                     tokens_at("/output") + tokens_at("/reasoning"),
                     tokens_at("/cache/read") + tokens_at("/cache/write"),
+                    tokens_at("/cache/write"),
                 ],
             )
         });
@@ -177,7 +178,7 @@ impl OpenCode {
             effects.push(record(json!({"type": "opencode", "info": info, "message": message})));
         }
         if let Some(before) = self.counted_tokens.replace(total).filter(|before| *before != total) {
-            effects.push(record(json!({"type": "usage", "tokens": add_increase([0; 3], before, total)})));
+            effects.push(record(json!({"type": "usage", "tokens": add_increase([0; 4], before, total)})));
         }
         Ok(effects)
     }

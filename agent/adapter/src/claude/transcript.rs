@@ -30,7 +30,12 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
     let is_new_response = kind == "assistant"
         && thread.count_response(
             message["id"].text(),
-            [usage("input_tokens"), usage("output_tokens"), cache_tokens],
+            [
+                usage("input_tokens"),
+                usage("output_tokens"),
+                cache_tokens,
+                usage("cache_creation_input_tokens"),
+            ],
         );
     if !is_main_thread {
         return message_entries(line).into_iter().map(TranscriptEntry::into_sub_agent_entry).collect();
@@ -53,14 +58,19 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
         ("cost-state", _) => {
             // This line holds Claude Code's own token totals for each model.
             let models = line["modelUsage"].as_object().into_iter().flatten();
-            thread.set_reported_total(models.fold([0; 3], |sum, (_, model)| {
-                let cache_tokens =
-                    model["cacheReadInputTokens"].as_count() + model["cacheCreationInputTokens"].as_count();
-                // `add_increase(sum, before, now)` adds `now - before` to `sum`, for each of the three token counts.
+            thread.set_reported_total(models.fold([0; 4], |sum, (_, model)| {
+                let written = model["cacheCreationInputTokens"].as_count();
+                let cache_tokens = model["cacheReadInputTokens"].as_count() + written;
+                // `add_increase(sum, before, now)` adds `now - before` to `sum`, for each of the token counts.
                 add_increase(
                     sum,
-                    [0; 3],
-                    [model["inputTokens"].as_count(), model["outputTokens"].as_count(), cache_tokens],
+                    [0; 4],
+                    [
+                        model["inputTokens"].as_count(),
+                        model["outputTokens"].as_count(),
+                        cache_tokens,
+                        written,
+                    ],
                 )
             }));
         }

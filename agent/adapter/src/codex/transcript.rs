@@ -41,6 +41,7 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
                     token_count("input_tokens").saturating_sub(cache_tokens),
                     token_count("output_tokens"),
                     cache_tokens,
+                    token_count("cache_write_input_tokens"),
                 ],
             );
         }

@@ -255,6 +255,8 @@ impl World {
             item: UsageItem { model: "m".into(), subscription, ..UsageItem::default() },
             estimate: Tokens { input: self.random.between(input / 2, input + 1), ..Tokens::default() },
             output_max: if self.is(Mutant::RunningIsFree) { 0 } else { output },
+            speaks_anthropic: true,
+            is_fast: false,
         });
         (start.asks_at, start.admits_at) = (self.now + self.random.below(pause_ms), self.now);
         Ok(())

@@ -1,6 +1,7 @@
 //! Tests the model proxy, spending reports, budgets and providers' rate limits against a stub of the model APIs.
 
 mod bill;
+mod claude_code;
 mod grants;
 mod limits;
 mod proxy;

@@ -159,7 +159,7 @@ fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_wit
 }
 
 #[test]
-fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn() {
+fn without_the_proxy_usage_is_estimated_and_a_budget_acts_after_each_answer() {
     let mut farm = farm_with_real_agents(Plan::default(), 1);
 
     farm.environment.push(("STRATAVORE_AGENT__MODEL_PROXY".into(), "off".into()));
@@ -178,8 +178,8 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
 
     farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
     set_budget(&farm, 10, "--scope session:web-1");
-    farm.cli(&["resume", &name, "--host", "host-1", "-m", "run: true ;; say: whole"]).ok();
-    farm.await_session(&name, "parked", |it| it["state"] == "parked" && it["last_sentence"] == "whole");
+    farm.cli(&["resume", &name, "--host", "host-1", "-m", "run: tail -f /dev/null ;; say: never"]).ok();
+    farm.await_session(&name, "parked", |it| it["state"] == "parked");
     let bill = farm.exact_bill("host");
     assert_eq!(
         (bill.len(), sum(&bill, "estimated_tokens"), events(&farm, "budget.enforced")),
@@ -189,7 +189,8 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
     assert!(run(&farm, "explain web-1").ok().stdout.contains("parked: budget"));
     run(&farm, "budget remove --scope session:web-1").ok();
     farm.await_session(&name, "idle again", |it| it["state"] == "idle");
-    assert_eq!(farm.turn(&name, "say: again")["last_sentence"], "again");
+    farm.say(&name, "say: again");
+    farm.await_session(&name, "answering again", |it| it["last_sentence"] == "again");
 }
 
 #[test]
@@ -217,8 +218,10 @@ fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
     let all = farm.beside("acp", &format!("cat /proc/[0-9]*/environ || true; {ask}"));
     assert!(all.contains("OPENCODE_DB=") && !all.contains(KEY) && last_key() == KEY);
     farm.rest("acp");
-    let bill = run(&farm, "tokens -o json").items("UsageList");
-    assert_eq!((sum(&bill, "requests"), sum(&bill, "estimated_tokens")), (1, 0));
+    eventually_true("all but the request with a typed key to be billed", TIMEOUT, || {
+        let bill = run(&farm, "tokens -o json").items("UsageList");
+        (sum(&bill, "requests"), sum(&bill, "estimated_tokens")) == (3, 0)
+    });
     let routes = farm.agents[0].data.join("proxy/routes");
     eventually_true("the proxy and its routes to be gone", TIMEOUT, || {
         farm.proxies(false).is_empty() && routes.read_dir().unwrap().count() == 0

@@ -76,6 +76,7 @@ pub(super) fn sample_rows() -> [Row; 5] {
 #[test]
 fn every_spending_command_round_trips() {
     let report = UsageReport {
+        payer: None,
         session: Uuid::max(),
         epoch: EPOCH,
         project: "p".into(),
