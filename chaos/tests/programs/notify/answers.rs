@@ -88,7 +88,7 @@ fn a_telegram_reply_becomes_the_answer_text_and_a_truncated_command_has_no_allow
     farm.cli(&["inbox", "answer", &next, "deny"]).ok();
     farm.await_session(&session, "idle", |session| session["state"] == "idle");
 
-    let id = ask_to_run(&farm, &session, "true");
+    let id = ask_to_run(&farm, &session, "echo granted");
     let message = bot.question(&id);
     assert!(text(&message, "text").contains("Reply yes to allow"), "{message}");
     bot.reply(&message, "Yes");
