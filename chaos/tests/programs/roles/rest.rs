@@ -32,10 +32,14 @@ fn asking(client: Rest) -> Ask {
                 status != 401 && !reply["error"]["message"].to_string().contains("the body is not a "),
                 "{path}: {reply}"
             );
+            // These come after the role has been accepted, and are about the kind of credential.
+            let needs_certificate = ["a device cannot add a channel", "a device cannot create tokens"]
+                .iter()
+                .any(|words| reply["error"]["message"].to_string().contains(words));
             match reason {
                 "interrupted" => Err(reply.to_string()),
                 _ => Ok(Outcome {
-                    is_denied: status == 403 || reason == "unknown_path",
+                    is_denied: (status == 403 && !needs_certificate) || reason == "unknown_path",
                     said: format!("{status} {reply}"),
                 }),
             }
