@@ -49,7 +49,11 @@ impl SessionRun {
             session: self.session_dir.session.clone(),
             epoch: self.plan.epoch,
             project: self.plan.project.clone(),
-            payer: Some(v1::Payer { person: caller, runner: String::new() }),
+            // Budgets know a person without the kind of actor.
+            payer: Some(v1::Payer {
+                person: caller.trim_start_matches("user/").into(),
+                runner: String::new(),
+            }),
             account,
             env,
             secrets: secret_names,
