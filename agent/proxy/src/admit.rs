@@ -112,13 +112,13 @@ impl PendingRequest {
             return Ok(AdmitDecision::Refused(RUNNER_ENDED_MESSAGE.into()));
         }
         let (mut accounting, _lock) = (lock_ignoring_poison(accounting), files::lock(path)?);
-        let (terms, limits): (Terms, Limits) =
-            (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
         if route.payer.is_some() && !path.join(TERMS).try_exists()? {
             // The cluster hears of a command that is no session only now, and says which budgets bind it.
             self.publish_waiting(Waiting::default(), boot_ms())?;
             return Ok(AdmitDecision::AwaitsGrant);
         }
+        let (terms, limits): (Terms, Limits) =
+            (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
         // `limits` holds the rate limits that this runner has hit, and `waits` holds those that the cluster knows of.
         let rate_limits = limits.all.iter().chain(&terms.from_cluster.waits);
         let applicable = rate_limits.filter(|limit| {
