@@ -36,8 +36,11 @@ impl SessionFarm {
     /// Puts an executable file into every home directory that does not have it yet.
     pub fn put(&self, name: &str, content: &str) {
         for file in self.homes().map(|home| home.join(name)).filter(|file| !file.exists()) {
-            fs::write(&file, content).expect("write into a home");
-            fs::set_permissions(file, fs::Permissions::from_mode(0o755)).expect("make it executable");
+            // Programs wait for these files, and run or remove them at once.
+            let draft = file.with_file_name(".draft");
+            fs::write(&draft, content).expect("write into a home");
+            fs::set_permissions(&draft, fs::Permissions::from_mode(0o755)).expect("make it executable");
+            fs::rename(draft, file).expect("put it in place");
         }
     }
 
