@@ -274,6 +274,16 @@ fn granted_deadline(entry: &RunnerEntry, grant: &AcceptedGrant) -> Option<Deadli
     )
 }
 
+/// The hold of a live runner to which bounding grants give a deadline, or else 0. A restored cluster learns it from the hello (rule P14).
+pub(super) fn stops_after_ms(entry: &RunnerEntry) -> u64 {
+    let has_deadline = entry.phase == Phase::Live && !entry.orphaned && entry.report.fence != FENCE_WEAK;
+    entry
+        .deadline_state
+        .policy
+        .filter(|policy| has_deadline && !policy.keep)
+        .map_or(0, |policy| policy.hold_ms)
+}
+
 /// Whether every runner that might be running either has a confirmed, finite deadline or counts as `keep` and needs none (rule
 /// P13). Once that is so, the agent confirms to the leader that the bounding grant has taken effect.
 pub(super) fn are_all_bounded(core: &Core) -> bool {

@@ -257,8 +257,11 @@ impl Core {
     /// The reports about all epochs that are not settled. The list must fit in one frame, so if it is too large, all reports are
     /// shortened.
     fn runner_reports(&self) -> Vec<v1::Observation> {
-        let mut list: Vec<v1::Observation> =
-            self.runners.values().map(|entry| entry.report.clone()).collect();
+        let listed = |entry: &RunnerEntry| v1::Observation {
+            stops_after_ms: deadline::stops_after_ms(entry),
+            ..entry.report.clone()
+        };
+        let mut list: Vec<v1::Observation> = self.runners.values().map(listed).collect();
         if list.iter().map(Message::encoded_len).sum::<usize>() > LIST_BYTES_MAX {
             list.iter_mut().for_each(shorten);
         }

@@ -17,7 +17,7 @@ use crate::event::EventKind;
 use crate::lifecycle::admit_waiting;
 use crate::limits::check_spec;
 use crate::reply::{Rejected, Reply};
-use crate::runner::{RestartPolicy, RunnerRecord, RunnerSpec};
+use crate::runner::{OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec};
 use crate::session::{SessionRecord, Summary};
 use crate::state::State;
 use crate::tx::Tx;
@@ -110,8 +110,8 @@ fn later_summary(of_row: &Summary, of_journal: &Summary) -> Summary {
     Summary { model, tree, port, has_side_data, task, ..of_journal.clone() }
 }
 
-/// Makes an orphan the owner of its session again, and gives it back its project, name, person and command. The running epoch keeps the
-/// policy `keep`, since the cluster does not know its deadline.
+/// Makes an orphan the owner of its session again, and gives it back its project, name, person and command. The running epoch gets the
+/// disconnect policy that its host listed.
 fn connect(
     tx: &mut Tx<'_>,
     session: &mut SessionRecord,
@@ -147,6 +147,7 @@ fn connect(
         spec: Arc::new(spec),
         created_by: from_store.created_by.clone(),
         reason: String::new(),
+        on_disconnect: if orphan.spec.hold_ms > 0 { OnDisconnect::Stop } else { OnDisconnect::Keep },
         ..orphan
     };
     (session.runner, session.name, session.spec) =

@@ -381,6 +381,17 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     tx.put_runner(runner);
 }
 
+/// Whether an unknown runner is sure to have a deadline by the time its host can be fenced. That needs a host epoch that begins with
+/// this hello and is not bounded yet, so that the host has still to confirm its deadlines (rule P13). An orphan stays `keep` all the
+/// same, since nobody knows how to start it again. Its spec remembers the hold for `AdoptSession`.
+fn will_have_deadline(tx: &Tx<'_>, host: HostId, observation: &Observation) -> bool {
+    let must_confirm =
+        |host: &HostRecord| host.host_epoch == Some(tx.epoch()) && host.lease.bound != LeaseBound::Bounded;
+    tx.state().is_version_at_least(crate::command::VERSION_7)
+        && observation.stops_after_ms > 0
+        && tx.state().host(host).is_some_and(must_confirm)
+}
+
 /// Records a live runner that the cluster does not know. It goes into the project `orphaned`, where an operator can see and kill
 /// it (rule P14). Returns whether the runner was recorded and counts towards [`UNKNOWN_RUNNERS_MAX`].
 fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
@@ -393,8 +404,12 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         return false;
     }
     let created_at = tx.now();
-    let spec = RunnerSpec { slots: 1, workdir: "/".into(), ..RunnerSpec::default() };
-    let hold_ms = hold_at_placement(tx.state(), &spec);
+    let mut spec = RunnerSpec { slots: 1, workdir: "/".into(), ..RunnerSpec::default() };
+    let mut hold_ms = hold_at_placement(tx.state(), &spec);
+    if will_have_deadline(tx, host, observation) {
+        spec.hold_ms = observation.stops_after_ms;
+        hold_ms = hold_at_placement(tx.state(), &spec).max(spec.hold_ms);
+    }
     if tx.state().project(&project).is_none() {
         tx.put(Row::from(ProjectRecord {
             name: project.clone(),

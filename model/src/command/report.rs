@@ -49,6 +49,8 @@ pub struct Observation {
     pub started_at: Option<Millis>,
     /// The mechanism by which the host kills the runner's whole process tree.
     pub kill_mechanism: KillMechanism,
+    /// In a hello: the hold of a runner that stops without contact. 0 if it keeps running, or if its host does not say.
+    pub stops_after_ms: u64,
 }
 
 /// What one host has observed since its last report.

@@ -330,6 +330,7 @@ impl Lab {
             reason: String::new(),
             started_at: Some(self.now),
             kill_mechanism: KillMechanism::PidNamespace,
+            stops_after_ms: 0,
         }
     }
 

@@ -66,6 +66,7 @@ fn observation_from_proto(message: v1::Observation) -> Option<Observation> {
         reason: message.reason,
         started_at: started_at.map(Millis),
         kill_mechanism: KillMechanism::from_text(&message.fence),
+        stops_after_ms: message.stops_after_ms,
     })
 }
 

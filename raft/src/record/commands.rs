@@ -134,7 +134,7 @@ message!(model::command::SessionNote as SessionNote { session, epoch, summary })
 message!(Placement as Placement { runner, host });
 // A host's report about one runner.
 message!(Observation as Observation {
-    runner, epoch, rev, state, pid, exit, reason, started_at: started_at_ms, kill_mechanism: fence
+    runner, epoch, rev, state, pid, exit, reason, started_at: started_at_ms, kill_mechanism: fence, stops_after_ms
 });
 message!(EventRetention as EventRetention { age_ms, count, bytes });
 

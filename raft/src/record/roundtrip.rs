@@ -107,6 +107,7 @@ fn observation() -> Observation {
         reason: "why".into(),
         started_at: Some(Millis(0)),
         kill_mechanism: model::KillMechanism::PidNamespace,
+        stops_after_ms: 7,
     }
 }
 

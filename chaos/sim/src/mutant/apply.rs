@@ -117,6 +117,7 @@ fn report_absent_as_dead(state: &State, hello: &mut HostConnect) {
                 reason: "absent".into(),
                 started_at: None,
                 kill_mechanism: KillMechanism::Unknown,
+                stops_after_ms: 0,
             });
         }
     }

@@ -1,6 +1,6 @@
 //! Work that the store lacks is not left behind by choice, and a loss is told to person and model (rule S12 in docs/protocol.md).
 
-use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 
@@ -141,4 +141,30 @@ fn a_task_that_has_finished_since_the_backup_is_not_run_again_but_restart_runs_i
     assert_eq!(await_end(&farm), 1);
     farm.cli(&["restart", &name]).ok();
     assert_eq!(await_end(&farm), 2);
+}
+
+#[test]
+fn p14_a_session_that_is_newer_than_the_backup_continues_elsewhere_when_its_host_dies() {
+    let mut farm = SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {hold: 20s}\n"), 2);
+    farm.repository();
+    farm.cli(&["cluster", "snapshot", "../backup"]).ok();
+    let name = farm.chat(&[]);
+    farm.turn(&name, "run: echo quince >plant");
+    let first = farm.host_of(&name);
+    super::store::restore(&mut farm);
+    farm.await_session(&name, "its runner's again", |session| session["live"] == true);
+    farm.turn(&name, "say: restored");
+    assert_eq!(farm.runner(&name)["on_disconnect"], "stop");
+    eventually_true("the hosts to confirm their deadlines", TIMEOUT, || {
+        farm.cli(&["events", "-o", "json"])
+            .ok()
+            .stdout
+            .rsplit("cluster.recovered")
+            .next()
+            .is_some_and(|since| since.matches("host.lease_bounded").count() >= 2)
+    });
+    farm.destroy(first);
+    let other = format!("host-{}", 1 - first);
+    farm.await_session(&name, "elsewhere", |session| session["host"] == *other && session["state"] == "idle");
+    assert_eq!(farm.beside(&name, "cat plant"), "quince\n");
 }

@@ -150,12 +150,13 @@ pub(super) fn last_start_text(runner: &v1::Runner) -> String {
 /// Describes what happens to the runner when its host loses contact with the cluster. With the policy `keep`, the runner keeps
 /// running. With `stop`, it is stopped after a delay.
 ///
-/// A host that "cannot fence" cannot guarantee that the runner is killed in time, so there a requested `stop` becomes `keep`.
+/// A requested `stop` becomes `keep` if the host cannot guarantee the kill, or if a restore has lost the runner's start.
 /// `runner.spec` has the requested policy, and `json` has the policy in effect.
 pub(super) fn on_disconnect_text(runner: &v1::Runner, json: &RunnerJson) -> String {
     let requested = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
     if json.on_disconnect == "keep" && requested == Some(v1::OnDisconnect::Stop) {
-        return "keep (stop was asked for, but its host cannot fence)".to_owned();
+        return "keep (stop was asked for, but its host cannot fence, or a restore lost its start)"
+            .to_owned();
     }
     match json.hold_ms.map(Duration::from_millis) {
         Some(stop_delay) => {

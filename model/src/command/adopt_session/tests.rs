@@ -1,19 +1,24 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::command::{AdoptRunner, Command, RaiseIncarnation};
+use crate::command::{AdoptRunner, Command, Observation, RaiseIncarnation};
 use crate::lab::{Lab, admin, lab_at_cluster_version};
 use crate::session::ResumePoint;
 use crate::{Epoch, Millis, RunnerId, RunnerState, SessionSpec};
 
 /// Restores the cluster and lets a host list a runner that is newer than the backup. Returns it with what its journal says.
 fn restore_with_orphan(lab: &mut Lab) -> (RunnerId, SessionRecord) {
+    restore_with_orphan_that_stops_after(lab, 0)
+}
+
+fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (RunnerId, SessionRecord) {
     let host = lab.add_connected_host("a", 4);
+    lab.add_connected_host("b", 4);
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
     lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
     let (runner, epoch, id) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 900 }, Uuid::max());
     let listed = lab.build_observation(runner, epoch, 3, RunnerState::Running);
-    lab.connect(host, "boot-a", 2, vec![listed]);
+    lab.connect(host, "boot-a", 2, vec![Observation { stops_after_ms, ..listed }]);
     let session = Some(Box::new(SessionSpec { id, ..SessionSpec::default() }));
     let spec = RunnerSpec {
         command: vec!["claude".into()],
@@ -88,4 +93,29 @@ fn the_journal_of_the_same_epoch_moves_a_row_forward_and_never_back() {
         let summary = adopt(&mut lab, &from_store).summary;
         assert_eq!((summary.turns, summary.closed), row);
     }
+}
+
+#[test]
+fn p14_an_adopted_session_can_be_fenced_after_its_own_hold_once_its_host_has_confirmed_deadlines() {
+    for (listed_ms, coverable) in [(0, vec![]), (7_200_000, vec![7_200_000])] {
+        let mut lab = Lab::new();
+        let (_, from_store) = restore_with_orphan_that_stops_after(&mut lab, listed_ms);
+        let host = from_store.resume_point.unwrap().host;
+        let holds = |lab: &Lab| -> Vec<u64> {
+            crate::lease::coverable_runners(&lab.state, host).iter().map(|runner| runner.hold_ms).collect()
+        };
+        adopt(&mut lab, &from_store);
+        assert_eq!(holds(&lab), [0; 0]);
+        lab.confirm_normal_deadlines(host).unwrap();
+        assert_eq!(holds(&lab), coverable);
+    }
+}
+
+#[test]
+fn p14_an_orphan_with_a_deadline_is_not_fenced_while_nobody_knows_its_command() {
+    let mut lab = Lab::new();
+    let (_, from_store) = restore_with_orphan_that_stops_after(&mut lab, 60_000);
+    let host = from_store.resume_point.unwrap().host;
+    lab.confirm_normal_deadlines(host).unwrap();
+    assert_eq!(crate::lease::coverable_runners(&lab.state, host), []);
 }
