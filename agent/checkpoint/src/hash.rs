@@ -13,6 +13,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, join_terminated, lossy_string, path_to_bytes, quote_for_git, split_once};
 use crate::manifest::{DIRECTORY, LINK};
+use crate::secrets::Secrets;
 use crate::store::{Entry, Store};
 use crate::survey::{DiskEntry, LeftOutReason, Listing, digest};
 use crate::{Progress, ProgressReport};
@@ -20,53 +21,10 @@ use crate::{Progress, ProgressReport};
 /// The name of the file, in the store's directory, that caches object ids.
 pub(crate) const HASH_CACHE: &str = "hashes";
 
-/// Secret values, such as API keys, that must not be stored.
-pub(crate) struct Secrets<'a>(Vec<&'a str>);
-
-impl<'a> Secrets<'a> {
-    /// Ignores values shorter than 8 bytes, because a value like `1` or `true` would match too many files.
-    pub(crate) fn new(values: &'a [String]) -> Self {
-        Self(values.iter().map(|value| value.trim()).filter(|value| value.len() >= 8).collect())
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn occur_in(&self, content: &[u8]) -> bool {
-        !self.is_empty() && {
-            let content = String::from_utf8_lossy(content);
-            self.0.iter().any(|secret| content.contains(secret))
-        }
-    }
-
-    /// Replaces each secret in `content` with `[secret]`.
-    pub(crate) fn redact(&self, content: &[u8]) -> Vec<u8> {
-        self.0
-            .iter()
-            .fold(lossy_string(content), |content, secret| content.replace(secret, "[secret]"))
-            .into()
-    }
-
-    /// Copies until the end of `from` or a read error. Returns the byte count, and whether the data contained a secret.
-    pub(crate) fn copy_and_scan(&self, from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(u64, bool)> {
-        // The window keeps the end of the previous chunk, so that a secret that spans two chunks is found.
-        let overlap = self.0.iter().map(|secret| secret.len()).max().unwrap_or(0);
-        let (mut window, mut copied, mut has_secret) = (Vec::with_capacity(8192), 0, false);
-        while let Ok(count @ 1..) = from.take(1 << 16).read_to_end(&mut window) {
-            to.write_all(&window[window.len() - count..])?;
-            copied += count as u64;
-            has_secret = has_secret || self.occur_in(&window);
-            window.drain(..window.len().saturating_sub(overlap));
-        }
-        Ok((copied, has_secret))
-    }
-}
-
 /// Computes the object ids of files and directories, and stores the objects that are new.
 pub(crate) struct Hasher<'a> {
     store: &'a Store,
-    secrets: &'a Secrets<'a>,
+    secrets: &'a Secrets,
     progress: Progress<'a>,
     /// The object ids from the cache file. For a file, the map's key is its stamp: a digest of its path, times, inode and size.
     /// For a tree, the key is a digest of the list of its entries.
@@ -88,7 +46,7 @@ enum ImportOutcome {
 }
 
 impl<'a> Hasher<'a> {
-    pub(crate) fn new(store: &'a Store, secrets: &'a Secrets<'a>, progress: Progress<'a>) -> Self {
+    pub(crate) fn new(store: &'a Store, secrets: &'a Secrets, progress: Progress<'a>) -> Self {
         let file = fs::read(store.dir.join(HASH_CACHE)).unwrap_or_default();
         let record_size = 8 + store.format.id_hex_digits();
         let mut cached_ids = HashMap::with_capacity(file.len() / record_size);

@@ -18,16 +18,20 @@
 
 mod changed_texts;
 mod config;
+mod databases;
 mod error;
 mod git;
 mod hash;
 mod history;
 mod index;
+mod linked;
 mod manifest;
 mod pack;
+mod personal;
 mod pull;
 mod repository;
 mod restore;
+mod secrets;
 mod settings;
 mod state;
 mod store;
@@ -117,7 +121,7 @@ pub struct Checkpoint {
     pub line: Lineage,
 }
 
-/// Data that each checkpoint of a session passes to the next. Opaque outside this crate.
+/// Data that each checkpoint of a session passes to the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
@@ -137,6 +141,9 @@ pub struct Lineage {
     /// Set if the work tree is only a subdirectory of a git repository: its location in that repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     within: Option<manifest::SubtreeLocation>,
+    /// The subdirectory of the tree in which the coding agent works. Empty for the top.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub start_in: String,
 }
 
 /// The arguments of [`Vault::take`].
@@ -144,7 +151,7 @@ pub struct Lineage {
 pub struct CheckpointRequest<'a> {
     /// The session's work tree.
     pub tree: &'a Path,
-    /// The directory in which the coding agent keeps its own files.
+    /// The directory in which the coding agent keeps its own files. `None` if the tree is a person's own, from which a session starts.
     pub agent_dir: Option<&'a Path>,
     /// The files or directories to include, relative to `agent_dir`. They do not have to exist.
     pub agent_files: &'a [PathBuf],
@@ -154,7 +161,7 @@ pub struct CheckpointRequest<'a> {
     pub last: Option<&'a Checkpoint>,
     /// The shared packs that the project already has.
     pub histories: &'a [History],
-    /// An uncommitted file that contains one of these values is left out. Values shorter than 8 bytes are ignored.
+    /// An uncommitted file that contains one of these values is left out. Values that are committed or shorter than 8 bytes are ignored.
     pub secrets: &'a [String],
 }
 
@@ -187,6 +194,8 @@ pub struct Change {
 pub struct PulledBranch {
     pub branch: String,
     pub commit: String,
+    /// The branches that were set for the session's worktrees and other branches.
+    pub others: Vec<String>,
     /// Messages that tell the user which parts of the checkpoint the branch lacks.
     pub notes: Vec<String>,
 }

@@ -6,6 +6,8 @@
 //! several repositories, such as submodules. Each has a `RepositoryState`, and a `prefix`, which is its path in the session's
 //! work tree.
 
+mod other_work;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -26,12 +28,13 @@ use crate::{Checkpoint, Progress, PulledBranch, ReachableObjects, Vault, config}
 /// detect commits that the user has added.
 pub(crate) const PULLED_REF_PREFIX: &str = "refs/stratavore/pulled/";
 
+#[derive(Clone, Copy)]
 struct Pull<'a> {
-    store: Store,
-    manifest: Manifest,
+    store: &'a Store,
+    manifest: &'a Manifest,
     checkpoint: &'a Checkpoint,
     /// The files of the session's work tree, without those that git ignores.
-    files: Vec<Entry>,
+    files: &'a [Entry],
     branch: &'a str,
     /// The message for the commit of the uncommitted work.
     message: &'a str,
@@ -62,15 +65,17 @@ impl Vault {
         files.retain(|file| {
             !ancestors(&file.path).chain([&file.path[..]]).any(|name| manifest.carried.contains(name))
         });
-        let pull = Pull { store, manifest, checkpoint, files, branch, message, progress };
+        let pull =
+            Pull { store: &store, manifest: &manifest, checkpoint, files: &files, branch, message, progress };
         // The first `unsaved` entries of `left_out` are paths that the checkpoint lacks although git does not ignore them.
         let unsaved = checkpoint.left_out.iter().take(checkpoint.unsaved as usize);
         let mut notes = unsaved
             .map(|what| format!("Not in the checkpoint: {}.", printable_tail(what.as_bytes(), 120)))
             .collect();
         let commit = pull.create_commit(&local, b"", &mut notes)?;
-        pull.set_branch(&local, &commit)?;
-        Ok(PulledBranch { branch: branch.into(), commit, notes })
+        let mut pulled = PulledBranch { branch: branch.into(), commit, others: Vec::new(), notes };
+        pull.set_branches(&local, &mut pulled)?;
+        Ok(pulled)
     }
 }
 
@@ -103,9 +108,17 @@ impl Pull<'_> {
                 ..file.clone()
             })
         };
+        // A linked worktree gets a branch of its own.
+        let worktrees = self
+            .manifest
+            .repositories
+            .iter()
+            .filter(|other| other.link.is_some() && other.prefix.0.len() > prefix.len());
+        let worktrees: Vec<_> = worktrees.map(|other| &other.prefix.0).collect();
         let mut new_files: Files = self
             .files
             .iter()
+            .filter(|file| !worktrees.iter().any(|worktree| file.path.starts_with(worktree)))
             .filter_map(with_repository_path)
             .map(|entry| (entry.path.clone(), entry))
             .collect();
@@ -114,7 +127,7 @@ impl Pull<'_> {
             state.is_some_and(|state| state.index.staged.iter().any(|(staged, _)| staged.0 == name))
         };
         let added = new_files.keys().filter(|name| !parent_files.contains_key(*name));
-        let mut ignored = self.find_ignored(local, subdirectory.is_some(), added)?;
+        let mut ignored = self.find_ignored(local, subdirectory.is_some(), &new_files, added)?;
         ignored.retain(|name| !is_staged(name));
         if let Some(first) = ignored.first() {
             let more =
@@ -169,12 +182,24 @@ impl Pull<'_> {
         &self,
         local: &Repository,
         in_subdirectory: bool,
+        files: &Files,
         names: impl Iterator<Item = &'a Vec<u8>>,
     ) -> Result<Vec<Vec<u8>>> {
         const CHECK: &str = "check-ignore --no-index -z --stdin";
-        // An empty work tree has no `.gitignore`, of which the session might have a newer one.
-        let empty = tempfile::tempdir_in(&self.store.scratch).with_path(&self.store.scratch)?;
-        let git = if in_subdirectory { local.query(CHECK) } else { local.git_in(empty.path(), CHECK) };
+        // The session's `.gitignore` files might be newer than those here, and can admit what the person's rules ignore.
+        let rules = tempfile::tempdir_in(&self.store.scratch).with_path(&self.store.scratch)?;
+        let rule_files: Vec<_> = files
+            .values()
+            .filter(|file| bytes_to_path(&file.path).ends_with(".gitignore"))
+            .cloned()
+            .collect();
+        TreeWriter::for_private_directory(rules.path()).write_entries(
+            self.store,
+            &rule_files,
+            &TreeMetadata::with_default_permissions(),
+            &|_| (),
+        )?;
+        let git = if in_subdirectory { local.query(CHECK) } else { local.git_in(rules.path(), CHECK) };
         let input = join_terminated(names.map(|name| [b"./", &name[..]].concat()), 0);
         let ignored = git.with_user_config().accept_exit_code(1).run_with_input(&input)?;
         Ok(split_at_nul(&ignored).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
@@ -188,14 +213,14 @@ impl Pull<'_> {
         state: &RepositoryState,
     ) -> Result<Option<String>> {
         if state.lfs {
-            copy_lfs(&self.store, self.checkpoint, position, local)?;
+            copy_lfs(self.store, self.checkpoint, position, local)?;
         }
         let Some(head) = &state.head else { return Ok(None) };
         if state.format != local.format {
             return Err(Error::ObjectFormatMismatch { format: state.format.name() });
         }
         let (store, local_objects) =
-            (repository_objects(&self.store, self.checkpoint, position, state)?, local.objects_dir());
+            (repository_objects(self.store, self.checkpoint, position, state)?, local.objects_dir());
         store.add_alternate(&local_objects)?;
         let local_tips = local.query("for-each-ref --format=%(objectname)").run_to_string()?;
         let local_tips: Vec<_> = local_tips.lines().map(str::to_owned).collect();
@@ -269,7 +294,7 @@ impl Pull<'_> {
         let dir = scratch.path().join("tree");
         fs::create_dir(&dir).with_path(&dir)?;
         TreeWriter::for_private_directory(&dir).write_entries(
-            &self.store,
+            self.store,
             files,
             &TreeMetadata::with_default_permissions(),
             self.progress,

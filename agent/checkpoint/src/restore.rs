@@ -28,6 +28,13 @@ impl Vault {
     /// and does not depend on the vault afterwards.
     pub fn restore(&self, checkpoint: &Checkpoint, tree: &Path, progress: Progress<'_>) -> Result<()> {
         let _lock = self.lock()?;
+        let parent = || Some(tree.parent()?.canonicalize().ok()?.join(tree.file_name()?));
+        let final_tree = tree
+            .canonicalize()
+            .ok()
+            .or_else(parent)
+            .map_or_else(|| std::path::absolute(tree), Ok)
+            .with_path(tree)?;
         create_directory_atomically(tree, |dir| {
             let (store, manifest) = self.load(checkpoint, Need::Everything)?;
             let mut writer = TreeWriter::for_private_directory(dir);
@@ -37,23 +44,36 @@ impl Vault {
                 &manifest.tree,
                 progress,
             )?;
-            for (repository_number, state) in manifest.repositories.iter().enumerate() {
-                // `prefix` is the repository's path in the work tree. `for_other_machine` keeps only the git settings that are
-                // safe to accept from the machine that took the checkpoint.
-                let repository = state.create_repository(
-                    &writer.create_repository_root(&state.prefix.0)?,
-                    &config::for_other_machine(&state.config),
-                )?;
-                // Copy the git objects that the repository needs (`reach`) into it.
+            let mut states: Vec<_> = manifest.repositories.iter().enumerate().collect();
+            states.sort_by_key(|(_, state)| state.link.is_some());
+            let mut created: Vec<(&RepositoryState, Repository)> = Vec::new();
+            for (repository_number, state) in states {
+                let root = writer.create_repository_root(&state.prefix.0)?;
+                let main = state.link.as_ref().and_then(|link| {
+                    Some(link)
+                        .zip(created.iter().find(|(main, _)| main.prefix == link.main && main.link.is_none()))
+                });
+                let (repository, known) = match main {
+                    Some((link, (main_state, main))) => {
+                        let finally = |path: &Path| final_tree.join(path.strip_prefix(dir).unwrap_or(path));
+                        (link.create(state, main, &root, finally)?, &main_state.reach.tips[..])
+                    }
+                    // Only some settings are safe to accept from the machine that took the checkpoint.
+                    None => {
+                        (state.create_repository(&root, &config::for_other_machine(&state.config))?, &[][..])
+                    }
+                };
+
                 repository_objects(&store, checkpoint, repository_number, state)?.export_pack(
                     &state.reach,
-                    &[],
+                    known,
                     &repository.objects_dir(),
                 )?;
                 if state.lfs {
                     copy_lfs(&store, checkpoint, repository_number, &repository)?;
                 }
                 state.index.write(&repository, state.head.as_deref())?;
+                created.push((state, repository));
             }
             writer.finish(&manifest.tree)
         })

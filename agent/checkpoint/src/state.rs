@@ -22,7 +22,7 @@ use crate::survey::Listing;
 use crate::tree_writer::TreeWriter;
 
 /// The files and folders in `.git` that a checkpoint includes and that git keeps separately for each worktree.
-const PER_WORKTREE_PATHS: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERGE_MODE MERGE_AUTOSTASH AUTO_MERGE SQUASH_MSG \
+pub(crate) const PER_WORKTREE_PATHS: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERGE_MODE MERGE_AUTOSTASH AUTO_MERGE SQUASH_MSG \
     CHERRY_PICK_HEAD REVERT_HEAD REBASE_HEAD BISECT_LOG BISECT_START BISECT_TERMS BISECT_NAMES BISECT_EXPECTED_REV \
     BISECT_ANCESTORS_OK BISECT_HEAD BISECT_FIRST_PARENT rebase-merge rebase-apply sequencer logs/HEAD info/sparse-checkout";
 /// The files and folders in `.git` that a checkpoint includes and that all worktrees share.
@@ -50,6 +50,8 @@ pub(crate) struct RepositoryState {
     /// The git objects that this state needs. They are the objects that the other fields refer to (the *tips*), and everything
     /// that is reachable from those.
     pub(crate) reach: ReachableObjects,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) link: Option<crate::linked::Link>,
 }
 
 impl RepositoryState {
@@ -78,6 +80,7 @@ impl RepositoryState {
                 shallow: repository.shallow_commits(),
                 partial: repository.is_partial_clone(),
             },
+            link: None,
         };
         let refs = repository.query("for-each-ref --format=%(objectname):%(refname):%(symref)").run()?;
         for (id, rest) in refs.split(|byte| *byte == b'\n').filter_map(|line| split_once(line, b':')) {

@@ -3,7 +3,7 @@
 //! repositories.
 //!
 //! Whether a file is ignored is decided by the innermost repository that contains it. Ignored files are left out, except
-//! *carried* files: those that match a pattern of the `carry` setting in `.stratavore.yaml`.
+//! *carried* files: those that match a pattern of the `carry` setting in `.stratavore.yaml`, and a coding agent's instructions.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
@@ -23,6 +23,7 @@ use crate::settings::{self, Settings};
 use crate::state::RepositoryState;
 use crate::store::Store;
 use crate::tree_writer::{ancestors, is_path_allowed};
+use crate::{linked, personal};
 
 /// The most threads that read directories.
 const READER_THREADS_MAX: usize = 4;
@@ -38,6 +39,8 @@ pub(crate) enum LeftOutReason {
     Unreadable,
     ForbiddenName,
     BrokenRepository,
+    BeingWritten,
+    WorktreeOutside,
     InvalidSettings,
     RepositoryAboveTree,
     SpecialFile,
@@ -53,6 +56,8 @@ impl LeftOutReason {
             Self::Unreadable => "unreadable",
             Self::ForbiddenName => "git refuses the name",
             Self::BrokenRepository => "no usable repository",
+            Self::BeingWritten => "written all the time, so its copy may be damaged",
+            Self::WorktreeOutside => "a worktree outside the tree: only its commits are saved",
             Self::InvalidSettings => "invalid, so no ignored files are saved",
             Self::RepositoryAboveTree => "the repository is in a parent directory",
             Self::SpecialFile => "no plain file",
@@ -137,7 +142,7 @@ impl Listing {
         listing
     }
 
-    fn sort(&mut self) {
+    pub(crate) fn sort(&mut self) {
         self.files.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         self.files.dedup_by(|a, b| a.path == b.path);
     }
@@ -230,6 +235,8 @@ pub(crate) struct Survey {
     /// The tree's location in an enclosing repository. It is set only if that repository tracks files in the tree.
     pub(crate) within: Option<SubtreeLocation>,
     carry_patterns: Vec<String>,
+    /// A session's linked worktrees hold its work, so they are included even where they are ignored. A person's are not.
+    is_session: bool,
 }
 
 /// The part of the tree that belongs to one repository, or to none.
@@ -296,6 +303,7 @@ impl Survey {
         enclosing: Option<Repository>,
         mut tracked: TrackedPaths,
         store: &Store,
+        is_session: bool,
     ) -> Result<Self> {
         // Fail early if the tree cannot be read.
         fs::read_dir(tree).with_path(tree)?;
@@ -310,6 +318,7 @@ impl Survey {
             carried: BTreeSet::new(),
             within: None,
             carry_patterns,
+            is_session,
         };
         let mut region = Region { prefix: Vec::new(), dir: tree.into(), repository: None, store };
         match enclosing {
@@ -350,6 +359,7 @@ impl Survey {
         }
         survey.listing.sort();
         survey.repositories.sort_by(|a, b| a.1.prefix.cmp(&b.1.prefix));
+        linked::find_links(&mut survey.repositories);
         Ok(survey)
     }
 
@@ -374,6 +384,17 @@ impl Survey {
             // Insert the ancestors, nearest first. `all` stops at the first one that is already in the set.
             ancestors(name)
                 .all(|parent| !tracked_dirs.contains(parent) && tracked_dirs.insert(parent.to_vec()));
+        }
+        let top =
+            region.repository.as_ref().filter(|repository| self.is_session && repository.top == region.dir);
+        for worktree in top.map(linked::worktrees_of).unwrap_or_default() {
+            if let Ok(name) = worktree.strip_prefix(&region.dir).map(path_to_bytes) {
+                tracked_dirs.extend(ancestors(name).chain([name]).map(<[u8]>::to_vec));
+            } else if !worktree.starts_with(&self.listing.root) {
+                self.listing
+                    .left_out
+                    .insert((LeftOutReason::WorktreeOutside, path_to_bytes(&worktree).into()));
+            }
         }
         self.listing.prefetch(
             &tracked_dirs
@@ -409,7 +430,9 @@ impl Survey {
             let ignored = region.find_ignored(untracked.iter().map(|entry| &entry.path[prefix_len..]))?;
             for entry in untracked {
                 if ignored.contains(&entry.path[prefix_len..]) {
-                    if !carried.contains(&entry.path[prefix_len..]) {
+                    if !carried.contains(&entry.path[prefix_len..])
+                        && !personal::is_always_carried(&self.listing.root, &entry.path, self.is_session)
+                    {
                         self.listing.left_out.insert((LeftOutReason::Ignored, entry.prefix()));
                         continue;
                     }

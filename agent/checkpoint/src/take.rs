@@ -14,17 +14,19 @@ use std::{fs, io, thread};
 
 use crate::error::{Error, Result, WithPath};
 use crate::git::{is_object_id, join_thread, lossy_string, printable_tail};
-use crate::hash::{HASH_CACHE, Hasher, Secrets};
+use crate::hash::{HASH_CACHE, Hasher};
 use crate::history::SharedPacks;
 use crate::manifest::{ByteString, DIRECTORY, FILE, Manifest, TreeMetadata, VERSION};
 use crate::pack::{self, BaseCheckpoint};
 use crate::repository::Repository;
+use crate::secrets::Secrets;
 use crate::state::RepositoryState;
 use crate::store::{Entry, Format, Store, list_tree_files};
 use crate::survey::{LeftOutReason, Listing, Survey};
 use crate::vault::{changed_files, remove_debris};
 use crate::{
     Checkpoint, CheckpointRequest, FILE_BYTES_MAX, History, NewCheckpoint, Progress, ReachableObjects, Vault,
+    databases, personal,
 };
 
 /// The maximum number of lines in the summary of paths that were left out of a checkpoint.
@@ -88,14 +90,35 @@ fn take_consistently(
         if git_dir_modified_at() == before {
             return Ok(new_checkpoint);
         }
-        for pack in new_checkpoint.iter().flat_map(|new_checkpoint| &new_checkpoint.new_packs) {
-            fs::remove_file(pack::path_of(store.dir.parent().unwrap_or(&store.dir), &pack.name)).ok();
-        }
+        remove_packs(store, new_checkpoint.as_ref());
     }
     take_once(store, request, enclosing_repository, progress)
 }
 
 fn take_once(
+    store: &Store,
+    request: &CheckpointRequest<'_>,
+    enclosing_repository: Option<Repository>,
+    progress: Progress<'_>,
+) -> Result<Option<NewCheckpoint>> {
+    loop {
+        let secrets = Secrets::new(store, request.secrets);
+        let new_checkpoint = take_without(&secrets, store, request, enclosing_repository.clone(), progress)?;
+        if !secrets.remember(store, enclosing_repository.as_ref())? {
+            return Ok(new_checkpoint);
+        }
+        remove_packs(store, new_checkpoint.as_ref());
+    }
+}
+
+fn remove_packs(store: &Store, discarded: Option<&NewCheckpoint>) {
+    for pack in discarded.iter().flat_map(|discarded| &discarded.new_packs) {
+        fs::remove_file(pack::path_of(store.dir.parent().unwrap_or(&store.dir), &pack.name)).ok();
+    }
+}
+
+fn take_without(
+    secrets: &Secrets,
     store: &Store,
     request: &CheckpointRequest<'_>,
     enclosing_repository: Option<Repository>,
@@ -111,14 +134,17 @@ fn take_once(
         .then(|| list_tree_files(store.git("ls-tree"), &lineage.origin));
     let tracked = origin_files.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
     // The survey lists the files to record, and the repositories in the work tree.
-    let mut survey = Survey::scan(request.tree, enclosing_repository, tracked, store)?;
+    let is_session = request.agent_dir.is_some();
+    let mut survey = Survey::scan(request.tree, enclosing_repository, tracked, store, is_session)?;
+    for (repository, state) in survey.repositories.iter_mut().filter(|_| !is_session) {
+        personal::add_global_ignore_rules(repository, state)?;
+    }
     // The checkpoint to build on: normally `request.base`, or an older checkpoint if the base needs too many packs. It is `None`
     // if there is no base, or if the chosen checkpoint is not on this machine.
     let base_checkpoint = request.base.and_then(|base| BaseCheckpoint::choose(store, base));
-    let secrets = Secrets::new(request.secrets);
-    let mut hasher = Hasher::new(store, &secrets, progress);
+    let mut hasher = Hasher::new(store, secrets, progress);
     let (commit_entries, committed_history) =
-        record_repositories(store, &mut survey, &mut hasher, &secrets, base_checkpoint.as_ref())?;
+        record_repositories(store, &mut survey, &mut hasher, secrets, base_checkpoint.as_ref())?;
     let mut lfs_ids: Vec<_> = hasher.lfs_blob_ids.iter().cloned().collect();
     lfs_ids.sort();
     let prepare_shared_packs =
@@ -219,7 +245,7 @@ fn record_repositories(
     store: &Store,
     survey: &mut Survey,
     hasher: &mut Hasher<'_>,
-    secrets: &Secrets<'_>,
+    secrets: &Secrets,
     base_checkpoint: Option<&BaseCheckpoint>,
 ) -> Result<(Vec<Entry>, Vec<ReachableObjects>)> {
     let (mut commit_entries, mut committed_history) = (Vec::new(), Vec::new());
@@ -279,7 +305,7 @@ fn record_repositories(
 fn remove_secrets(
     store: &Store,
     state: &mut RepositoryState,
-    secrets: &Secrets<'_>,
+    secrets: &Secrets,
     stored_tips: &HashSet<&String>,
 ) -> Result<Vec<Vec<u8>>> {
     let mut names = Vec::new();
@@ -327,7 +353,7 @@ fn create_commit(
     let agent_paths =
         request.agent_files.iter().filter(|_| request.agent_dir.is_some()).map(PathBuf::as_path);
     let mut agent_listing = Listing::scan(request.agent_dir.unwrap_or(request.tree), agent_paths);
-    hasher.store_files(&mut work_listing, FILE_BYTES_MAX)?;
+    databases::store_files(&mut hasher, &mut work_listing, &store.scratch)?;
     hasher.store_files(&mut agent_listing, FILE_BYTES_MAX)?;
     // A path is *withheld* if leaving it out loses work, for example because the file holds a secret or is too large. These
     // reasons are the variants of `LeftOutReason` up to and including `BrokenRepository`.

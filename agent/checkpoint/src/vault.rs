@@ -95,7 +95,7 @@ impl Vault {
         if repository.top.join(".gitmodules").exists() {
             // Scan the work tree, only because the scan makes the store borrow from each submodule that it finds.
             // A failure is harmless; it only means that more packs have to be fetched.
-            Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &store).ok();
+            Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &store, false).ok();
         }
         store.write(BORROWING_MARKER, b"")
     }

@@ -77,6 +77,9 @@ pub(super) async fn pull_session(
         {
             sentence_parts
                 .push(format!("branch {} has the work of {}: {change_summary}", pulled.branch, session.name));
+            if !pulled.others.is_empty() {
+                fields["other_branches"] = pulled.others.into();
+            }
             (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
         } else {
             let dir = args.into.unwrap_or_else(|| unused_sibling(local_dir, &session.name));

@@ -109,3 +109,41 @@ fn pull_commits_no_file_that_only_the_persons_own_rules_ignore() {
     assert_eq!(world.sh("a", "git diff --name-only s^ s"), "forced.env\nnew");
     assert_eq!(notes, ["Not committed, because git ignores it here: .env and 1 more."]);
 }
+
+#[test]
+fn a_worktree_of_the_session_stays_linked_through_a_move_and_its_work_is_the_branch() {
+    for ignore in ["", "echo .claude/ >.gitignore; save ignore"] {
+        let work = "git worktree add -q .claude/worktrees/x -b wx; cd .claude/worktrees/x; echo 2 >f; save inner; echo 3 >d/g; git add d";
+        let mut world = session_elsewhere(&format!("{SMALL}; {ignore}"), "a", work);
+        world.restore("c");
+        assert_eq!(
+            world.sh("c/.claude/worktrees/x", "git status -sb; git rev-parse --git-common-dir"),
+            format!("## wx\nM  d/g\n{}", world.at("c/.git").display())
+        );
+        assert_eq!(world.sh("c", "git worktree prune; git worktree list | wc -l"), "2");
+
+        assert_eq!(world.pull("a").unwrap().others, [""; 0]);
+        assert_eq!(
+            world.sh("a", "git diff --name-only main s; git log --format=%s main..s"),
+            "d/g\nf\nWork\ninner"
+        );
+    }
+}
+
+#[test]
+fn other_branches_and_worktrees_get_branches_of_their_own_and_the_rest_is_named() {
+    let work = "git switch -qc fix/a; echo 2 >f; save fix; git tag v2; git switch -q main; echo 4 >f; git stash -q
+        git worktree add -q w; git worktree add -q idle; git worktree add -q ../far; echo 3 >w/f; echo 5 >new";
+    let world = session_elsewhere(&format!("{SMALL}; git branch old"), "a", work);
+    assert!(
+        world.last().left_out.concat().contains("far (a worktree outside"),
+        "{:?}",
+        world.last().left_out
+    );
+    for _ in 0..2 {
+        let pulled = world.pull("a").unwrap();
+        assert_eq!(pulled.others, ["s-w", "s-fix/a"]);
+        assert!(pulled.notes.concat().contains("Not pulled: the stash, the tag v2."), "{:?}", pulled.notes);
+        assert_eq!(world.sh("a", "git diff --name-only main s; git show s-w:f s-fix/a:f"), "new\n3\n2");
+    }
+}

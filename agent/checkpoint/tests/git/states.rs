@@ -172,3 +172,52 @@ fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
         world.sh("a", "git log --format=%s")
     );
 }
+
+fn take_with_secrets(world: &World, secrets: &[&str]) -> String {
+    let request = CheckpointRequest {
+        tree: &world.at("a"),
+        agent_dir: None,
+        agent_files: &[],
+        base: None,
+        last: None,
+        histories: &[],
+        secrets: &Vec::from_iter(secrets.iter().map(ToString::to_string)),
+    };
+    world.vault.take(&request, &|_| ()).unwrap().unwrap().checkpoint.left_out.join("; ")
+}
+
+#[test]
+fn a_committed_value_is_no_secret_and_a_withheld_file_stays_out_when_the_secrets_change() {
+    let world = World::new(
+        "git init -q; echo import long-user-name/x >main; save first; echo more >>main; cp main new; echo first-persons-key >key",
+    );
+    assert_eq!(take_with_secrets(&world, &["long-user-name", "first-persons-key"]), "key (holds a secret)");
+    assert_eq!(take_with_secrets(&world, &["second-persons-key"]), "key (holds a secret)");
+    world.sh("a", "rm key");
+    take_with_secrets(&world, &[]);
+    assert_eq!(world.sh("vault", "grep -rl first-persons-key . || true"), "");
+}
+
+#[test]
+fn a_database_that_is_being_written_is_sound_or_named() {
+    let mut world = World::new("git init -q");
+    let writer = "import sqlite3,time,os\nd=sqlite3.connect('app.data',isolation_level=None)\n\
+        d.executescript('pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=40; create table t(k integer primary key,v); create index i on t(v)')\n\
+        d.executemany('insert into t values(?,randomblob(900))',[(k,) for k in range(1500)]); open('../ready','w')\n\
+        while os.path.exists('../ready'): d.execute('replace into t values(abs(random())%1500,randomblob(900))'); time.sleep(0.02)";
+    std::fs::write(world.at("writer.py"), writer).unwrap();
+    world.sh("a", "timeout 300 python3 ../writer.py >/dev/null 2>&1 & until test -e ../ready; do kill -0 $!; sleep 0.05; done");
+    for round in 0..4 {
+        world.sh("a", &format!("echo {round} >round"));
+        let left_out = world.take("a").checkpoint.left_out;
+        println!("{left_out:?}");
+        if left_out.is_empty() {
+            world.restore(&format!("b{round}"));
+            let check = "python3 -c \"import sqlite3; print(*sqlite3.connect('app.data').execute('pragma integrity_check').fetchone())\"";
+            assert_eq!(world.sh(&format!("b{round}"), check), "ok");
+        }
+    }
+    world.sh("", "rm ready");
+    world.sh("a", "for _ in $(seq 600); do test -e app.data-wal || break; sleep 0.1; done; echo end >round");
+    assert_eq!(world.take("a").checkpoint.left_out, [""; 0]);
+}
