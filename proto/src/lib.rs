@@ -39,3 +39,10 @@ pub const AGENT_ALPN: &[u8] = b"stratavore-agent/1";
 pub const AGENT_PROTOCOL_MIN: u32 = 1;
 /// The newest version of the agent protocol that this build supports.
 pub const AGENT_PROTOCOL_MAX: u32 = 1;
+
+/// Whether the value of the stored secret `name` is kept out of transcripts and checkpoints. A git user name is public, and part of
+/// many paths.
+#[must_use]
+pub fn is_hidden_in_files(name: &str) -> bool {
+    name != "GIT_USERNAME"
+}

@@ -17,7 +17,7 @@ use crate::{Env, Mode, Result, Start, Status, TranscriptEntry};
 
 /// Starts one kind of coding agent and interprets its files.
 ///
-/// Only `prepare` and `status` do I/O themselves. The other methods get what they need through their arguments. The default
+/// Only `restore`, `prepare` and `status` do I/O themselves. The other methods get what they need through their arguments. The default
 /// methods suit a program that keeps no conversation.
 pub(crate) trait Adapter {
     fn properties(&self) -> Properties;
@@ -38,6 +38,11 @@ pub(crate) trait Adapter {
     /// Whether `plan` gives a task or chat a dialogue. It does not if the user has asked for the program's own output.
     fn has_driver(&self, _command: &[String], _mode: Mode) -> bool {
         true
+    }
+
+    /// Brings back what the program knew in the session's earlier runs but does not restore itself. Called once, before `plan`.
+    fn restore(&self, _start: &mut Start, _host: &Host) -> Result<()> {
+        Ok(())
     }
 
     /// Decides the arguments, environment and files with which the program starts. It changes nothing on the machine.
@@ -129,6 +134,7 @@ pub(crate) type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<Vec<u8>>;
 pub(crate) struct Host<'a> {
     pub(crate) env: Env<'a>,
     pub(crate) read: ReadFile<'a>,
+    pub(crate) exists: &'a dyn Fn(&Path) -> bool,
     /// The directories in which the user asked the program to work. The program must not ask whether to trust them.
     pub(crate) trusted_dirs: Vec<String>,
     /// The transcript files in the private home.

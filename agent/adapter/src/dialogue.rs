@@ -57,6 +57,8 @@ pub(crate) enum Effect {
     /// Append a JSON line to the transcript file with the given name. This is for coding agents that write no transcript
     /// themselves.
     AppendToTranscript(&'static str, Value),
+    /// Keep this permission update for the session's later runs.
+    KeepAllowed(Value),
     /// The coding agent has reported its id for the conversation.
     SetConversationId(String),
     /// The coding agent is in the middle of a turn. The activity is `Working`, or `Throttled` by the model provider's rate limit.

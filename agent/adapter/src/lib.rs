@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 pub use chat_command::ChatCommand;
 pub use conversation::Conversation;
 pub use drive::terminal::accept_long_lines;
-pub use home::{Home, HomeFile};
+pub use home::{Home, HomeFile, Project};
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_endpoint_or_proxy, run};
 pub use status::{Activity, Status, remove_run_state};

@@ -43,6 +43,12 @@ pub struct Start {
     pub dir: PathBuf,
     /// The session's work tree.
     pub tree: PathBuf,
+    /// The directory below `tree` in which the program starts. Empty for the top.
+    #[serde(default)]
+    pub subdirectory: String,
+    /// Who has launched or resumed the session.
+    #[serde(default)]
+    pub person: String,
     /// The first message to send to the program after this start.
     pub message: Option<String>,
     #[serde(default)]
@@ -56,6 +62,15 @@ pub struct Start {
     /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]
     pub hook: Option<PathBuf>,
+}
+
+impl Start {
+    /// The directory in which the program starts. That is the top of the tree if the subdirectory is gone.
+    pub fn working_dir(&self) -> PathBuf {
+        let subdirectory =
+            files::is_safe_relative_path(&self.subdirectory).then(|| self.tree.join(&self.subdirectory));
+        subdirectory.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.tree.clone())
+    }
 }
 
 /// Runs the program until it ends. Call this in a dedicated process: except in a task or chat, the program replaces the calling
@@ -105,6 +120,7 @@ fn run_program(mut start: Start) -> Result<u8> {
         start.kind = Kind::Command;
         user_input.mail.refuse();
     }
+    start.kind.adapter().restore(&mut start, &host)?;
     loop {
         let adapter = start.kind.adapter();
         let mut launch = adapter.plan(&start, &host)?;
@@ -162,6 +178,7 @@ fn inspect_host(start: &Start) -> Host<'static> {
     Host {
         env: &|name| std::env::var(name).ok().filter(|value| !value.is_empty()),
         read: &files::read_limited,
+        exists: &std::path::Path::exists,
         trusted_dirs: trusted,
         transcripts,
         has_conversation: !main_conversations.is_empty(),
@@ -197,6 +214,7 @@ fn write_files(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
         &Status {
             started_ms: Some(status::now_ms()),
             pid_space: status::pid_namespace_inode(),
+            has_screen: start.mode == Mode::Terminal,
             ..Status::default()
         },
     )

@@ -49,6 +49,8 @@ pub struct Status {
     /// The inode number of the pid namespace in which the coding agent runs. If the host agent is in another namespace, it cannot
     /// use the pids that the coding agent records.
     pub pid_space: Option<u64>,
+    /// Whether the coding agent shows its own terminal interface, and so can stand in a dialog.
+    pub has_screen: bool,
 }
 
 /// Removes the files that describe an earlier run. Call it only while no coding agent runs in `home`.

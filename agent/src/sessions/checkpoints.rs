@@ -267,7 +267,7 @@ impl SessionRun {
             agent: Some((self.plan.start.kind, self.session_dir.coding_agent_home())),
             base: permanent.clone(),
             last: newest.clone(),
-            secrets: self.secrets.clone(),
+            secrets: self.secrets(),
         };
         let new_checkpoint = self
             .sessions
@@ -283,9 +283,11 @@ impl SessionRun {
         };
         let needs_record =
             new_checkpoint.is_some() || !newest_record.as_ref().is_some_and(is_already_recorded);
-        let checkpoint = new_checkpoint
+        let mut checkpoint = new_checkpoint
             .or_else(|| newest.clone())
             .ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
+        // A checkpoint without a base would forget it.
+        checkpoint.line.start_in.clone_from(&self.plan.start.subdirectory);
         if needs_record {
             // The first checkpoint must be permanent, because later ones build on it. It therefore gets the reason `Asked`,
             // although no user asked for it.

@@ -106,7 +106,7 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
     }
 }
 
-/// Runs the setup command, if there is one, and then the coding agent, both in the session's working directory (`start.tree`).
+/// Runs the setup command, if there is one, and then the coding agent.
 fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<ExitCode, String> {
     if let Some(code) = finished_with {
         return Ok(u8::try_from(code).unwrap_or(1).into());
@@ -126,6 +126,8 @@ fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<
         }
     }
     fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
+    std::env::set_current_dir(start.working_dir())
+        .map_err(|error| format!("{}: {error}", start.subdirectory))?;
     if start.command.is_empty() {
         start.command.push(user_shell().to_string_lossy().into());
     }

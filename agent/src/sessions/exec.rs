@@ -9,8 +9,9 @@ use std::fs::File;
 use stratavore_proto::v1;
 use tokio::process::Command;
 
+use super::journal::SECRET_BYTES_MIN;
 use super::proxy::Client;
-use super::{Error, SessionRun, entrypoint, session_env_vars};
+use super::{Error, SessionRun, entrypoint, lock_ignoring_poison, session_env_vars};
 use crate::runner::base_environment;
 
 /// A command that is ready to be spawned.
@@ -38,6 +39,15 @@ impl SessionRun {
         if account.as_ref().is_some_and(|account| account.person != caller) {
             env.drain(..std::mem::take(&mut secret_names).len().min(env.len()));
         }
+        let values = env
+            .iter()
+            .filter(|var| secret_names.contains(&var.name) && stratavore_proto::is_hidden_in_files(&var.name))
+            .map(|var| var.value.clone());
+        lock_ignoring_poison(&self.sessions.exec_secrets)
+            .entry(self.session_dir.session.clone())
+            .or_default()
+            .extend(values.filter(|value| value.len() >= SECRET_BYTES_MIN));
+
         let uid = account.as_ref().map(|account| account.uid);
         let account_variables = account.iter().flat_map(|account| account.env_vars());
         let base_env: Vec<_> = base_environment()
@@ -68,7 +78,7 @@ impl SessionRun {
             Some(uid) => command.uid(uid).gid(uid).arg(entrypoint::EXEC_ISOLATED),
             None => command.arg(entrypoint::EXEC),
         };
-        command.args(command_line).current_dir(self.work_tree());
+        command.args(command_line).current_dir(self.plan.start.working_dir());
         command.env_clear().envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value)));
         Ok(Exec { command, uid, proxy_route_lock })
     }

@@ -27,7 +27,7 @@ use super::{Error, GatewayClient, RunPlan, SessionDir, run_blocking, session_dir
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
 /// The session's memory folder, and its record file.
-fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
+pub(super) fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
     (session_dir.coding_agent_home().join(MEMORY_FOLDER), session_dir.writable_dir().join("memory.json"))
 }
 

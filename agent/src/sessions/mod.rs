@@ -103,6 +103,8 @@ pub(crate) struct Sessions {
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The session runs whose coding agent is running, by session id.
     active_runs: Mutex<BTreeMap<String, Arc<SessionRun>>>,
+    /// By session, the secrets that `exec` has brought into it.
+    exec_secrets: Mutex<BTreeMap<String, std::collections::BTreeSet<String>>>,
     /// Each unfinished session run has a block of ports. This maps the run's runner to the first port of the block.
     ports: Mutex<BTreeMap<String, u16>>,
     /// The rank of each unfinished session run, by runner. If memory runs short, the run with the lowest rank is *parked* first:
@@ -142,6 +144,7 @@ impl Sessions {
             mail_waiters: mail::Waiters::default(),
             locks: Mutex::default(),
             active_runs: Mutex::default(),
+            exec_secrets: Mutex::default(),
             ports: Mutex::default(),
             parking_ranks: Mutex::default(),
             tree_jobs: Semaphore::new(TREE_JOBS_MAX),

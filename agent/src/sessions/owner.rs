@@ -83,6 +83,7 @@ jobs! {
     SHORT_TIMEOUT post_terminal_question(dir: PathBuf, description: String) -> ();
     SHORT_TIMEOUT clear_conversation(kind: Kind, dir: PathBuf) -> ();
     SHORT_TIMEOUT install_home(content: Vec<u8>, dir: PathBuf) -> ();
+    SHORT_TIMEOUT remove_home(dir: PathBuf, memory_record: PathBuf) -> ();
     // These two jobs are defined in the module `memory`. They concern the notes that a coding agent keeps across conversations.
     // `record_file` holds the notes as of their last upload or download, so that later changes can be found.
     SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record_file: PathBuf) -> ();
@@ -225,6 +226,14 @@ fn install_home(content: Vec<u8>, dir: PathBuf) -> Result<(), Error> {
     Home::from_bytes(&content)
         .and_then(|home| home.install(&dir))
         .map_err(|error| Error::Failed(error.to_string()))
+}
+
+/// Removes a person's settings and memory.
+fn remove_home(dir: PathBuf, memory_record: PathBuf) -> Result<(), Error> {
+    // The record goes first, or the notes would count as deleted by the session.
+    memory_record.exists().then(|| fs::remove_file(memory_record)).transpose()?;
+    Home::remove(&dir);
+    Ok(())
 }
 
 /// Reads the section `workspace` of the project's configuration file in `tree`.

@@ -75,7 +75,7 @@ pub(super) async fn prepare(
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
     let has_checkpoint = session_run
         .with_journal(|run, journal| {
-            let records = records.into_iter().map(|record| journal::redact_record(&run.secrets, record));
+            let records = records.into_iter().map(|record| journal::redact_record(&run.secrets(), record));
             journal.append(records).map(|()| journal.newest_checkpoint.is_some())
         })
         .await?;
@@ -319,6 +319,20 @@ impl Preparation<'_> {
 
     /// Installs the user's settings for the coding agent, and its memory files (the notes that it keeps across conversations).
     async fn install_user_files(&mut self) -> Result<(), Error> {
+        let last_here = self
+            .session_dir
+            .read_plans()
+            .into_iter()
+            .rfind(|plan| plan.ready && plan.account == self.plan.account);
+        if last_here.is_some_and(|plan| plan.person != self.plan.person) {
+            let (owner, dir, (_, record)) = (
+                self.session_dir.owner.clone(),
+                self.session_dir.coding_agent_home(),
+                memory::paths(self.session_dir),
+            );
+            run_blocking(move || owner.remove_home(dir, record)).await?;
+        }
+
         // `plan.home` is the name of the user's settings archive in the store, or empty if there is none.
         if !self.plan.home.is_empty() {
             let content =
@@ -382,8 +396,24 @@ impl Preparation<'_> {
             }
         }
         let start = &mut self.plan.start;
+        let was_task = start.mode == Mode::Chat && start.kind.mode(&start.command, false, true) == Mode::Task;
+        if was_task && journal.turns > 0 && opening.message.is_none() {
+            self.gateway
+                .status_writer
+                .write_line(&format!("the last answer ended with: {}", summary.last_sentence));
+            self.gateway.status_writer.write_line(&format!(
+                "type a message to go on; `stratavore sessions show {} --transcript` has the conversation",
+                start.name
+            ));
+        }
         (start.dir, start.own_id, start.model) =
             (self.session_dir.coding_agent_home(), summary.own_id, summary.model);
+        start.person.clone_from(&self.plan.person);
+        start.subdirectory = journal
+            .newest_checkpoint
+            .as_ref()
+            .map(|record| record.checkpoint.line.start_in.clone())
+            .unwrap_or_default();
         (start.message, start.mail, self.plan.finished_with) =
             (opening.message, opening.mail, opening.finished_with);
         if opening.is_new_conversation {

@@ -254,7 +254,7 @@ impl Forwarder<'_> {
     }
 
     fn redact_and_truncate(&self, text: &str) -> String {
-        let mut text = redact(&self.session_run.secrets, text.to_owned());
+        let mut text = redact(&self.session_run.secrets(), text.to_owned());
         text.truncate(text.floor_char_boundary(SENT_BYTES_MAX));
         text
     }
@@ -282,7 +282,7 @@ impl Forwarder<'_> {
             .pop()
             .unwrap_or_default();
         let [text, input_json] =
-            [question.text, question.input].map(|text| redact(&self.session_run.secrets, text));
+            [question.text, question.input].map(|text| redact(&self.session_run.secrets(), text));
         let open_question = OpenQuestion {
             full_text: QuestionReply { text, input_json },
             update: None,

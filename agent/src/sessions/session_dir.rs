@@ -129,6 +129,8 @@ impl RunPlan {
             hook: None,
             dir: PathBuf::new(),
             tree: PathBuf::new(),
+            subdirectory: String::new(),
+            person: String::new(),
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
         Self {

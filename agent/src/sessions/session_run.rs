@@ -34,8 +34,8 @@ pub(crate) struct SessionRun {
     pub(super) session_dir: SessionDir,
     pub(super) plan: RunPlan,
     pub(super) gateway: GatewayClient,
-    /// The values to redact from everything that is stored.
-    pub(super) secrets: Vec<String>,
+    /// See [`Self::secrets`].
+    secrets: Vec<String>,
     /// Locked on blocking threads only.
     journal: Mutex<Journal>,
     pub(super) core: Mutex<Run>,
@@ -113,6 +113,16 @@ impl SessionRun {
             }))
         })
         .await
+    }
+
+    /// The values to redact from everything that is stored: the run's own secrets, and those that `exec` has brought into the session.
+    pub(super) fn secrets(&self) -> Vec<String> {
+        let of_exec = lock_ignoring_poison(&self.sessions.exec_secrets);
+        self.secrets
+            .iter()
+            .chain(of_exec.get(&self.session_dir.session).into_iter().flatten())
+            .cloned()
+            .collect()
     }
 
     pub(super) fn work_tree(&self) -> &Path {
@@ -233,7 +243,7 @@ impl SessionRun {
     /// Brings the journal up to date, and tells the core what the program is doing.
     pub(super) async fn look(self: &Arc<Self>) -> Result<(), Error> {
         self.with_journal(|run, journal| {
-            let Self { sessions, session_dir, plan, secrets, .. } = run;
+            let (Self { sessions, session_dir, plan, .. }, secrets) = (run, &run.secrets());
             let has_ended = runner_state(sessions, plan).is_none();
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
             let caught_up = journal.catch_up(session_dir, plan, secrets);
@@ -302,7 +312,7 @@ impl SessionRun {
         let was_given = !given.is_empty();
         let hand_over = move |run: &Self, journal: &mut Journal| {
             let (records, messages) = journal.messages.accept(given);
-            journal.queue(records.into_iter().map(|record| redact_record(&run.secrets, record)));
+            journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
             journal.sync()?;
             let is_answer = !messages.is_empty() || (is_last && !was_given);
             if is_answer {
@@ -335,8 +345,9 @@ impl SessionRun {
         if let Some(reason) = reason {
             stored = stored.and(self.save_checkpoint(reason).await);
             if self.plan.start.kind != Kind::Command {
-                stored = stored
-                    .and(memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets).await);
+                stored = stored.and(
+                    memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets()).await,
+                );
             }
         }
         if reason.is_some() || stored.is_err() {

@@ -185,6 +185,16 @@ impl Client {
         }
     }
 
+    /// Makes a call that is safe to repeat, with the patience of [`Self::mutate`].
+    pub(crate) async fn insist<T>(
+        &self,
+        operation: &str,
+        call: impl AsyncFn(Channel) -> Reply<T>,
+    ) -> Result<T> {
+        let retry = Retry::new(Call::Mutation { request_id: String::new() }, operation, self.timeout);
+        Ok(self.call_with_retries(retry, call).await?)
+    }
+
     async fn mutate_with_id<T>(
         &self,
         operation: &str,

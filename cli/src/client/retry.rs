@@ -46,7 +46,7 @@ pub(crate) enum Call {
     Read,
     /// Reopens a stream that was lost.
     Resume,
-    /// Changes the cluster's state. The cluster applies a request id only once, so a retry is harmless.
+    /// Changes the cluster's state. The cluster applies a request id only once, so a retry is harmless. The id is empty for a call that is harmless to repeat without one.
     Mutation {
         request_id: String,
     },
@@ -202,6 +202,9 @@ impl Retry {
         }
         let waited = humantime::format_duration(self.timeout);
         match &self.call {
+            Call::Mutation { request_id } if request_id.is_empty() => Failure::new(Exit::Timeout, error)
+                .cause(format!("no answer within {waited}: {}", self.last_error))
+                .advise("stratavore doctor, or repeat with a longer --timeout"),
             Call::Read | Call::Resume => Failure::new(Exit::Timeout, error)
                 .cause(format!("no answer within {waited}: {}", self.last_error))
                 .advise("stratavore status (works even without a quorum), or repeat with a longer --timeout"),

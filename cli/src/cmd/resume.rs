@@ -234,7 +234,14 @@ async fn build_request(
         (options.message.clone().unwrap_or_default(), session_args::required_program(&spec));
     // `home` names the stored copy of the user's personal settings for the coding agent.
     if !has_settings(app, &session.project, &session_spec.home).await {
-        match upload_settings(app, &session.project, kind, Path::new(".")).await {
+        match upload_settings(
+            app,
+            &session.project,
+            kind,
+            session_args::local_project(&spec.workdir).as_ref(),
+        )
+        .await
+        {
             Ok(home) if home.is_empty() => {}
             Ok(home) => session_spec.home = home,
             Err(_) => view::print_message(

@@ -9,10 +9,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use stratavore_adapter::{KNOWN_PROGRAMS, Kind, recognise_kind};
+use stratavore_adapter::{KNOWN_PROGRAMS, Kind, Project, recognise_kind};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
 use stratavore_proto::v1::{self, RunnerSpec, SessionOrigin, SessionSpec};
+use stratavore_settings::project::ProjectFile;
 use uuid::Uuid;
 
 use super::launch::LaunchArgs;
@@ -20,7 +21,7 @@ use super::new;
 use crate::app::App;
 use crate::args::value;
 use crate::errors::{Failure, Result};
-use crate::session::store::{Store, has_settings, upload_settings};
+use crate::session::store::{Store, has_settings, preview_settings, upload_settings};
 use crate::session::tree;
 use crate::{cluster_reads, view};
 
@@ -30,6 +31,16 @@ pub(crate) enum Workspace {
     Path,
     Worktree,
     Scratch,
+}
+
+impl Workspace {
+    const fn to_proto(self) -> v1::Workspace {
+        match self {
+            Self::Path => v1::Workspace::Path,
+            Self::Worktree => v1::Workspace::Worktree,
+            Self::Scratch => v1::Workspace::Scratch,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Args)]
@@ -48,6 +59,9 @@ pub(crate) struct SessionArgs {
     /// Upload this directory, with its uncommitted work; the project is created if it is missing.
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
+    /// With --from: upload the whole repository that contains the directory, and work in that directory.
+    #[arg(long, requires = "from")]
+    pub(crate) whole_repository: bool,
 }
 
 /// Adds a session to `spec`, the description of the command to run, if the launch needs a session. Also uploads the user's
@@ -78,10 +92,7 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
     else {
         return Ok(Kind::Command);
     };
-    // Where nothing else says what to run, the options of a coding agent mean Claude Code.
-    let names_nothing =
-        spec.command.is_empty() && project_settings.command.is_empty() && project_settings.agent.is_empty();
-    let implied = (names_nothing && launch.tuning.needs_coding_agent()).then_some(Kind::Claude);
+    let implied = implied_agent(launch, spec, &project_settings);
     let kind = choose_adapter(
         &SessionArgs { agent: args.agent.or(implied), ..args.clone() },
         &project_settings,
@@ -90,9 +101,13 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
     if kind == Kind::Command && !needs_own_tree {
         return Ok(kind);
     }
+    let local = match from {
+        Some(dir) => Some(project_to_upload(dir, args.whole_repository)?),
+        None => local_project(&project_settings.path),
+    };
     let uploaded_settings = match launch.dry_run {
-        true => Ok(String::new()),
-        false => upload_settings(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await,
+        true => preview_settings(kind, local.as_ref()).map(|()| String::new()),
+        false => upload_settings(app, project, kind, local.as_ref()).await,
     };
     // The name under which the store keeps the user's settings, or an empty string if there are none.
     let mut settings_name = match uploaded_settings {
@@ -112,23 +127,18 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         }
         result => result?,
     };
-    let origin = match from.filter(|_| !launch.dry_run) {
-        Some(from) => {
-            let origin = Box::pin(upload_initial_tree(app, project, from.clone())).await?;
+    let origin = match local.filter(|local| local.uploaded.is_some() && !launch.dry_run) {
+        Some(local) => {
+            let origin = Box::pin(upload_initial_tree(app, project, &local)).await?;
             // No session names the settings yet, so `cluster prune` may have freed them during a long upload.
             if !settings_name.is_empty() && !has_settings(app, project, &settings_name).await {
-                settings_name = upload_settings(app, project, kind, &from).await?;
+                settings_name = upload_settings(app, project, kind, Some(&local)).await?;
             }
             Some(origin)
         }
         None => None,
     };
-    let workspace = match args.workspace {
-        None => v1::Workspace::Unspecified,
-        Some(Workspace::Path) => v1::Workspace::Path,
-        Some(Workspace::Worktree) => v1::Workspace::Worktree,
-        Some(Workspace::Scratch) => v1::Workspace::Scratch,
-    };
+    let workspace = args.workspace.map_or(v1::Workspace::Unspecified, Workspace::to_proto);
     let (agent, program) = (kind.name().into(), required_program(spec));
     spec.session = Some(SessionSpec {
         agent,
@@ -141,6 +151,39 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         ..Default::default()
     });
     Ok(kind)
+}
+
+/// Where nothing else says what to run, the options of a coding agent mean Claude Code, and so does a `claude:` section on this machine.
+fn implied_agent(launch: &LaunchArgs, spec: &RunnerSpec, project: &v1::Project) -> Option<Kind> {
+    let names_nothing = spec.command.is_empty() && project.command.is_empty() && project.agent.is_empty();
+    let has_claude_section = || {
+        let file =
+            ProjectFile::read(launch.session.from.as_deref().unwrap_or_else(|| Path::new(&project.path)));
+        file.is_ok_and(|file| !file.model.is_empty() || file.max_tokens > 0)
+    };
+    (names_nothing && (launch.tuning.needs_coding_agent() || has_claude_section())).then_some(Kind::Claude)
+}
+
+/// The project's directory, if this machine has it too. A colleague's does not count, since the local settings in it are theirs.
+pub(super) fn local_project(path: &str) -> Option<Project> {
+    use std::os::unix::fs::MetadataExt;
+    let is_own =
+        |dir: &PathBuf| dir.metadata().is_ok_and(|found| found.uid() == rustix::process::getuid().as_raw());
+    Some(Project { dir: Path::new(path).canonicalize().ok().filter(is_own)?, uploaded: None })
+}
+
+/// What `--from dir` uploads.
+fn project_to_upload(dir: PathBuf, is_whole_repository: bool) -> Result<Project> {
+    let project = Project { uploaded: Some(dir.clone()), dir };
+    if is_whole_repository {
+        return Ok(Project { uploaded: Some(tree::check_uploadable_directory(project.root())?), ..project });
+    }
+    if project.root() != project.dir && tree::check_uploadable_directory(project.root()).is_ok() {
+        view::print_message(
+            "only this directory is sent, without git; --whole-repository sends the repository and works here",
+        );
+    }
+    Ok(project)
 }
 
 /// Chooses the adapter. If the user typed no command, this also puts the coding agent's command into `spec`.
@@ -185,14 +228,18 @@ pub(crate) fn required_program(spec: &RunnerSpec) -> String {
 
 /// Uploads the `--from` directory once. Returns its location in the store, from which all sessions of this launch copy their
 /// files.
-async fn upload_initial_tree(app: &App, project: &str, from: PathBuf) -> Result<SessionOrigin> {
+async fn upload_initial_tree(app: &App, project: &str, local: &Project) -> Result<SessionOrigin> {
+    let from = local.uploaded.clone().unwrap_or_default();
+    let start_in =
+        local.dir.strip_prefix(&from).unwrap_or_else(|_| Path::new("")).to_string_lossy().into_owned();
     // The upload is stored like a session: it gets its own scope (a namespace in the store) with a journal (a log of records).
     // The journal holds one checkpoint, which is a snapshot of the files.
     let scope = format!("{}{}", names::UPLOAD_PREFIX, Uuid::now_v7());
     // A checkpoint records how many turns came before it. A turn is one message and all that the coding agent does about it.
     let completed_turns = 0;
-    let checkpoint =
+    let mut checkpoint =
         tree::upload_first_checkpoint(app, Trees { scope: &scope, project }, from, completed_turns).await?;
+    checkpoint.checkpoint.line.start_in = start_in;
     let mut journal = Vec::new();
     [Record::Begin(Box::default()), Record::Checkpoint(Box::new(checkpoint))]
         .iter()

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::Instant;
 
-use stratavore_adapter::{Home, Kind};
+use stratavore_adapter::{Home, Kind, Project};
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_journal::{Remote, RemoteError, names, remote};
 use stratavore_proto::v1::{StoreRequest, StoreResponse};
@@ -34,11 +34,10 @@ impl<'a> Store<'a> {
 impl Remote for Store<'_> {
     type Error = Failure;
 
-    /// A leader election must not abort a long transfer. All calls, even reads, therefore use the cluster client's `mutate`
-    /// method, which retries for longer than its `read` method. Every store call is safe to repeat.
+    /// A leader election must not abort a long transfer. Every store call is safe to repeat.
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse> {
-        let call = async |channel, _| client::sessions(channel).use_store(request.clone()).await;
-        self.app.client()?.mutate(self.operation, None, call).await
+        let call = async |channel| client::sessions(channel).use_store(request.clone()).await;
+        self.app.client()?.insist(self.operation, call).await
     }
 
     /// Reports that `done` of `total` bytes have been transferred.
@@ -56,27 +55,52 @@ impl From<RemoteError> for Failure {
     }
 }
 
+fn collect_settings(kind: Kind, local: Option<&Project>) -> Result<Home> {
+    Home::collect_for(kind, &env_variable, Path::new("."), local)
+        .map_err(failed_to("read your personal settings"))
+}
+
+fn print_list(heading: &str, lines: &[String]) {
+    if !lines.is_empty() {
+        view::print_message(heading);
+        lines.iter().for_each(|line| view::print_message(&format!("  {}", filter::one_line(line))));
+    }
+}
+
+/// Lists what [`upload_settings`] would send and what it would leave out.
+pub(crate) fn preview_settings(kind: Kind, local: Option<&Project>) -> Result<()> {
+    let home = collect_settings(kind, local)?;
+    print_list("these personal settings would be sent:", &home.contents());
+    print_list("these would be left out:", &home.left_out);
+    Ok(())
+}
+
 /// Uploads the user's personal settings for the coding agent `kind`, such as Claude Code, unless the project already has an
-/// identical copy in the store. `dir` is the directory that the session starts from.
+/// identical copy in the store. `local` is the project's directory on this machine.
 ///
 /// Returns the name under which the store keeps the settings. Inside a runner (a program that the cluster runs), this function
 /// uploads nothing and returns an empty name.
-pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
+pub(crate) async fn upload_settings(
+    app: &App,
+    project: &str,
+    kind: Kind,
+    local: Option<&Project>,
+) -> Result<String> {
     // A session that is launched from inside a runner inherits that runner's settings. The node adds them to the launch request.
     if app.runner_access().is_some() {
         return Ok(String::new());
     }
-    // `Home` holds the settings files that go into the session's home directory.
-    let home = Home::collect(kind, &env_variable, dir).map_err(failed_to("read your personal settings"))?;
-    if !home.left_out.is_empty() {
-        const LINES_MAX: usize = 12;
-        view::print_message("some of your personal settings were not uploaded:");
-        for line in home.left_out.iter().take(LINES_MAX) {
-            view::print_message(&format!("  {}", filter::one_line(line)));
-        }
-        if home.left_out.len() > LINES_MAX {
-            view::print_message(&format!("  and {} more", home.left_out.len() - LINES_MAX));
-        }
+    const LINES_MAX: usize = 12;
+    let home = collect_settings(kind, local)?;
+    print_list(
+        "some of your personal settings were not uploaded:",
+        &home.left_out[..home.left_out.len().min(LINES_MAX)],
+    );
+    if home.left_out.len() > LINES_MAX {
+        view::print_message(&format!(
+            "  and {} more; `launch --dry-run` lists all",
+            home.left_out.len() - LINES_MAX
+        ));
     }
     let (store, content) = (Store::new(app, "send your settings"), home.to_bytes());
     // All sessions of the project share the object. Its name, `object_key.file`, contains a hash of the content.

@@ -332,7 +332,13 @@ fn secret_values(state: &State, session_run: SessionRun) -> Option<Vec<String>> 
                 .any(|start| start == (session_run.host, session_run.epoch))
     };
     let runner = state.runners_on(session_run.host).chain(state.runners()).find(matches_run)?;
-    Some(secret::variables_for_runner(state, &runner.created_by, &runner.project).into_values().collect())
+    let secrets = secret::variables_for_runner(state, &runner.created_by, &runner.project).into_iter();
+    Some(
+        secrets
+            .filter(|(name, _)| stratavore_proto::is_hidden_in_files(name))
+            .map(|(_, value)| value)
+            .collect(),
+    )
 }
 
 fn note_from_proto(note: v1::SessionNote) -> Option<SessionNote> {

@@ -1,5 +1,7 @@
 //! The adapter for Claude Code: how Stratavore recognises its command line, starts it, and reads its files.
 
+mod carried;
+pub(crate) mod continuity;
 pub(crate) mod permission_requests;
 mod plan;
 /// Finds out which answer to a permission request took effect: the one sent through Stratavore, or the one typed at the terminal.
@@ -61,7 +63,7 @@ impl Adapter for Claude {
             home: Some(("CLAUDE_CONFIG_DIR", ".claude")),
             transcripts: Some("projects"),
             // These folders are saved together with the files that Claude Code works on.
-            checkpointed: &["file-history", "plans", "projects", "tasks", "todos"],
+            checkpointed: &["file-history", continuity::FOLDER, "plans", "projects", "tasks", "todos"],
             user_settings_files: &[
                 "CLAUDE.md",
                 "settings.json",
@@ -106,6 +108,13 @@ impl Adapter for Claude {
     /// does not send the requests through its own proxy. `has_url` is true if an environment variable names an endpoint.
     fn has_own_endpoint_or_proxy(&self, start: &Start, host: &Host, has_url: bool) -> bool {
         plan::has_own_endpoint_or_proxy(start, host, has_url)
+    }
+
+    fn restore(&self, start: &mut Start, host: &Host) -> Result<()> {
+        if !host.has_conversation {
+            carried::seed_memory(&start.dir)?;
+        }
+        continuity::restore(start, host)
     }
 
     /// Decides the arguments, environment and files with which Claude Code starts.

@@ -11,11 +11,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{CREDENTIALS_FILE, Claude, GRAMMAR, status, stream::StreamJsonDialogue};
+use super::{CREDENTIALS_FILE, Claude, GRAMMAR, carried, continuity, status, stream::StreamJsonDialogue};
 use crate::adapter::{Adapter, Host, Launch};
 use crate::home::json::{self, set_nested};
 use crate::questions::hook;
-use crate::transcript_text::LenientJson;
+
 use crate::{Error, MEMORY_FOLDER, Mode, Result, Start, files};
 
 /// The file that is passed to Claude Code with `--settings`, relative to `start.dir`.
@@ -118,6 +118,12 @@ fn configure(
                 .into(),
         )
     })?;
+    let extras = carried::read(start, host);
+    let mut with_local = extras.local_settings.clone();
+    json::merge(&mut with_local, &settings);
+    settings = with_local;
+    continuity::add_allowed(start, host, &mut settings);
+
     // Claude Code's "agent view" would move the session into a daemon outside the runner.
     settings["disableAgentView"] = true.into();
     settings["crossSessionInbound"] = "refuse".into();
@@ -125,13 +131,17 @@ fn configure(
     settings["skipDangerousModePermissionPrompt"] = true.into();
     settings["autoMemoryDirectory"] = files::join_to_string(&start.dir, MEMORY_FOLDER).into();
     if let Some(hook) = hook {
-        let mut hooks = settings["hooks"]["PermissionRequest"].list().to_vec();
-        hooks.push(json!({"hooks": [hook]}));
-        set_nested(&mut settings, &["hooks", "PermissionRequest"], hooks);
+        json::append_nested(&mut settings, &["hooks", "PermissionRequest"], [json!({"hooks": [hook]})]);
     }
     // These are the user's personal settings, and the user's settings for this one work tree.
     let user_settings = read_object(host, &start.dir.join("settings.json"));
-    let local_settings = read_object(host, &start.tree.join(".claude/settings.local.json"));
+    let local_settings = read_object(host, &start.working_dir().join(".claude/settings.local.json"));
+    carried::ask_in_place_of_missing_guards(
+        &[&user_settings, &extras.local_settings],
+        host,
+        &mut settings,
+        launch,
+    );
     // A permission mode in the repository's `.claude/settings.json` would override the mode in `user_settings`. The user's mode
     // must win, so it is copied into `--settings`, which overrides every such file. That is not needed if the user has chosen a
     // mode in `--settings` or `local_settings`, because both override the repository's mode already.
@@ -147,6 +157,8 @@ fn configure(
     for folder in &host.trusted_dirs {
         set_nested(&mut state, &["projects", folder, "hasTrustDialogAccepted"], true);
     }
+    carried::apply(&extras, start, host, &mut state, launch);
+
     if LOGIN_VARIABLES.iter().all(|name| (host.env)(name).is_none()) {
         use_host_login(host, &mut settings, &mut state, launch);
         let has_login_file =
@@ -249,9 +261,9 @@ pub(super) fn has_own_endpoint_or_proxy(start: &Start, host: &Host, env_has_url:
         config_dir.map(|config_dir| read_object(host, &config_dir.join("settings.json"))).filter(has_login);
     let files = [
         start.dir.join("settings.json"),
-        start.tree.join(".claude/settings.json"),
-        start.tree.join(".claude/settings.local.json"),
-        start.tree.join(&argument),
+        start.working_dir().join(".claude/settings.json"),
+        start.working_dir().join(".claude/settings.local.json"),
+        start.working_dir().join(&argument),
     ];
     // The administrator's *managed settings* override all other settings.
     let managed = read_object(host, Path::new("/etc/claude-code/managed-settings.json"));
@@ -259,6 +271,7 @@ pub(super) fn has_own_endpoint_or_proxy(start: &Start, host: &Host, env_has_url:
         .iter()
         .map(|path| read_object(host, path))
         .chain(json::parse(argument.as_bytes()))
+        .chain([carried::read(start, host).local_settings])
         .chain(host_user_settings);
     // The model proxy reads these network variables only from the environment. It would ignore a variable that is set only in the
     // settings.

@@ -21,13 +21,29 @@ pub(super) fn read_status(home: &Path, saved: Status) -> Status {
         // working as soon as the time of the retry has passed.
         Activity::Throttled { until_ms: Some(until) } if has_retry_time_passed(until) => Activity::Working,
         Activity::Unknown => {
-            let Some(file) = read_state_file(home, &saved) else { return saved };
+            let Some(file) = read_state_file(home, &saved) else {
+                let what = "a dialog at its start".to_owned();
+                return if saved.has_screen && stands_in_first_dialog(home) {
+                    Status { activity: Activity::Waiting { what }, ..saved }
+                } else {
+                    saved
+                };
+            };
             let conversation_id = file["sessionId"].as_identifier();
             return Status { activity: read_activity(home, &file), own_id: conversation_id, ..saved };
         }
         _ => return saved,
     };
     Status { activity, ..saved }
+}
+
+/// Claude Code writes its state file only after the dialogs of its start, such as the approval of a repository's MCP servers. Until then
+/// the only sign is that its log falls silent.
+fn stands_in_first_dialog(home: &Path) -> bool {
+    const SILENCE: std::time::Duration = std::time::Duration::from_secs(15);
+    let logged_at = home.join(DIAGNOSTICS_LOG).metadata().and_then(|log| log.modified());
+    logged_at.is_ok_and(|at| at.elapsed().is_ok_and(|silence| silence > SILENCE))
+        && !files::list_names(&home.join("sessions")).iter().any(|name| name.ends_with(".json"))
 }
 
 /// Reads the state file of the main Claude Code process, if that process is running.

@@ -119,9 +119,9 @@ impl Dialogue for StreamJsonDialogue {
         let request = &line["request"];
         let (tool, suggested_rules) = (request["tool_name"].text(), &request["permission_suggestions"]);
         let decision = permission_requests::build_decision(tool, &request["input"], suggested_rules, answers);
-        vec![control_response(
-            &json!({"subtype": "success", "request_id": line["request_id"], "response": decision}),
-        )]
+        let response = json!({"subtype": "success", "request_id": line["request_id"], "response": decision});
+        let updates = decision["updatedPermissions"].list().iter().cloned().map(Effect::KeepAllowed);
+        updates.chain([control_response(&response)]).collect()
     }
 }
 

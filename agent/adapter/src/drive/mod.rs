@@ -356,6 +356,11 @@ impl Driver<'_> {
                         );
                     }
                 }
+                // If this fails, the next run only asks again.
+                Effect::KeepAllowed(update) => drop(files::append_json_line(
+                    &self.start.dir.join(crate::claude::continuity::ALLOWED_FILE),
+                    &update,
+                )),
                 Effect::SetConversationId(id) => self.status.own_id = Some(id),
                 Effect::Busy(activity) => (self.is_ready, self.status.activity) = (false, activity),
                 Effect::Ask(question) => self.questions.push_back(PendingQuestion::new(question)),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::secret;
+use crate::files;
 use crate::transcript_text::{self, LenientJson};
 
 /// Stands for the private home in a command, until the settings are installed.
@@ -68,9 +69,7 @@ impl Places {
             settings.as_object_mut().map(|settings| settings.remove("statusLine"));
         }
         if !unguarded.is_empty() {
-            let mut asks = settings["permissions"]["ask"].list().to_vec();
-            asks.extend(unguarded.into_iter().map(Value::from));
-            crate::home::json::set_nested(settings, &["permissions", "ask"], asks);
+            crate::home::json::append_nested(settings, &["permissions", "ask"], unguarded);
         }
         carried
     }
@@ -97,13 +96,13 @@ impl Places {
                 }
                 // The host has a home too.
                 None if is_output => String::new(),
-                _ if is_script(&path) && !name.contains("..") => {
-                    let inner = path.strip_prefix(&self.home).unwrap_or_else(|_| Path::new(name));
-                    let target = format!("{OTHER_SCRIPTS}/{}", inner.display());
-                    scripts.push((path.clone(), target.clone()));
-                    target
+                _ => {
+                    let found = self
+                        .script_with_imports(&path)
+                        .ok_or_else(|| transcript_text::sanitize(written, 200))?;
+                    scripts.extend(found.iter().cloned());
+                    found[0].1.clone()
                 }
-                _ => return Err(transcript_text::sanitize(written, 200)),
             };
             // `"$HOME"/x` has closed a quote that was opened before the path.
             let quote = if written.contains('"') { "\"" } else { "" };
@@ -117,6 +116,48 @@ impl Places {
         handler["command"] = command.into();
         carried.scripts.extend(scripts);
         Ok(())
+    }
+
+    /// The script at `path`, and the scripts beside it whose names it mentions. Each comes with its path in the private home.
+    pub(super) fn script_with_imports(&self, path: &Path) -> Option<Vec<(PathBuf, String)>> {
+        let (folder, mut found, mut read) = (path.parent()?, vec![path.to_owned()], 0);
+        let siblings: Vec<_> = files::list_names(folder)
+            .iter()
+            .map(|name| folder.join(name))
+            .filter(|file| has_script_extension(file) && is_script(file))
+            .collect();
+        if !is_script(path) || path.to_string_lossy().contains("..") {
+            return None;
+        }
+        while let Some(script) = found.get(read) {
+            let text = String::from_utf8_lossy(&files::read_limited(script)?).into_owned();
+            let is_import = |line: &&str| {
+                ["import", "require", "source ", ". ", "dirname"].iter().any(|word| line.contains(word))
+            };
+            let words: Vec<_> = text
+                .lines()
+                .filter(is_import)
+                .flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !"-_".contains(c)))
+                .collect();
+            let imported = siblings.iter().filter(|file| {
+                !found.contains(file)
+                    && words.iter().any(|word| file.file_stem().is_some_and(|stem| stem == *word))
+            });
+            found.extend(imported.cloned().collect::<Vec<_>>());
+            read += 1;
+        }
+        let with_target = |file: PathBuf| {
+            let inner =
+                file.strip_prefix(&self.home).or_else(|_| file.strip_prefix(&self.settings_dir)).ok()?;
+            let target = format!("{OTHER_SCRIPTS}/{}", inner.display());
+            Some((file, target))
+        };
+        found.into_iter().map(with_target).collect()
+    }
+
+    /// The path that `word` names, if it is in the person's directories.
+    pub(super) fn in_home(&self, word: &str) -> Option<PathBuf> {
+        self.strip_directory(word).map(|(base, below)| base.join(below))
     }
 
     /// The person's directory that `text` begins with, and what follows it.
@@ -140,9 +181,12 @@ fn is_sent(path: &Path) -> bool {
     path.exists() && !secret::is_credential_file(&path.to_string_lossy())
 }
 
+pub(crate) fn has_script_extension(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| SCRIPT_EXTENSIONS.iter().any(|known| extension == *known))
+}
+
 fn is_script(path: &Path) -> bool {
-    let has_extension =
-        path.extension().is_some_and(|extension| SCRIPT_EXTENSIONS.iter().any(|known| extension == *known));
+    let has_extension = has_script_extension(path);
     let is_runnable = |file: std::fs::Metadata| {
         file.is_file()
             && file.len() <= SCRIPT_BYTES_MAX
@@ -151,7 +195,8 @@ fn is_script(path: &Path) -> bool {
     is_sent(path) && path.metadata().is_ok_and(is_runnable)
 }
 
-fn tools_of(matcher: &str) -> Vec<String> {
+/// The tools that a hook's matcher stands for.
+pub(crate) fn tools_of(matcher: &str) -> Vec<String> {
     let is_name =
         |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     match matcher.split('|').all(is_name) {

@@ -92,3 +92,29 @@ pub(crate) fn set_nested(mut target: &mut Value, path: &[&str], value: impl Into
     }
     *target = value.into();
 }
+
+/// Adds items to a nested list.
+pub(crate) fn append_nested(
+    target: &mut Value,
+    path: &[&str],
+    items: impl IntoIterator<Item = impl Into<Value>>,
+) {
+    let mut list = path.iter().fold(&*target, |value, key| &value[key]).list().to_vec();
+    let length = list.len();
+    list.extend(items.into_iter().map(Into::into));
+    if list.len() > length {
+        set_nested(target, path, list);
+    }
+}
+
+/// Combines two settings as Claude Code does: lists are joined, and otherwise `stronger` wins.
+pub(crate) fn merge(weaker: &mut Value, stronger: &Value) {
+    match (weaker, stronger) {
+        (_, Value::Null) => {}
+        (Value::Object(fields), Value::Object(more)) => {
+            more.iter().for_each(|(key, value)| merge(fields.entry(key).or_insert(Value::Null), value))
+        }
+        (Value::Array(items), Value::Array(more)) => items.extend(more.iter().cloned()),
+        (weaker, _) => *weaker = stronger.clone(),
+    }
+}

@@ -2,8 +2,10 @@
 //! encodes them, and installs them on a host. There the files go into the session's *private home*: a directory for the coding
 //! agent's settings that only this session uses. Credentials are never copied.
 
-mod hooks;
+pub(crate) mod claude;
+pub(crate) mod hooks;
 pub(crate) mod json;
+mod references;
 mod secret;
 pub(crate) mod toml;
 
@@ -24,6 +26,25 @@ const VISITS_MAX: usize = 20_000;
 const MAGIC: &[u8] = b"stratavore home 1\n";
 /// The maximum length of a file's header line, without the path.
 const HEADER_BYTES_MAX: usize = 12;
+
+/// The folder in the private home for what the settings refer to.
+const CARRIED: &str = "carried";
+
+/// A project's directory on the person's own machine.
+#[derive(Debug, Clone)]
+pub struct Project {
+    /// The canonical directory in which the coding agent would be started.
+    pub dir: PathBuf,
+    /// The directory that is uploaded as the session's tree, if any: `dir`, or one above it.
+    pub uploaded: Option<PathBuf>,
+}
+
+impl Project {
+    /// The top of the repository, or else the directory itself.
+    pub fn root(&self) -> &Path {
+        self.dir.ancestors().find(|dir| dir.join(".git").exists()).unwrap_or(&self.dir)
+    }
+}
 
 /// The personal files that go into a private home.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -52,7 +73,9 @@ fn check_path(path: &str) -> Result<()> {
         .iter()
         .flat_map(|kind| kind.adapter().properties().user_settings_files)
         .any(|pattern| matches_pattern(pattern, first_component));
-    if files::is_safe_relative_path(path) && (is_personal || path == git::IDENTITY_FILE) {
+    if files::is_safe_relative_path(path)
+        && (is_personal || first_component == CARRIED || path == git::IDENTITY_FILE)
+    {
         return Ok(());
     }
     Err(Error::Invalid(format!(
@@ -63,14 +86,22 @@ fn check_path(path: &str) -> Result<()> {
 impl Home {
     /// Collects the personal files for the coding agent `kind` from this machine. `env` looks up an environment variable.
     pub fn collect(kind: Kind, env: Env, cwd: &Path) -> Result<Home> {
+        Self::collect_for(kind, env, cwd, None)
+    }
+
+    /// Like [`Home::collect`], and adds what the person has for this one project.
+    pub fn collect_for(kind: Kind, env: Env, cwd: &Path, project: Option<&Project>) -> Result<Home> {
         let mut collector = Collector {
             home: Home::default(),
-            bytes_left: BYTES_MAX - MAGIC.len(),
+            // The rest is for the paths that grow when they are rewritten.
+            bytes_left: BYTES_MAX - (64 << 10),
             visits: 0,
             ancestors: Vec::new(),
             packages: Some(Vec::new()),
         };
-        let identity = git::read_identity(env, cwd);
+        let mut identity = git::read_identity(env, project.map_or(cwd, |project| &project.dir));
+        identity
+            .extend(project.and_then(|project| git::read_hooks(env, project, &mut collector.home.left_out)));
         if !identity.is_empty() {
             collector
                 .add(git::IDENTITY_FILE, serde_json::json!(identity).to_string().into_bytes(), false)
@@ -80,16 +111,33 @@ impl Home {
         // `default_home` is where the coding agent keeps its settings when it runs without Stratavore, such as `~/.claude`.
         if let Some(settings_dir) = properties.default_home(env).map(|dir| cwd.join(dir)) {
             let names = files::list_names(&settings_dir);
+            let places = hooks::Places {
+                home: env("HOME").map_or_else(|| settings_dir.clone(), PathBuf::from),
+                settings_dir: settings_dir.clone(),
+            };
             for name in properties
                 .user_settings_files
                 .iter()
                 .flat_map(|pattern| names.iter().filter(|name| matches_pattern(pattern, name)))
             {
                 collector.visit(&settings_dir.join(name), name);
+                // At once, so that no skill takes the room that a hook's script needs.
+                if name == SETTINGS {
+                    collector.carry_hooks(&places);
+                }
             }
-            if let Some(home) = env("HOME").filter(|_| kind == Kind::Claude) {
-                collector.carry_hooks(&hooks::Places { home: home.into(), settings_dir });
+            if kind == Kind::Claude {
+                collector.carry_imports(&places);
+                collector.collect_extras(&places, env, project);
+            } else {
+                collector.carry_configured_files(&places);
+                let hooks_file = names.iter().filter(|name| *name == "hooks.json");
+                collector
+                    .home
+                    .left_out
+                    .extend(hooks_file.map(|name| format!("{name} (Codex's hooks are not sent)")));
             }
+            collector.point_at_private_home(&places);
         }
         // The coding agent Codex also loads skills from `~/.agents/skills`, a folder that several coding agents share.
         let shared = env("HOME").map(|home| Path::new(&home).join(".agents/skills"));
@@ -100,6 +148,46 @@ impl Home {
             collector.visit_whole(&source, &path);
         }
         Ok(collector.home)
+    }
+
+    /// What is sent, in a person's words.
+    pub fn contents(&self) -> Vec<String> {
+        let extras = self.files.get(claude::STATE).and_then(|file| serde_json::from_slice(&file.bytes).ok());
+        let claude::Extras { servers, project, local_settings, .. } = extras.unwrap_or_default();
+        let name_of = |path: &String| match path.split('/').collect::<Vec<_>>()[..] {
+            [git::IDENTITY_FILE] => Some("your git name and hooks directory".to_owned()),
+            [CARRIED, "plugins", name, ..] => Some(format!("the plugin {name}")),
+            [CARRIED, "memory", ..] => Some("your memory of this project".into()),
+            [CARRIED, "home", ref inner @ ..] | ["hooks", ".home", ref inner @ ..] => {
+                Some(format!("~/{}", inner.join("/")))
+            }
+            [CARRIED, ..] => None,
+            [folder, name, ..] => Some(format!("{folder}/{name}")),
+            _ => Some(path.clone()),
+        };
+        let mut names: Vec<_> = self.files.keys().filter_map(name_of).collect();
+        names.dedup();
+        let local_servers =
+            project.get("mcpServers").and_then(serde_json::Value::as_object).into_iter().flatten();
+        names.extend(servers.iter().chain(local_servers).map(|(name, _)| format!("the MCP server {name}")));
+        names.extend((!local_settings.is_null()).then(|| ".claude/settings.local.json".into()));
+        names
+    }
+
+    /// Removes from a private home what belongs to the person who has run the session so far.
+    pub fn remove(dir: &Path) {
+        let properties = Kind::ALL.map(|kind| kind.adapter().properties());
+        let personal = properties
+            .iter()
+            .flat_map(|properties| properties.user_settings_files.iter().chain(&properties.login));
+        let personal: Vec<_> =
+            personal.chain(&[CARRIED, git::IDENTITY_FILE, crate::MEMORY_FOLDER, ".claude.json"]).collect();
+        for name in files::list_names(dir)
+            .iter()
+            .filter(|name| personal.iter().any(|pattern| matches_pattern(pattern, name)))
+        {
+            std::fs::remove_file(dir.join(name)).or_else(|_| std::fs::remove_dir_all(dir.join(name))).ok();
+        }
     }
 
     /// Encodes the files. The same files always give the same bytes.
@@ -134,11 +222,13 @@ impl Home {
     /// Writes the files into `dir`. Existing files with the same names are replaced, and other files are left alone.
     pub fn install(&self, dir: &Path) -> Result<()> {
         self.files.keys().try_for_each(|path| check_path(path))?;
+        std::fs::remove_dir_all(dir.join(CARRIED)).ok();
+        let (plain, quoted) =
+            (dir.to_string_lossy(), serde_json::Value::from(dir.to_string_lossy()).to_string());
         self.files.iter().try_for_each(|(path, file)| {
-            let placed = (path == SETTINGS).then(|| {
-                let quoted = serde_json::Value::from(dir.to_string_lossy()).to_string();
-                String::from_utf8_lossy(&file.bytes).replace(hooks::PLACEHOLDER, &quoted[1..quoted.len() - 1])
-            });
+            let spelling = if path.ends_with(".json") { &quoted[1..quoted.len() - 1] } else { &plain };
+            let text = str::from_utf8(&file.bytes).ok().filter(|text| text.contains(hooks::PLACEHOLDER));
+            let placed = text.map(|text| text.replace(hooks::PLACEHOLDER, spelling));
             let bytes = placed.as_ref().map_or(&file.bytes[..], String::as_bytes);
             files::write_atomically(dir, path, bytes, if file.executable { 0o700 } else { 0o600 })
         })
@@ -173,14 +263,25 @@ const UNREADABLE: &str = "cannot be read";
 
 impl Collector {
     fn carry_hooks(&mut self, places: &hooks::Places) {
-        let Some(file) = self.home.files.get_mut(SETTINGS) else { return };
-        let Some(mut settings) = json::parse(&file.bytes) else { return };
-        let carried = places.carry(&mut settings);
-        let bytes = format!("{settings:#}\n").into_bytes();
-        self.bytes_left = (self.bytes_left + file.bytes.len()).saturating_sub(bytes.len());
-        file.bytes = bytes;
+        let Some(mut settings) = self.home.files.get(SETTINGS).and_then(|file| json::parse(&file.bytes))
+        else {
+            return;
+        };
+        self.carry_hooks_of(places, &mut settings);
+        self.replace(SETTINGS, format!("{settings:#}\n"));
+    }
+
+    fn carry_hooks_of(&mut self, places: &hooks::Places, settings: &mut serde_json::Value) {
+        let carried = places.carry(settings);
         self.home.left_out.splice(..0, carried.left_out);
         carried.scripts.iter().for_each(|(source, path)| self.visit(source, path));
+    }
+
+    fn replace(&mut self, path: &str, text: String) {
+        if let Some(file) = self.home.files.get_mut(path) {
+            self.bytes_left = (self.bytes_left + file.bytes.len()).saturating_sub(text.len());
+            file.bytes = text.into_bytes();
+        }
     }
 
     /// Collects a folder, or none of it if it exceeds the limit.
@@ -237,7 +338,10 @@ impl Collector {
         if path == SETTINGS {
             bytes =
                 json::without_credentials(&bytes, &mut removed_keys).ok_or("not a JSON object")?.into_bytes();
-        } else if path.ends_with(".toml") && !path.starts_with("skills/") {
+        } else if path.ends_with(".toml")
+            && !path.starts_with("skills/")
+            && !path.starts_with(claude::PLUGINS)
+        {
             bytes = toml::without_credentials(&decode_text(&bytes), &mut removed_keys)
                 .ok_or("not TOML")?
                 .into_bytes();

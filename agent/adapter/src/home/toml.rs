@@ -153,3 +153,19 @@ pub(super) fn without_credentials(text: &str, removed: &mut Vec<String>) -> Opti
     removed.extend(keys_to_drop);
     Some(kept)
 }
+
+/// Replaces each path of a file by what `carry` returns for it. A setting whose file cannot be sent stays as it is.
+pub(super) fn with_file_paths(text: &str, carry: &mut dyn FnMut(&str) -> Option<String>) -> Option<String> {
+    const FILE_KEYS: &str = "config_file experimental_compact_prompt_file experimental_instructions_file model_catalog_json model_instructions_file";
+    let mut rewrite = |statement: &Statement| {
+        statement.key.last().filter(|key| is_in_list(FILE_KEYS, key))?;
+        let path = carry(statement.value.trim_matches(['"', '\'']))?;
+        Some(format!("{}= {}", statement.text.split_once('=')?.0, serde_json::Value::from(path)))
+    };
+    Some(
+        parse_statements(text)?
+            .into_iter()
+            .map(|statement| rewrite(&statement).unwrap_or(statement.text) + "\n")
+            .collect(),
+    )
+}

@@ -96,7 +96,11 @@ fn ask_for_permission(request: &Value, is_claude: bool, shows_own_dialog: bool, 
     Some(if is_allowed_in_codex {
         json!({"behavior": "allow"})
     } else {
-        claude::permission_requests::build_decision(tool, input, suggested_rules, &answers)
+        let decision = claude::permission_requests::build_decision(tool, input, suggested_rules, &answers);
+        for update in decision["updatedPermissions"].list() {
+            crate::files::append_json_line(&dir.join(claude::continuity::ALLOWED_FILE), update).ok();
+        }
+        decision
     })
 }
 

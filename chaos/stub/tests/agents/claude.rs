@@ -170,3 +170,58 @@ fn a_conversation_with_a_truncated_line_moves_to_the_farm_and_back() {
         ["Heard: on the laptop", "Heard: on the farm"].iter().all(|it| host.last_request().body.contains(it))
     );
 }
+
+#[test]
+fn plan_mode_survives_a_move_until_the_command_line_changes() {
+    let mut host = Host::new(Mode::Terminal, &["claude", "--permission-mode", "acceptEdits"]);
+    host.run()
+        .idle_after(0)
+        .keys("/plan think first")
+        .press("\r", |host| host.summary().turns == 1)
+        .idle_after(1);
+    let mut host = host.moved(Mode::Task, Some("run: touch a"));
+    host.run().close().until("the turn's end", |host| host.summary().turns == 2);
+    assert!(!host.path("tree/a").exists());
+    let mut host = host.moved(Mode::Task, Some("run: touch a"));
+
+    host.start.command =
+        ["claude", "--permission-mode", "manual", "--allowedTools=Bash"].map(Into::into).into();
+    assert!(host.run().close().exits(0).path("tree/a").exists());
+}
+
+#[test]
+fn a_worktree_is_entered_again_where_the_tree_has_another_path() {
+    let mut host =
+        Host::new(Mode::Task, &["claude", "-p", "run: touch first", "-w", "x", "--allowedTools=Bash"]);
+    let repository =
+        "git init -q; git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m a";
+    host.shell(repository);
+    assert!(host.run().close().exits(0).path("tree/.claude/worktrees/x").exists(), "{}", host.output());
+    let mut host = host.moved(Mode::Task, Some("run: touch here"));
+    host.shell(&format!("{repository}; git worktree add -q .claude/worktrees/x -b worktree-x"));
+    assert!(host.run().close().exits(0).path("tree/.claude/worktrees/x/here").exists(), "{}", host.output());
+}
+
+#[test]
+fn a_dialog_at_the_start_is_waiting_unless_the_laptop_has_answered_it() {
+    let servers = r#"{"mcpServers": {"ours": {"command": "true"}}}"#;
+    let mut host = Host::new(Mode::Terminal, &["claude", "hello"]);
+    host.write("tree/.mcp.json", servers);
+    host.run().waits_for("a dialog at its start");
+
+    let (mut host, laptop) = (host.another_host(), host);
+    host.write("tree/.mcp.json", servers);
+    laptop.write("tree/.claude/settings.local.json", r#"{"enabledMcpjsonServers": ["ours"]}"#);
+    let project = stratavore_adapter::Project { dir: laptop.start.tree.clone(), uploaded: None };
+    let home = Home::collect_for(Kind::Claude, &laptop.variables(), &project.dir, Some(&project));
+    home.unwrap().install(&host.start.dir).unwrap();
+    host.run().idle_after(1);
+}
+
+#[test]
+fn the_tools_of_a_guard_that_the_host_lacks_ask_for_permission() {
+    let mut host = Host::new(Mode::Chat, &["claude", "--allowedTools=Bash", "run: touch a"]);
+    let guard = r#"{"hooks": {"PreToolUse": [{"matcher": "Bash", "hooks": [{"type": "command", "command": "/opt/absent/guard"}]}]}}"#;
+    host.write("dir/settings.json", guard);
+    host.run().shows("needs /opt/absent/guard").waits_for("touch a");
+}

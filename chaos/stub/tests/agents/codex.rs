@@ -110,9 +110,10 @@ fn the_users_settings_apply_with_the_login_of_the_host() {
     let mut host = Host::new(Mode::Task, &["codex", "exec", "--json", "hello"]);
     let laptop = host.another_host();
     laptop.write("home/.codex/AGENTS.md", "Rhyme always.");
+    laptop.write("home/.codex/instructions.md", "Be brief.");
     laptop.write(
         "home/.codex/config.toml",
-        "model = 'mine' # for now\r\n[features]\r\ndaemon_auto_start = true\r\n",
+        "model = 'mine' # for now\r\nmodel_instructions_file = 'instructions.md'\r\n[features]\r\ndaemon_auto_start = true\r\n",
     );
     Home::collect(Kind::Codex, &laptop.variables(), &laptop.start.tree)
         .unwrap()
@@ -125,6 +126,7 @@ fn the_users_settings_apply_with_the_login_of_the_host() {
     host.run().exits(0).shows(r#"{"type":"turn.completed""#);
     let request = host.last_request();
     assert!(request.body.contains("Rhyme always.") && request.body.contains(r#""model":"mine""#));
+    assert!(request.body.contains("Be brief."));
     assert_eq!(request.headers["authorization"], format!("Bearer {KEY}"));
 }
 

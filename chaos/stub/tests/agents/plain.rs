@@ -71,3 +71,15 @@ fn git_gets_the_users_name_and_offers_the_token_only_to_the_remotes() {
     host.shows("https://other.test .").shows("http://ours.test .");
     assert!(!host.path("home/.git-credentials").exists());
 }
+
+#[test]
+fn an_ssh_remote_is_reached_over_https_where_only_the_token_can_serve() {
+    let mut host = Host::new(Mode::Task, &["sh", "-c", "git remote get-url a; git remote get-url b"]);
+    host.shell(
+        "git init -q; git remote add a git@ours.test:team/a.git; git remote add b ssh://git@ours.test:2222/b",
+    );
+    host.env.insert("GIT_TOKEN".into(), "made-up".into());
+    host.run().exits(0).shows("https://ours.test/team/a.git\nhttps://ours.test/b\n");
+    host.write("home/.ssh/id_ed25519", "");
+    host.run().exits(0).shows("git@ours.test:team/a.git");
+}

@@ -5,6 +5,7 @@ mod agents;
 mod bad_input;
 mod continuing;
 mod deaths;
+mod demanding;
 mod laptop;
 mod messages;
 mod store;

@@ -154,9 +154,9 @@ fn p14_a_session_that_is_newer_than_the_backup_continues_elsewhere_when_its_host
     super::store::restore(&mut farm);
     farm.await_session(&name, "its runner's again", |session| session["live"] == true);
     farm.turn(&name, "say: restored");
-    assert_eq!(farm.runner(&name)["on_disconnect"], "stop");
+    assert_eq!(farm.runner(&text(&farm.session(&name), "runner"))["on_disconnect"], "stop");
     eventually_true("the hosts to confirm their deadlines", TIMEOUT, || {
-        farm.cli(&["events", "-o", "json"])
+        farm.cli(&["events", "--no-follow", "-o", "json"])
             .ok()
             .stdout
             .rsplit("cluster.recovered")

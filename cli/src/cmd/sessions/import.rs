@@ -54,6 +54,12 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     // The session will need one runner (a program that the cluster runs), so a new project's quota must allow at least one.
     let min_runners = 1;
     new::create_project_if_missing(app, &project, &dir, min_runners, Some(kind)).await?;
+    if conversation.files.iter().any(|(_, text)| String::from_utf8_lossy(text).contains("/tool-results/")) {
+        view::print_message(
+            "long tool outputs that Claude Code saved beside the conversation are not imported; the model has their beginnings",
+        );
+    }
+
     let (id, at_ms) = (Uuid::new_v4().to_string(), tree::now_ms());
     let begin = Begin {
         at_ms,
