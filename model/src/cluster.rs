@@ -234,6 +234,9 @@ pub struct NodeRecord {
     pub max_version: u32,
     pub joined_at: Millis,
     pub removed: bool,
+    /// Whether the leader has announced that it does not answer.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub is_unreachable: bool,
 }
 
 #[cfg(test)]

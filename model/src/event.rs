@@ -192,6 +192,8 @@ define_event_kinds! {
     /// A device is a browser that is allowed to use the cluster's web interface.
     DeviceAdmitted = "device.admitted",
     DeviceRemoved = "device.removed",
+    NodeUnreachable = "node.unreachable",
+    NodeReachable = "node.reachable",
 }
 
 impl fmt::Display for EventKind {
@@ -242,6 +244,11 @@ pub struct RecordedEvent {
     /// The event's hash in the audit chain. It is set once the command that emits the event has been applied.
     #[serde(skip)]
     pub link: Option<Link>,
+    /// How the command ended, in the event of a runner's end. Neither this nor `signal` is part of the audit chain.
+    #[serde(skip)]
+    pub exit_code: Option<i32>,
+    #[serde(skip)]
+    pub signal: Option<i32>,
 }
 
 /// A segment: a sequence of consecutive events. Segments are the units in which the event log's size is counted and old events

@@ -228,6 +228,9 @@ pub struct SessionRecord {
     /// The epoch whose unsaved work a person has given up.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub loss_accepted_for: Option<Epoch>,
+    /// Who has resumed it last, if that was not its creator.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub resumed_by: Option<Actor>,
 }
 
 impl SessionRecord {
@@ -236,6 +239,13 @@ impl SessionRecord {
     #[must_use]
     pub fn owning_runner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)
+    }
+
+    /// The person whose variables and settings are in `spec`.
+    #[must_use]
+    pub fn person<'a>(&'a self, state: &'a State) -> &'a Actor {
+        let launcher = self.runner.and_then(|id| state.runner(id)).map(|runner| &runner.created_by);
+        launcher.or(self.resumed_by.as_ref()).unwrap_or(&self.created_by)
     }
 
     /// The host to try first for the session. This is the host that a user requested, or else the session's previous host, which

@@ -209,12 +209,17 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn emit_runner_event(&mut self, kind: EventKind, runner: &RunnerRecord, reason: &str) {
+        let carries_exit = matches!(kind, EventKind::RunnerStopped | EventKind::RunnerFailed)
+            && self.state.is_version_at_least(crate::VERSION_7);
         let host_name = runner.host.and_then(|id| self.state.host(id)).map(|host| host.name.clone());
         self.emit(kind, reason, |event| {
             event.project = Some(runner.project.clone());
             event.runner = Some(runner.id);
             event.epoch = runner.epoch;
             event.host = runner.host;
+            if let Some(exit) = runner.exit.as_ref().filter(|_| carries_exit) {
+                (event.exit_code, event.signal) = (exit.code, exit.signal);
+            }
             event.host_name = host_name;
         });
     }
@@ -273,6 +278,8 @@ impl<'a> Tx<'a> {
             reason: truncate_text(reason),
             audit: None,
             link: None,
+            exit_code: None,
+            signal: None,
         };
         set_subject(&mut event);
         self.events.push(Arc::new(event));

@@ -1,6 +1,6 @@
 //! Tests `cluster status` through each node, and the administrative commands, on a cluster of several nodes and agents.
 
-use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::ran::run;
 
@@ -192,4 +192,40 @@ fn a_snapshot_is_a_private_file_from_any_node_and_overwrites_nothing() {
             "{left:?}"
         );
     }
+}
+
+#[test]
+fn subscribers_hear_of_a_node_that_goes_and_returns_of_exit_codes_and_of_a_transfer() {
+    let farm = Plan::default().nodes(3).start();
+    farm.cli(&["cluster", "transfer-leader"]).ok();
+    assert!(farm.cli(&["audit", "list"]).ok().stdout.contains("transfer_leader"));
+    farm.project("web");
+    for (script, field, number) in [("exit 4", "exit_code", 4), ("kill -SEGV $$", "signal", 11)] {
+        let id = farm.launch("web", &[], &["sh", "-c", script])["id"].clone();
+        farm.await_runner(id.as_str().unwrap(), "terminated");
+        let end = farm
+            .events()
+            .into_iter()
+            .find(|event| event["runner"] == id && event["type"] == "runner.stopped");
+        assert_eq!(end.unwrap()[field], number);
+    }
+
+    let (leader, follower) = (farm.leader(), farm.follower());
+    let count = |kind: &str| {
+        farm.cli_through(leader, &["events", "--no-follow", "-o", "json"]).stdout.matches(kind).count()
+    };
+    farm.freeze_node(follower);
+    eventually_true("the node to be missed", SOON * 4, || count("node.unreachable") == 1);
+    farm.thaw_node(follower);
+    eventually_true("the node to be back", SOON * 4, || count("node.reachable") == 1);
+    assert_eq!(count("node.unreachable"), 1);
+}
+
+#[test]
+fn a_login_learns_of_a_later_node_from_status() {
+    let mut farm = Plan::default().agents(0).start();
+    let login = crate::roles::person(&farm, "early", "");
+    let later = farm.add_node();
+    farm.bare(&["--config", login.to_str().unwrap(), "status"]).ok();
+    assert!(std::fs::read_to_string(login).unwrap().contains(&farm.nodes[later].endpoint()));
 }

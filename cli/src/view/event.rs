@@ -39,6 +39,10 @@ pub(crate) struct EventJson {
     reason: Option<String>,
     runner_name: Option<String>,
     abandoned: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exit_code: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signal: Option<i32>,
 }
 
 impl From<&v1::Event> for EventJson {
@@ -57,6 +61,8 @@ impl From<&v1::Event> for EventJson {
             reason: non_empty(&event.reason),
             runner_name: non_empty(&event.runner_name),
             abandoned: event.abandoned,
+            exit_code: event.exit_code,
+            signal: event.signal,
         }
     }
 }

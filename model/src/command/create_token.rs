@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
+use crate::bearer::BearerKind;
 use crate::canonical::Format;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
@@ -83,13 +84,20 @@ impl CommandHandler for CreateToken {
             require_project(tx.state(), project)?;
         }
         let created_at = tx.now();
+        let mut expires_at = created_at.plus(ttl_ms);
+        // What an API token has made ends with it.
+        for bearer in tx.state().keys_of(tx.actor).filter_map(|key| key.bearer.as_ref()) {
+            if bearer.kind == BearerKind::Token && tx.state().is_version_at_least(crate::VERSION_7) {
+                expires_at = expires_at.min(bearer.expires_at);
+            }
+        }
         tx.put(Row::from(TokenRecord {
             id: self.id,
             role: self.role,
             secret_sha256: self.secret_sha256,
             labels: self.labels.clone(),
             created_at,
-            expires_at: created_at.plus(ttl_ms),
+            expires_at,
             created_by: tx.actor.clone(),
             state: TokenState::Unused,
             roles: self.roles.clone(),

@@ -84,6 +84,7 @@ impl CommandHandler for InitCluster {
         //   requests are refused, because the cluster detects retries by their ids and remembers only recent ones.
         tx.put_clock(ClockRecord { now, retention_now: now, dedup_floor: Millis(0) });
         tx.put(Row::from(NodeRecord {
+            is_unreachable: false,
             id: self.node,
             addresses: self.node_addresses.clone(),
             spki: self.node_spki,

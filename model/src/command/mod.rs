@@ -47,12 +47,14 @@ mod move_session;
 mod open_question;
 mod preempt;
 mod raise_incarnation;
+mod record_action;
 mod record_delivery;
 mod record_export_progress;
 mod record_forgotten_host;
 mod record_listener_progress;
 mod record_memory_pressure;
 mod record_node_event;
+mod record_node_presence;
 mod record_programs;
 mod record_session_summaries;
 mod redeem_token;
@@ -368,6 +370,8 @@ commands! {
     send_messages::SendMessages,
     collect_messages::CollectMessages,
     withdraw_message::WithdrawMessage,
+    record_node_presence::RecordNodePresence,
+    record_action::RecordAction,
 }
 
 pub use assign::{PLACEMENTS_MAX, Placement};

@@ -230,6 +230,7 @@ impl RedeemToken {
         tx.put(Row::Cluster(Arc::new(ClusterRecord { next_node, ..cluster })));
         let joined_at = tx.now();
         tx.put(Row::from(NodeRecord {
+            is_unreachable: false,
             id,
             addresses: addresses.clone(),
             spki: self.spki,

@@ -187,6 +187,8 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         summary.takes_messages = is_chat;
         mailbox::add_launch_message(tx, &runner);
     }
+    let resumed_by = Some(runner.created_by.clone())
+        .filter(|person| *person != created_by && tx.state().is_version_at_least(crate::VERSION_7));
     let session = SessionRecord {
         id,
         name: runner.name.clone(),
@@ -202,6 +204,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         losses: Vec::new(),
         deleted: false,
         loss_accepted_for: None,
+        resumed_by,
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());

@@ -43,6 +43,18 @@ pub(super) fn life(lab: &mut Lab) {
         Command::CollectMessages(CollectMessages { host, session, epoch, call, is_last: false }),
     )
     .unwrap();
+    let presence = |lab: &Lab, is_reachable| {
+        let node = lab.state.nodes().find(|node| !node.removed).unwrap().id;
+        Command::RecordNodePresence(stratavore_model::command::RecordNodePresence { node, is_reachable })
+    };
+    for is_reachable in [false, false, true] {
+        lab.apply_as_system(presence(lab, is_reachable)).unwrap();
+    }
+    let action = stratavore_model::command::RecordAction {
+        action: "transfer_leader".into(),
+        details: "to node 1".into(),
+    };
+    lab.apply_as_admin(Command::RecordAction(action)).unwrap();
     let withdraw = |id: &str| Command::WithdrawMessage(WithdrawMessage { session, id: id.into() });
     lab.apply_as_admin(withdraw("aaa")).expect_err("the host has taken it");
     lab.apply_as_admin(withdraw("bbb")).unwrap();

@@ -146,6 +146,8 @@ impl Api {
             }
             Removal::LossAccepted { silent } => {
                 tracing::warn!(by = %caller.actor(), ?silent, "the loss of session data that only these nodes have is accepted");
+                self.record_action(&caller, "accept_loss", format!("of what only the nodes {silent:?} have"))
+                    .await;
                 silent
             }
         };
@@ -179,10 +181,11 @@ impl Api {
     /// Transfers the Raft leadership. A node that is not the leader forwards the request to the leader.
     pub(crate) async fn transfer_leader(
         &self,
-        _: Authorized<Administer>,
+        caller: Authorized<Administer>,
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderResponse, ApiError> {
         let leader = self.transfer_leadership_via_leader(request.node).await?;
+        self.record_action(&caller, "transfer_leader", format!("to node {leader}")).await;
         Ok(TransferLeaderResponse { leader })
     }
 

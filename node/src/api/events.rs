@@ -180,6 +180,8 @@ mod tests {
 
     fn event(kind: EventKind, project: Option<&str>) -> RecordedEvent {
         RecordedEvent {
+            exit_code: None,
+            signal: None,
             id: EventId { incarnation: 1, index: 1, ordinal: 0 },
             at: Millis(0),
             actor: Actor::System,

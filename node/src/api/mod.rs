@@ -28,6 +28,7 @@ mod messages;
 mod notify;
 pub(crate) mod page;
 mod peer_status;
+pub(crate) mod persons;
 mod projects;
 mod quotas;
 pub(crate) mod runner_calls;
@@ -164,6 +165,18 @@ impl Api {
                 "the reply {reply:?} does not match the request, or refers to a deleted object"
             ))
         })
+    }
+
+    /// Puts into the audit log what `caller` has done outside the replicated state. Before cluster version 7 only this node's log has it.
+    async fn record_action(&self, caller: &Authorized<caller::Administer>, action: &str, details: String) {
+        let command =
+            Command::RecordAction(stratavore_model::command::RecordAction { action: action.into(), details });
+        let request_id = uuid::Uuid::new_v4().to_string();
+        if let Err(error) =
+            Box::pin(self.propose_and_respond(caller, &request_id, Ok(command), |_, _| Some(()))).await
+        {
+            tracing::warn!(by = %caller.actor(), action, %error, "this action might be missing from the audit log");
+        }
     }
 
     /// # Errors

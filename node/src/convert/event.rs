@@ -21,6 +21,8 @@ pub(crate) fn to_proto(event: &RecordedEvent) -> v1::Event {
         // An event is abandoned if a restore from a backup has undone it. The events converted here come from this node's own
         // event log, which holds no such events.
         abandoned: false,
+        exit_code: event.exit_code,
+        signal: event.signal,
     }
 }
 

@@ -37,6 +37,10 @@ struct Body<'a> {
     host: Option<String>,
     reason: &'a str,
     actor: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exit_code: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signal: Option<i32>,
 }
 
 impl Envelope {
@@ -54,6 +58,8 @@ impl Envelope {
             host: host_name.or_else(|| event.host.map(|host| host.to_string())),
             reason: &event.reason,
             actor: event.actor.to_string(),
+            exit_code: event.exit_code,
+            signal: event.signal,
         };
         let order_key = order_key(event);
         Self {

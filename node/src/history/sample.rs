@@ -5,6 +5,8 @@ use stratavore_model::{Actor, EventId, EventKind, Millis, RecordedEvent};
 /// Builds an event whose id makes it the first event of the Raft log entry at `index`.
 pub(crate) fn event(index: u64, kind: EventKind) -> RecordedEvent {
     RecordedEvent {
+        exit_code: None,
+        signal: None,
         // `incarnation` is a number that each recovery of the cluster raises. `ordinal` numbers the events of one entry.
         id: EventId { incarnation: 1, index, ordinal: 0 },
         at: Millis(index),

@@ -173,6 +173,8 @@ fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
     let (id, host_name) = (store::read_event_id(row)?, text(10)?);
     let api_event = v1::Event {
+        exit_code: None,
+        signal: None,
         id: Some(id::event_id_to_proto(id)),
         time_unix_ms: row.try_get(3)?,
         r#type: text(4)?,

@@ -391,6 +391,8 @@ pub(crate) fn parse_event(row: &PgRow, id: EventId) -> Result<Option<RecordedEve
     let (at, reason, link) =
         (Millis(store::read_unsigned(row, 3)?), row.try_get(11)?, store::read_chain_hash(row, 15)?);
     Ok(Some(RecordedEvent {
+        exit_code: None,
+        signal: None,
         id,
         at,
         actor,

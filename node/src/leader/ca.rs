@@ -101,6 +101,7 @@ mod tests {
         }));
         let node = |id: u64| {
             Row::from(NodeRecord {
+                is_unreachable: false,
                 id: NodeId(id),
                 addresses: NodeAddresses::default(),
                 spki: [0; 32],

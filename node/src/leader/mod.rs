@@ -5,6 +5,7 @@
 //! Each job is a loop. The loops start when this node becomes leader and stop when its Raft term ends. Every command that they
 //! propose carries the term number, so that a deposed leader's decisions are refused (rule P7 in docs/protocol.md).
 
+mod absence;
 mod budgets; // Starts the next period of each budget for AI model spending.
 mod ca; // Replaces the cluster's certificate authority after a node was removed.
 mod idle; // Computes how often hosts without runners renew their leases.
@@ -160,6 +161,7 @@ impl Leader {
         tasks.spawn_infallible(TaskKind::LeaderLoop, placement.run(stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, maintenance::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, ca::run(term.clone(), stop.clone()));
+        tasks.spawn_infallible(TaskKind::LeaderLoop, absence::run(term.clone(), self.node, stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, budgets::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,

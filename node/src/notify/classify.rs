@@ -59,9 +59,12 @@ pub(super) fn describe_failure(state: &State, event: &RecordedEvent) -> Option<S
         _ if event.kind != EventKind::RunnerStopped => None,
         "signaled" => Some("it was ended by a signal".into()),
         "oom" => Some("it ran out of memory".into()),
+        "exited" if event.exit_code.is_some() => {
+            event.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"))
+        }
         "exited" => {
             let runner = state.runner(event.runner?)?;
-            // The event has no exit code, so look it up in the runner. The event's epoch can be the runner's latest or an earlier
+            // An event from before cluster version 7 has no exit code, so look it up in the runner. The event's epoch can be the runner's latest or an earlier
             // one.
             let earlier_start = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
             let latest_exit = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
@@ -88,6 +91,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::RunnerLost
         | Kind::BudgetExhausted
         | Kind::BudgetEnforced
+        | Kind::NodeUnreachable
         | Kind::HostUnreachable => Priority::High,
         Kind::RunnerStopped | Kind::SessionTurnEnded | Kind::BudgetWarned | Kind::ScheduleSkipped => {
             Priority::Default

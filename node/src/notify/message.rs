@@ -176,6 +176,12 @@ impl Composer<'_> {
             fields["runner"] = json!(event.runner.map(|id| id.to_string()));
             fields["name"] = json!(name);
             fields["host"] = json!(event.host_name.as_ref().map(ToString::to_string));
+            for (name, number) in [("exit_code", event.exit_code), ("signal", event.signal)]
+                .into_iter()
+                .filter(|(_, number)| number.is_some())
+            {
+                fields[name] = json!(number);
+            }
         }
         if disclosure == Disclosure::Full {
             fields["reason"] = json!(reason);
@@ -343,6 +349,9 @@ fn build_title(
         EventKind::RunnerFailed => "has failed",
         EventKind::RunnerLost => "is lost: its host does not answer",
         EventKind::RunnerRestarted => "is restarting or moving to another host",
+        EventKind::RunnerQueued => "waits for a place in a quota",
+        EventKind::NodeUnreachable => return "A node does not answer".into(),
+        EventKind::NodeReachable => return "A node answers again".into(),
         kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
     };
     format!("{} {what_happened}", subject.as_deref().unwrap_or("A session"))

@@ -189,5 +189,6 @@ fn build_row(
         losses: Vec::new(),
         deleted: false,
         loss_accepted_for: None,
+        resumed_by: None,
     })
 }

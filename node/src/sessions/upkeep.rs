@@ -189,6 +189,7 @@ mod tests {
             active_at: Millis(active_at),
             losses: Vec::new(),
             loss_accepted_for: None,
+            resumed_by: None,
             deleted: false,
         };
         let sessions: Vec<_> = (0..=2 * SESSIONS_PER_ROUND_MAX as u64).map(session).collect();

@@ -1,6 +1,5 @@
 //! Finds out which voters are running, and which of them are *leaving*, that is, shutting down. A node uses this to learn whether
-//! the cluster will keep its quorum when nodes are stopped on purpose (rule P13 in docs/protocol.md). The voters are asked only
-//! on demand, so this causes no background traffic.
+//! the cluster will keep its quorum when nodes are stopped on purpose (rule P13 in docs/protocol.md).
 
 use std::time::Duration;
 
@@ -59,6 +58,11 @@ impl Handle {
             presence.add_present(status.leaving);
         }
         presence
+    }
+
+    /// Whether a node answers within a second.
+    pub async fn answers(&self, node: NodeId) -> bool {
+        self.peer_status(node).await.is_ok()
     }
 
     /// Asks a node for its status: whether it is willing to become the leader, and whether it is leaving. The protocol's name for

@@ -104,6 +104,8 @@ commands! {
     SendMessages { runner, pieces, how }
     CollectMessages { host, session, epoch, call, is_last }
     WithdrawMessage { session, id }
+    RecordNodePresence { node: node_id, is_reachable }
+    RecordAction { action, details }
     Preempt { runner, host, victims }
     DeleteSession { session }
     DropSessions { deleted, long_unused: rested }

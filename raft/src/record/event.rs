@@ -10,7 +10,7 @@ use super::fields::{Field, Stored, message};
 // `message!(Type as Message { … })` generates both conversions. `at: at_ms` means that the field `at` is called `at_ms` in the
 // protobuf message.
 message!(model::RecordedEvent as Event {
-    id, at: at_ms, actor, kind, project, runner, epoch, host, host_name, reason, audit, link
+    id, at: at_ms, actor, kind, project, runner, epoch, host, host_name, reason, audit, link, exit_code, signal
 });
 message!(model::AuditRecord as Audit { verb, arguments, outcome });
 
@@ -27,6 +27,8 @@ mod tests {
         let audit = AuditRecord { verb: "v".into(), arguments: "a=1".into(), outcome: "done".into() };
         // The values are arbitrary.
         let mut event = RecordedEvent {
+            exit_code: None,
+            signal: None,
             id: EventId { incarnation: 1, index: 300, ordinal: 2 },
             at: Millis(1_700_000_000_000),
             actor: Actor::User("u".parse().unwrap()),

@@ -366,6 +366,7 @@ fn miscellaneous_rows() -> Vec<Row> {
         })),
         Row::Clock(model::ClockRecord { now: Millis(1), retention_now: Millis(2), dedup_floor: Millis(3) }),
         Row::from(model::NodeRecord {
+            is_unreachable: true,
             id: NodeId(1),
             addresses: addresses(),
             spki: [1; 32],
@@ -444,6 +445,8 @@ fn every_row_round_trips() {
 fn every_kind_of_event_round_trips() {
     for kind in model::EventKind::ALL {
         let event = model::RecordedEvent {
+            exit_code: Some(4),
+            signal: Some(11),
             id: EVENT,
             at: Millis(1),
             actor: Actor::User("u".parse().unwrap()),

@@ -51,7 +51,7 @@ message!(model::ClusterRecord as ClusterRow {
 message!(model::Maintenance as Maintenance { until: until_ms, extension_ms: hold_ms, begun_at_index: at_index, automatic });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
 message!(model::ClockRecord as ClockRow { now: now_ms, retention_now: age_ms, dedup_floor: dedup_floor_ms });
-message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version });
+message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version, is_unreachable });
 message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions });
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed, bearer });
 message!(model::bearer::Bearer as Bearer { kind, name, created_by, expires_at: expires_at_ms });
@@ -101,7 +101,7 @@ message!(model::PastStart as LastStart { epoch, host, exit });
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms,
-    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for
+    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
 message!(model::mailbox::Mailbox as MailboxRow { session, messages });

@@ -41,6 +41,7 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
         losses: Vec::new(),
         deleted: false,
         loss_accepted_for: None,
+        resumed_by: None,
     };
     (runner, from_store)
 }

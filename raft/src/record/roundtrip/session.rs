@@ -47,6 +47,7 @@ fn session_record() -> SessionRecord {
         losses: vec![Millis(4)],
         deleted: true,
         loss_accepted_for: Some(EPOCH),
+        resumed_by: Some(Actor::System),
     }
 }
 
@@ -85,6 +86,11 @@ fn every_session_command_round_trips() {
             pieces: vec![piece()],
             how: "send".into(),
         }),
+        Command::RecordNodePresence(model::command::RecordNodePresence {
+            node: model::NodeId(2),
+            is_reachable: true,
+        }),
+        Command::RecordAction(model::command::RecordAction { action: "a".into(), details: "d".into() }),
         Command::WithdrawMessage(model::command::WithdrawMessage { session: SESSION_ID, id: "m".into() }),
         Command::CollectMessages(model::command::CollectMessages {
             host: host_id(),

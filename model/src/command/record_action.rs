@@ -1,0 +1,36 @@
+//! The replicated command `RecordAction`, which puts into the audit log what an admin has done outside the replicated state.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::canonical::Format;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::reply::Reply;
+use crate::tx::Tx;
+
+/// The node that has carried out the action proposes this in the admin's name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RecordAction {
+    /// Such as `transfer_leader`.
+    pub action: String,
+    pub details: String,
+}
+
+impl CommandHandler for RecordAction {
+    const NAME: &'static str = "record_action";
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
+
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
+    }
+
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add("action", &self.action);
+        audit.add_quoted("details", [&self.details]);
+    }
+
+    fn apply(&self, _: &mut Tx<'_>) -> CommandResult {
+        Ok(Success::done(Reply::Done))
+    }
+}
