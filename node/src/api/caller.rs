@@ -157,7 +157,7 @@ impl<P: RequiredPermission> Authorized<P> {
         self.require_permission(state, Some(&runner.project)).map(|()| runner)
     }
 
-    /// Hides a runner's sensitive fields if the caller is only a viewer in the runner's project. The fields are:
+    /// Hides what is [personal](super::persons) to another launcher. A caller who is only a viewer in the project does not see these either:
     /// - `activity_detail`, which says what the coding agent is waiting for;
     /// - `env`, the environment variables;
     /// - `message`, the first message to the coding agent;
@@ -168,7 +168,14 @@ impl<P: RequiredPermission> Authorized<P> {
             !roles.has(UserRole::Developer, None)
                 && !roles.has(UserRole::Developer, runner.project.parse().ok().as_ref())
         };
-        for runner in runners.into_iter().filter(caller_is_only_viewer) {
+        for runner in runners {
+            runner
+                .spec
+                .iter_mut()
+                .for_each(|spec| super::persons::hide(spec, &runner.created_by, &self.actor));
+            if !caller_is_only_viewer(&runner) {
+                continue;
+            }
             runner.activity_detail.clear();
             let Some(spec) = &mut runner.spec else { continue };
             spec.env.clear();

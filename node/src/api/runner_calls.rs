@@ -144,6 +144,7 @@ impl RunnerCaller {
             )));
         }
         let mut spec = runner::spec_to_proto(&record.spec);
+        super::persons::hide(&mut spec, &record.person(state).to_string(), &self.runner.created_by);
         spec.session = spec.session.map(|previous| v1::SessionSpec {
             message: session_spec.message,
             origin: None,

@@ -24,7 +24,7 @@ use stratavore_proto::v1::{
 
 use crate::api::caller::{Authorized, Maintain, Manage, Operate, Read};
 use crate::api::error::ApiError;
-use crate::api::{Api, ResponseStream, watch};
+use crate::api::{Api, ResponseStream, persons, watch};
 use crate::convert::{command, event, explain, id, runner};
 
 /// The maximum number of runners in one page of a listing. A page has fewer runners if their command lines are long.
@@ -112,6 +112,16 @@ impl Api {
             // `origin.scope` is the name under which the data is stored.
             self.require_scope(caller, &origin.scope, is_read).await?;
         }
+        let mut notes = Vec::new();
+        if let Some(spec) = request.spec.as_mut().filter(|spec| {
+            spec.session.as_ref().is_some_and(|session| !session.id.is_empty() || session.origin.is_some())
+        }) {
+            if spec.env.iter().any(|var| var.value == persons::HIDDEN) {
+                self.confirm_state_is_current().await?;
+            }
+            notes = self.raft.read(|state| persons::inherit(state, caller.actor(), &request.project, spec));
+        }
+
         // The argument of `check_finalized` completes the error message "... needs cluster version N".
         if request.spec.as_ref().is_some_and(|spec| spec.constraints.is_some()) {
             self.check_finalized("a launch with resources, groups, conditions or tolerations").await?;
@@ -129,7 +139,8 @@ impl Api {
         }
         self.check_isolation(request).await?;
         // Fetch the project's `.stratavore.yaml` from a host, and add it to the request.
-        Box::pin(self.read_project_file(caller, request)).await
+        notes.extend(Box::pin(self.read_project_file(caller, request)).await?);
+        Ok(notes)
     }
 
     /// Refuses a launch that explicitly asks for less isolation than its project requires. Without this check, the state machine
@@ -212,7 +223,10 @@ impl Api {
         mut request: KillRunnersRequest,
     ) -> Result<KillRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.propose_and_respond(&caller, &request_id, command::kill(request), kill_response).await
+        let mut response =
+            self.propose_and_respond(&caller, &request_id, command::kill(request), kill_response).await?;
+        self.raft.read(|state| caller.redact(state, &mut response.runners));
+        Ok(response)
     }
 
     pub(crate) async fn restart_runner(
@@ -221,7 +235,11 @@ impl Api {
         mut request: RestartRunnerRequest,
     ) -> Result<RestartRunnerResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.propose_and_respond(&caller, &request_id, Ok(command::restart(request)), restart_response).await
+        let mut response = self
+            .propose_and_respond(&caller, &request_id, Ok(command::restart(request)), restart_response)
+            .await?;
+        self.raft.read(|state| caller.redact(state, &mut response.runner));
+        Ok(response)
     }
 
     /// Moves an orphan into a project. An *orphan* is a runner that a host reported but the cluster did not know, for example
@@ -244,7 +262,10 @@ impl Api {
         // to a host after that position.
         let seen = seen.map(id::epoch_from_proto);
         let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen });
-        self.propose_and_respond(&caller, &request_id, Ok(command), declare_dead_response).await
+        let mut response =
+            self.propose_and_respond(&caller, &request_id, Ok(command), declare_dead_response).await?;
+        self.raft.read(|state| caller.redact(state, &mut response.runner));
+        Ok(response)
     }
 }
 

@@ -25,7 +25,8 @@ use uuid::Uuid;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
-use crate::convert::session::{parse_session_id, to_proto};
+use crate::api::persons::session_for;
+use crate::convert::session::parse_session_id;
 
 const PAGE_SESSIONS_MAX: usize = 500;
 /// The most found sessions in one page, since each found session costs three reads of the store.
@@ -88,7 +89,8 @@ impl Api {
                 !row.deleted && self.raft.read(|state| caller.is_allowed(state, Some(&row.project)))
             };
             let Some(row) = row.filter(is_shown) else { continue };
-            let session = Session { excerpt, ..self.raft.read(|state| to_proto(&row, state)) };
+            let session =
+                Session { excerpt, ..self.raft.read(|state| session_for(caller.actor(), &row, state)) };
             if (request.project.is_empty() || request.project == session.project)
                 && (request.states.is_empty() || request.states.contains(&session.state))
             {
@@ -155,7 +157,9 @@ impl Api {
             result => result?,
         };
         self.raft.read(|state| caller.require_permission(state, Some(&row.project)))?;
-        Ok(GetSessionResponse { session: Some(self.raft.read(|state| to_proto(&row, state))) })
+        Ok(GetSessionResponse {
+            session: Some(self.raft.read(|state| session_for(caller.actor(), &row, state))),
+        })
     }
 
     /// Looks up a found session by a unique prefix of its id. If there are at most [`PAGE_FOUND_MAX`] found sessions, `text` can
@@ -191,7 +195,9 @@ impl Api {
             session.created_by = caller.actor().clone();
         }
         let respond = |state: &State, _: &_| {
-            Some(AdoptSessionResponse { session: Some(to_proto(state.session(id)?, state)) })
+            Some(AdoptSessionResponse {
+                session: Some(session_for(caller.actor(), state.session(id)?, state)),
+            })
         };
         self.propose_and_respond(
             &caller,

@@ -109,10 +109,23 @@ impl Api {
         tokio::time::timeout(SESSION_START_TIMEOUT, wait_for_setup).await.ok();
         let runs_command = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let forwards = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Port(_)));
+        let check_account = |state: &State| {
+            state
+                .session(id)
+                .filter(|_| runs_command)
+                .map(|row| super::persons::check_may_use_account(caller.actor(), row, state))
+        };
+        self.raft.read(check_account).transpose()?;
         let tunnel_details = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
-            let env =
-                runs_command.then(|| runner::environment(state, caller.actor(), &row.project, &row.spec));
+            let env = runs_command.then(|| {
+                runner::environment(
+                    state,
+                    caller.actor(),
+                    &row.project,
+                    &super::persons::spec_for_exec(caller.actor(), row, state),
+                )
+            });
             let secret_names =
                 stratavore_model::secret::variables_for_runner(state, caller.actor(), &row.project)
                     .into_keys();

@@ -19,6 +19,7 @@ use stratavore_store::Error;
 use super::calls::SessionRun;
 use super::{Sessions, store_key_from_proto};
 use crate::api::error::ApiError;
+use crate::api::persons;
 use crate::convert::id;
 
 impl Sessions {
@@ -177,7 +178,14 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         // The feature that the session's host must have.
         needs: session_spec.needs,
         command: spec.command.clone(),
-        env: spec.env.clone(),
+        // Every developer of the project can read the journal.
+        env: spec
+            .env
+            .iter()
+            .map(|(name, value)| {
+                (name.clone(), if persons::is_personal(name, value) { persons::HIDDEN } else { value }.into())
+            })
+            .collect(),
         workdir: spec.workdir.clone(),
         tty: spec.tty,
         // Whether the user talks to the coding agent in plain lines of text instead of its full-screen interface.

@@ -1,5 +1,6 @@
 //! Tests which requests each role (viewer, developer, operator, admin) may make.
 
+mod colleagues;
 mod people;
 mod rest;
 mod spending;

@@ -67,12 +67,19 @@ fn a_developer_sees_and_ends_only_what_belongs_to_their_project() {
 }
 
 #[test]
-fn no_read_request_shows_environment_variables_to_a_viewer() {
+fn only_the_launcher_sees_the_values_of_environment_variables() {
     let farm = LocalFarm::start();
     farm.project("web");
     let runner = farm.running("web", &["-e", "KEY=hunter2"], &["cat"]);
-    for (role, shown) in [("viewer", 0), ("developer", 4)] {
-        let (context, runner) = (person(&farm, role, &format!("--as {role}")), runner.clone());
+    for (role, shown) in [("viewer", 0), ("developer", 0), ("launcher", 4)] {
+        let (context, runner) = (
+            if role == "launcher" {
+                farm.admin_context()
+            } else {
+                person(&farm, role, &format!("--as {role}"))
+            },
+            runner.clone(),
+        );
         let answers = api::runtime().block_on(async {
             let mut client = RunnerServiceClient::new(api::connect(&context).await.unwrap());
             let answers = (

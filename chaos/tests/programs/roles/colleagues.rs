@@ -1,0 +1,97 @@
+//! Keys, endpoints, settings and the git name stay with their person when a colleague forks, resumes or works beside a session.
+
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::ran::{Ran, run};
+use stratavore_chaos::rest::Rest;
+use stratavore_chaos::sessions::SessionFarm;
+
+use super::{person, words};
+
+/// Runs the command line on Bob's own machine.
+fn bob(farm: &SessionFarm, arguments: &[&str]) -> Ran {
+    let mut command = farm.cli_command_as(&farm.path("bob.yaml"), arguments);
+    run(command.env("HOME", farm.path("bob")).current_dir(farm.path("bob"))).ok()
+}
+
+fn farm_with_bob() -> SessionFarm {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.laptop("git config user.name Admin; mkdir -p ~/.claude/rules ../bob/.claude; echo admins >~/.claude/rules/a.md; echo bobs >../bob/.claude/CLAUDE.md");
+    farm.laptop("printf '[user]\\nname = Bob\\nemail = bob@example.invalid\\n' >../bob/.gitconfig");
+    person(&farm, "bob", "--as developer");
+    for (name, value) in farm.login() {
+        let value = if name == "ANTHROPIC_API_KEY" { "sk-ant-bobs-own-made-up-key" } else { &value };
+        std::fs::write(farm.path("value"), value).unwrap();
+        let mut command = farm.cli_command_as(&farm.path("bob.yaml"), &["secrets", "set", &name]);
+        assert!(
+            command
+                .stdin(std::fs::File::open(farm.path("value")).unwrap())
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+    }
+    farm
+}
+
+#[test]
+fn a_colleague_forks_and_resumes_with_their_own_key_settings_and_name() {
+    let farm = farm_with_bob();
+    let name = farm.chat(&words("-e ANTHROPIC_API_KEY=sk-ant-admins-typed-key -e COLOUR=teal"));
+    farm.turn(&name, "say: begun");
+    let id = text(&farm.session(&name), "id");
+    // Bob's machine has no such directory.
+    farm.laptop("rm -r .git");
+
+    for (context, is_shown) in [(farm.admin_context(), true), (farm.path("bob.yaml"), false)] {
+        let rest = Rest::certified(&farm, &context, true);
+        for path in [format!("runners/{name}"), format!("sessions/{id}"), "runners".into(), "sessions".into()]
+        {
+            let answer = rest.get(&path).ok().to_string();
+            assert_eq!(
+                ["admins-typed", "teal"].map(|value| answer.contains(value)),
+                [is_shown; 2],
+                "{answer}"
+            );
+        }
+    }
+    assert_eq!(
+        bob(&farm, &["exec", &name, "--", "sh", "-c", "env | grep -c admins-typed; echo $COLOUR"]).stdout,
+        "0\nteal\n"
+    );
+    farm.laptop("! grep -rq --include='*.journal' admins-typed ../disk-0");
+
+    let script = "run: echo $COLOUR $(git config user.name) $(cat ../agent/CLAUDE.md ../agent/rules/* 2>/dev/null) >seen";
+    bob(&farm, &["fork", &name, "--name", "copy", "-m", script])
+        .says(&["anthropic_api_key", "belong to user/admin"]);
+    farm.rest(&name);
+    bob(&farm, &["resume", &name, "-m", script]);
+    for session in ["copy", &name] {
+        farm.await_turn(session, 2);
+        assert_eq!(farm.beside(session, "cat seen"), "teal Bob bobs\n");
+    }
+    let requests = farm.stub.requests();
+    let keys: Vec<_> = requests
+        .iter()
+        .filter(|request| request.body.contains(">seen"))
+        .map(|request| &request.headers["x-api-key"])
+        .collect();
+    assert!(!keys.is_empty() && keys.iter().all(|key| key.contains("bobs-own")), "{keys:?}");
+}
+
+#[test]
+fn no_personal_secret_enters_a_checkpoint_through_exec_or_a_change_of_person() {
+    let farm = farm_with_bob();
+    farm.secret("EARLY", "made-up-early-secret");
+    farm.secret("GIT_USERNAME", "a-long-user-name");
+    let name = farm.chat(&[]);
+    farm.turn(&name, "run: echo $EARLY >early; echo import $GIT_USERNAME/x >source");
+    farm.secret("LATE", "made-up-late-secret");
+    farm.beside(&name, "echo $LATE >late");
+    farm.rest(&name);
+    bob(&farm, &["resume", &name, "-m", "run: echo more >>source"]);
+    farm.await_turn(&name, 2);
+    let diff = bob(&farm, &["sessions", "diff", &name]).stdout;
+    assert!(diff.contains("+import a-long-user-name/x") && !diff.contains("made-up"), "{diff}");
+}

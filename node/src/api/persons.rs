@@ -1,0 +1,146 @@
+//! Keys, endpoints and settings belong to the person who launched, and not to the runner or session.
+//!
+//! Everybody else sees [`HIDDEN`] in place of each variable's value, and no settings. A resume or fork sends that back, and gets here what
+//! its caller may have of it.
+
+use stratavore_model::{Actor, Code, Rejected, RunnerSpec, SessionRecord, State, role::Roles};
+use stratavore_proto::v1;
+
+pub(crate) const HIDDEN: &str = "[hidden]";
+
+/// Whether a variable is a login, says where one is sent, or says who commits.
+pub(crate) fn is_personal(name: &str, value: &str) -> bool {
+    const ENDINGS: [&str; 14] = [
+        "KEY",
+        "KEYS",
+        "TOKEN",
+        "SECRET",
+        "PASSWORD",
+        "PASSWD",
+        "CREDENTIALS",
+        "HEADERS",
+        "URL",
+        "URI",
+        "ENDPOINT",
+        "PROXY",
+        "CERT",
+        "CERTS",
+    ];
+    const WORDS: [&str; 9] =
+        ["AUTH", "AUTHOR", "AWS", "COMMITTER", "COOKIE", "DSN", "PASS", "PAT", "RESOURCE"];
+    let name = name.to_uppercase();
+    name.split('_').any(|word| WORDS.contains(&word) || ENDINGS.iter().any(|ending| word.ends_with(ending)))
+        || name.starts_with("CLAUDE_CODE_USE_")
+        || value.contains("://")
+        || value.starts_with("sk-")
+}
+
+/// Hides what only `person` may see of a spec, unless that is the `viewer`.
+pub(super) fn hide(spec: &mut v1::RunnerSpec, person: &str, viewer: &Actor) {
+    if person != viewer.to_string() {
+        spec.env.iter_mut().for_each(|var| var.value = HIDDEN.into());
+        spec.session.iter_mut().for_each(|session| session.home.clear());
+    }
+}
+
+/// A session as `viewer` sees it.
+pub(super) fn session_for(viewer: &Actor, row: &SessionRecord, state: &State) -> v1::Session {
+    let mut session = crate::convert::session::to_proto(row, state);
+    session.spec.iter_mut().for_each(|spec| hide(spec, &row.person(state).to_string(), viewer));
+    session
+}
+
+/// The spec under which `caller` runs a command beside a session.
+pub(super) fn spec_for_exec(caller: &Actor, row: &SessionRecord, state: &State) -> RunnerSpec {
+    let mut spec = (*row.spec).clone();
+    spec.env.retain(|(name, value)| row.person(state) == caller || !is_personal(name, value));
+    spec
+}
+
+/// An isolated session runs under its person's account, which holds their sessions of all projects. So a colleague may run commands there
+/// only if they are a developer wherever that person is.
+pub(super) fn check_may_use_account(
+    caller: &Actor,
+    row: &SessionRecord,
+    state: &State,
+) -> Result<(), Rejected> {
+    use stratavore_model::role::UserRole::Developer;
+    let person = row.person(state);
+    let (ours, theirs) = (Roles::of(state, caller), Roles::of(state, person));
+    let host = row.resume_point.and_then(|point| state.host(point.host));
+    let is_isolated =
+        crate::convert::isolation::effective_to_proto(&row.spec, host) == v1::Isolation::User as i32;
+    let reaches_more = state.projects().any(|project| {
+        theirs.has(Developer, Some(&project.name)) && !ours.has(Developer, Some(&project.name))
+    });
+    if is_isolated && reaches_more {
+        let message = format!(
+            "session {} runs under the account of {person}, who also works in projects that are closed to you",
+            row.name
+        );
+        return Err(Rejected::new(
+            Code::NotAllowed,
+            message,
+            format!("work in a copy of your own: stratavore fork {}", row.name),
+        ));
+    }
+    Ok(())
+}
+
+/// Completes the spec of a resume or fork. Returns what `caller` must be told.
+pub(super) fn inherit(
+    state: &State,
+    caller: &Actor,
+    project: &str,
+    spec: &mut v1::RunnerSpec,
+) -> Vec<String> {
+    let Some(session) = &mut spec.session else { return Vec::new() };
+    let id =
+        session.origin.as_ref().filter(|_| session.id.is_empty()).map_or(&session.id, |origin| &origin.scope);
+    let Some(source) = id.parse().ok().and_then(|id| state.session(id)) else { return Vec::new() };
+    let (person, mut dropped, mut notes) = (source.person(state), Vec::new(), Vec::new());
+
+    spec.env.retain_mut(|var| {
+        if var.value == HIDDEN {
+            let value = source
+                .spec
+                .env
+                .iter()
+                .rfind(|(name, _)| *name == var.name)
+                .map(|(_, value)| value)
+                .filter(|value| person == caller || !is_personal(&var.name, value));
+            var.value = value.map_or(HIDDEN, String::as_str).into();
+            dropped.extend((var.value == HIDDEN).then(|| var.name.clone()));
+        }
+        var.value != HIDDEN
+    });
+    if !dropped.is_empty() {
+        let why = if person == caller {
+            "were not kept in the store".to_owned()
+        } else {
+            format!("belong to {person}")
+        };
+        notes.push(format!(
+            "these variables {why}, and are not set: {}; give your own with -e or `stratavore secrets set`",
+            dropped.join(", ")
+        ));
+    }
+
+    // The page and MCP cannot upload settings.
+    if person != caller && session.home.is_empty() && session.agent != "command" {
+        let own = state
+            .sessions()
+            .filter(|row| row.project.as_str() == project && row.person(state) == caller && !row.deleted);
+        let own = own.filter_map(|row| {
+            Some((
+                row.active_at,
+                row.spec.session.as_ref().filter(|own| own.agent == session.agent && !own.home.is_empty())?,
+            ))
+        });
+        match own.max_by_key(|(active_at, _)| *active_at) {
+            Some((_, own)) => session.home.clone_from(&own.home),
+            None => notes.push(format!("the session goes on without the personal settings of {person}; `stratavore resume` on your machine sends yours")),
+        }
+    }
+    notes
+}
