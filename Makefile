@@ -89,7 +89,7 @@ test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
 test-tools: cargo
 	@deploy/packages.sh test
 	@deploy/nextest.sh
-	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh
+	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh
 	@deploy/schemathesis.sh
 	@deploy/page.sh install
 

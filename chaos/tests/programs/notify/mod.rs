@@ -1,9 +1,10 @@
-//! Tests notifications and answers sent from them. Each notification service is a fake server on loopback.
+//! Tests notifications and answers sent from them. Each notification service is a fake server on loopback, except in `real_ntfy`.
 
 mod answers;
 mod choices;
 mod delivery;
 mod links;
+mod real_ntfy;
 mod tls;
 
 use serde_json::Value;
