@@ -76,6 +76,8 @@ export interface Session {
 
 export interface Runner {
   id: string;
+  /** Empty while it waits to start. */
+  host: string;
   spec: Spec;
   created_at_unix_ms: number;
   restarts: number;

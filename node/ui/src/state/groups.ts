@@ -8,7 +8,7 @@ export const GROUPS = {
   waiting: "Waiting for you",
   working: "Working",
   queued: "Queued",
-  resting: "Resting",
+  resting: "Idle or resting",
   failed: "Failed",
 } as const;
 

@@ -67,7 +67,9 @@ function Known({ row }: { row: Item }) {
     tabs.find((tab) => tab === route.value.path[2]) ??
     (prefersText && tabs.includes("conversation") ? "conversation" : tabs[0]);
   const question = openQuestions.value.find((question) => question.session === row.id);
-  const isQueued = groupOf(row) === "queued";
+  // A session that waits for a budget keeps its process for a while, and so its terminal.
+  const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
+  const isQueued = groupOf(row) === "queued" && !(row.state === "parked" && parked.data?.runner.host);
   return (
     <div class="view fills one-session">
       <div class="heading">
