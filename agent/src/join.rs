@@ -61,11 +61,11 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let credentials = stratavore_join::credentials(&token, key, &response).map_err(join_failure)?;
     let membership = store_response(&dir, &args, &credentials, response)?;
     Ok(format!(
-        "joined cluster {} as host {} ({})\nrun: stratavore-agent run --data-dir {}",
+        "joined cluster {} as host {} ({})\nrun: {}",
         membership.cluster_id,
         membership.name,
         membership.host_id,
-        dir.root().display()
+        stratavore_settings::dirs::start_command("stratavore-agent", dir.root())
     ))
 }
 

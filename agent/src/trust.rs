@@ -61,10 +61,10 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
         .save(&dir)
         .map_err(|error| Failure::from_error(Code::Generic, &error, "check that the disk has room"))?;
     Ok(format!(
-        "host {} will connect to any node of cluster {} at {}\nrun: stratavore-agent run --data-dir {}",
+        "host {} will connect to any node of cluster {} at {}\nrun: {}",
         membership.name,
         membership.cluster_id,
         args.node.join(" or "),
-        args.data_dir.display()
+        stratavore_settings::dirs::start_command("stratavore-agent", &args.data_dir)
     ))
 }

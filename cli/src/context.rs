@@ -104,6 +104,29 @@ pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
     Ok(target)
 }
 
+/// Adds the addresses of nodes that have joined since the login to the contexts file. A login that knows none of `addresses` reaches the
+/// cluster some other way, as through a tunnel, and stays as it is.
+pub(crate) fn learn_endpoints<'a>(app: &crate::app::App, addresses: impl Iterator<Item = &'a String>) {
+    let is_saved_login = |target: &&Target| {
+        target.name != LOCAL && contexts_file(&app.globals).is_ok_and(|file| file == target.file)
+    };
+    let Some(target) = app.target().ok().filter(is_saved_login) else { return };
+    let (known, new): (Vec<_>, Vec<_>) =
+        addresses.cloned().partition(|address| target.context.endpoints.contains(address));
+    if !known.is_empty() && !new.is_empty() {
+        // A file that cannot be written still works.
+        context::Contexts::edit(&target.file, |contexts| {
+            contexts
+                .contexts
+                .get_mut(&target.name)
+                .into_iter()
+                .for_each(|saved| saved.endpoints.extend(new.iter().cloned()));
+            Ok(())
+        })
+        .ok();
+    }
+}
+
 /// Explains why no context could be selected.
 fn explain_resolve_error(globals: &Globals, error: &ContextError) -> Failure {
     let headline = globals.context.as_ref().map(|name| format!("cannot use context {name}"));

@@ -127,6 +127,18 @@ fn check_length(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The command that starts `program` on `data_dir`: its service, if one is installed for that directory.
+#[must_use]
+pub fn start_command(program: &str, data_dir: &Path) -> String {
+    let run = format!("{program} run --data-dir {}", data_dir.display());
+    let unit = fs::read_to_string(format!("/etc/systemd/system/{program}.service")).unwrap_or_default();
+    if unit.lines().any(|line| line.ends_with(run.trim_end_matches('/'))) {
+        format!("sudo systemctl enable --now {program}")
+    } else {
+        run
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -39,6 +39,7 @@ pub(crate) struct StatusCommandArgs {
 /// Fails with exit code 7 when no node replies.
 pub(crate) async fn run(app: &App, args: StatusCommandArgs) -> Result<ExitCode> {
     let status = fetch(app, args.stale_read.stale).await?;
+    crate::context::learn_endpoints(app, status.nodes.iter().map(|node| &node.address));
     let mut metrics = None;
     if args.metrics {
         let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();

@@ -121,6 +121,11 @@ async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     let secret = token.reveal();
     let command = join_command(holder_kind, &secret, &answer.join_addresses);
     let info = answer.token.unwrap_or_default();
+    if holder_kind == HolderKind::User && app.target()?.name == crate::context::LOCAL {
+        view::print_message(
+            "warning: runners of this cluster have your account, so this person can use your admin login through one",
+        );
+    }
     if holder_kind == HolderKind::User && has_default_rights {
         let rights = match info.roles.as_ref().filter(|roles| roles.global != "admin") {
             Some(roles) => format!("the role {} in every project", roles.global),

@@ -243,6 +243,9 @@ fn last_exit(runner: &v1::Runner) -> Option<&v1::Exit> {
 
 /// Formats the runner's command as it would be typed in a shell.
 pub(crate) fn command_text(runner: &v1::Runner) -> String {
+    if runner.project == "orphaned" && runner.spec.as_ref().is_none_or(|spec| spec.command.is_empty()) {
+        return "(unknown)".into();
+    }
     command_line(runner.spec.as_ref().map(|spec| spec.command.as_slice()).unwrap_or_default())
 }
 

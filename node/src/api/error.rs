@@ -212,6 +212,11 @@ fn from_store(error: &stratavore_store::Error, text: String) -> Refusal {
             (Kind::NotFound, "session_not_found", "run `stratavore sessions` to list the existing sessions")
         }
         Error::Full(_) => (Kind::ResourceExhausted, "store_full", PRUNE_HINT),
+        _ if error.is_damaged_archive() => (
+            Kind::FailedPrecondition,
+            "archive_damaged",
+            "restore that object from the archive's backup or an older version",
+        ),
         Error::Unavailable(_) | Error::Io(_) => (Kind::Unavailable, "store_unavailable", OTHER_NODE_HINT),
     };
     Refusal::new(kind, reason, text, next)

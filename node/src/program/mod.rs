@@ -102,9 +102,9 @@ fn execute(args: Args) -> Result<(), Failure> {
             warn_if_loopback(&config, &advertise.host);
             let created = build_runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
             print(&format!(
-                "cluster {} is ready\nrun: stratavored run --data-dir {}\nadmin context: {}\n",
+                "cluster {} is ready\nrun: {}\nadmin context: {}\n",
                 created.cluster_id,
-                data_dir.display(),
+                stratavore_settings::dirs::start_command("stratavored", &data_dir),
                 created.admin_file.display()
             ))
         }
@@ -114,10 +114,10 @@ fn execute(args: Args) -> Result<(), Failure> {
             let request = join::Request { servers: server, token: read_join_token(&token_file)?, advertise };
             let joined = build_runtime()?.block_on(join::join(&data_dir, request, &config))?;
             print(&format!(
-                "joined cluster {} as node {}\nrun: stratavored run --data-dir {}\n",
+                "joined cluster {} as node {}\nrun: {}\n",
                 joined.cluster_id,
                 joined.node_id,
-                data_dir.display()
+                stratavore_settings::dirs::start_command("stratavored", &data_dir)
             ))
         }
         Some(Command::Run { data_dir, advertise, peers }) => {

@@ -78,7 +78,7 @@ impl fmt::Display for Restored {
             f,
             "cluster {cluster_id} is restored up to Raft index {index}: node {node_id}, incarnation {incarnation}"
         )?;
-        writeln!(f, "run: stratavored run --data-dir {}", self.data_dir.display())?;
+        writeln!(f, "run: {}", stratavore_settings::dirs::start_command("stratavored", &self.data_dir))?;
         writeln!(f, "admin context: {} (user {admin})", self.admin_file.display())?;
         writeln!(
             f,

@@ -56,6 +56,17 @@ pub enum Error {
     Io(String),
 }
 
+/// How the message about an unusable object of the archive begins. It stays an [`Error::Io`], which nodes of every release understand.
+const DAMAGED_OBJECT: &str = "the archive's object";
+
+impl Error {
+    /// Whether the archive has answered with unusable bytes, so that trying again does not help.
+    #[must_use]
+    pub fn is_damaged_archive(&self) -> bool {
+        matches!(self, Self::Io(text) | Self::Unavailable(text) if text.contains(DAMAGED_OBJECT))
+    }
+}
+
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};

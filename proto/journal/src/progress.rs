@@ -17,11 +17,13 @@ pub struct Meter {
     last_printed: Instant,
     /// The current step: its total, when it was first seen, and how much was done at that time.
     step: (u64, Instant, u64),
+    /// Whether a line has shown the current step unfinished.
+    is_step_shown: bool,
 }
 
 impl Default for Meter {
     fn default() -> Self {
-        Self { last_printed: Instant::now(), step: (0, Instant::now(), 0) }
+        Self { last_printed: Instant::now(), step: (0, Instant::now(), 0), is_step_shown: false }
     }
 }
 
@@ -45,11 +47,16 @@ impl Meter {
         total: u64,
     ) -> Option<String> {
         if total != self.step.0 || done < self.step.2 {
-            self.step = (total, now, done);
+            (self.step, self.is_step_shown) = ((total, now, done), false);
         }
-        if (total > 0 && done >= total) || !self.is_due(now) {
+        if total > 0 && done >= total {
+            // The lines stay in a log, where the last one must not look like a step that hangs.
+            return std::mem::take(&mut self.is_step_shown).then(|| format!("{what}: done"));
+        }
+        if !self.is_due(now) {
             return None;
         }
+        self.is_step_shown = true;
         let (_, since, done_at_start) = self.step;
         let left = (now.duration_since(since).as_millis() * u128::from(total.saturating_sub(done)))
             .checked_div((done - done_at_start).into());
@@ -87,5 +94,6 @@ mod tests {
         assert_eq!((at(0, 0), at(900, 1)), (None, None));
         assert_eq!(at(2000, 2_500_000).as_deref(), Some("sending: 2.5 MB of 10.0 MB, 6 s left"));
         assert_eq!(at(2100, 2_600_000), None);
+        assert_eq!((at(2200, 10_000_000).as_deref(), at(2300, 10_000_000)), (Some("sending: done"), None));
     }
 }

@@ -196,7 +196,7 @@ impl Server<'_> {
             "initialize" => initialize_response(&parse(params)?),
             "session/new" => Box::pin(self.new_session(parse(params)?)).await?,
             "session/load" => Box::pin(self.load(parse(params)?)).await?,
-            "session/list" => Box::pin(self.list(params["cwd"].as_str())).await?,
+            "session/list" => Box::pin(self.list(params["cwd"].as_str(), params["cursor"].as_str())).await?,
             "session/prompt" => Box::pin(self.prompt(sequence, parse(params)?)).await?,
             "session/close" => Box::pin(self.close(sequence, parse(params)?)).await?,
             _ => return Ok(None),
@@ -262,7 +262,7 @@ impl Server<'_> {
 
     /// Lists the project's sessions. They have no directory on this machine, so each is reported with the directory that the
     /// editor asks about.
-    async fn list(&self, cwd: Option<&str>) -> Result<Value> {
+    async fn list(&self, cwd: Option<&str>, cursor: Option<&str>) -> Result<Value> {
         let cwd = cwd.map_or_else(|| std::env::current_dir().unwrap_or_default(), PathBuf::from);
         let request = ListSessionsRequest { project: self.args.project.clone(), ..Default::default() };
         let (all, _) = session::list(self.app, request).await?;
@@ -273,9 +273,11 @@ impl Server<'_> {
             SessionInfo::new(session.id.clone(), cwd.clone()).title(title).updated_at(updated_at)
         };
         // Leave out sessions that run a plain command instead of a coding agent.
-        let coding_agent_sessions =
-            all.iter().filter(|session| session::coding_agent_kind(session) != Kind::Command);
-        Ok(json!(ListSessionsResponse::new(coding_agent_sessions.take(LISTED_MAX).map(info).collect())))
+        let skipped = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
+        let mut rest =
+            all.iter().filter(|session| session::coding_agent_kind(session) != Kind::Command).skip(skipped);
+        let page = ListSessionsResponse::new(rest.by_ref().take(LISTED_MAX).map(info).collect());
+        Ok(json!(page.next_cursor(rest.next().map(|_| (skipped + LISTED_MAX).to_string()))))
     }
 
     fn find_open(&self, id: &str) -> Result<Rc<OpenSession>> {

@@ -78,7 +78,7 @@ impl Object {
         encryption_keys: &[[u8; 32]],
     ) -> Result<Chunk> {
         let unreadable_error =
-            |why| Error::Io(format!("the archive's object {} {why}", self.path(stream_key)));
+            |why| Error::Io(format!("{} {} {why}", crate::DAMAGED_OBJECT, self.path(stream_key)));
         let key_and_rest = encryption_keys.iter().find_map(|encryption_key| {
             Some((encryption_key, bytes.strip_prefix(&header(encryption_key)[..])?))
         });
