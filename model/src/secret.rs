@@ -11,6 +11,9 @@ use crate::identity::Actor;
 use crate::state::State;
 use crate::time::Millis;
 
+/// Stands for the value of a launch's variable wherever other people can read it.
+pub const HIDDEN: &str = "[hidden]";
+
 /// A secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SecretRecord {

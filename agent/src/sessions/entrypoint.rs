@@ -112,6 +112,12 @@ fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<
         return Ok(u8::try_from(code).unwrap_or(1).into());
     }
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
+    for (name, _) in std::env::vars_os().filter(|(_, value)| value == "[hidden]") {
+        print_to_stderr(&format!(
+            "stratavore: a restore has lost the value of {0}; next: stop the session, and resume it with -e {0}=VALUE\n",
+            name.display()
+        ));
+    }
     if let Some(setup) = setup {
         print_to_stderr(&format!("stratavore: setting up: {setup}\n"));
         let status = Command::new("/bin/sh")

@@ -245,3 +245,13 @@ fn a_host_without_roots_rights_says_so_and_gets_no_isolated_runner() {
     let doctor = farm.cli(&words("doctor -o json")).stdout;
     assert!(doctor.contains("isolation: process only") && doctor.contains("keys of the host"), "{doctor}");
 }
+
+#[test]
+fn a_colleague_runs_no_command_under_an_account_that_reaches_projects_closed_to_them() {
+    let Some(farm) = farm() else { return };
+    let name = farm.chat(&words("--isolation user"));
+    bob(&farm, &["exec", &name, "--", "true"]).ok();
+    farm.project("payroll");
+    bob(&farm, &["exec", &name, "--", "true"]).refused(4, &["closed to you", "fork"]);
+    farm.beside(&name, "true");
+}

@@ -131,7 +131,17 @@ fn connect(
     }
     // A resume takes over the rest of the spec, so an older row still has it.
     let mut spec = (*session.spec).clone();
-    let RunnerSpec { command, env, tty, isolation, .. } = (*from_store.spec).clone();
+    let RunnerSpec { command, mut env, tty, isolation, .. } = (*from_store.spec).clone();
+    if *session.resumed_by.as_ref().unwrap_or(&session.created_by) == from_store.created_by {
+        // A journal has no keys.
+        for (name, value) in env.iter_mut().filter(|(_, value)| value == crate::secret::HIDDEN) {
+            spec.env.iter().filter(|(known, _)| known == name).for_each(|(_, known)| value.clone_from(known));
+        }
+    } else {
+        spec.session.iter_mut().for_each(|own| own.home.clear());
+        session.resumed_by =
+            Some(from_store.created_by.clone()).filter(|person| *person != session.created_by);
+    }
     (spec.command, spec.env, spec.tty, spec.isolation) = (command, env, tty, isolation);
     (spec.slots, spec.restart, spec.god) = (spec.slots.max(1), RestartPolicy::Never, String::new());
     if let Some((own, stored)) = spec.session.as_mut().zip(from_store.spec.session.as_ref()) {

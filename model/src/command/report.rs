@@ -8,9 +8,7 @@
 //! A host that seems to have rebooted might be a clone, with the original machine still running. Runners from before the reboot
 //! are therefore only marked as belonging to an earlier boot (`run_details.boot`). They count as ended once the original machine
 //! has been silent for long enough.
-//!
-//! The *cluster version* is raised once every node is upgraded. Version 6 fixed bugs in this command. At lower versions the old
-//! behaviour (partly in the module `version_5`) is kept, so that old and new nodes apply log entries alike.
+//! Below cluster version 6 the old behaviour (partly in the module `version_5`) is kept, so that all nodes apply entries alike.
 
 use std::sync::Arc;
 

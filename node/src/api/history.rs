@@ -122,7 +122,7 @@ impl Api {
             Box::pin(self.search_history(build_query(request.events.unwrap_or_default())?)).await?;
         let sent = Box::pin(self.history.replay(cluster, &queue, &found)).await.map_err(to_api_error)?;
         tracing::info!(by = %caller.actor(), queue, sent, "messages were replayed");
-        self.record_action(&caller, "replay_history", format!("{sent} messages to {queue}")).await;
+
         Ok(ReplayHistoryResponse { sent, next })
     }
 

@@ -3,10 +3,9 @@
 //! Everybody else sees [`HIDDEN`] in place of each variable's value, and no settings. A resume or fork sends that back, and gets here what
 //! its caller may have of it.
 
+pub(crate) use stratavore_model::secret::HIDDEN;
 use stratavore_model::{Actor, Code, Rejected, RunnerSpec, SessionRecord, State, role::Roles};
 use stratavore_proto::v1;
-
-pub(crate) const HIDDEN: &str = "[hidden]";
 
 /// Whether a variable is a login, says where one is sent, or says who commits.
 pub(crate) fn is_personal(name: &str, value: &str) -> bool {

@@ -172,9 +172,11 @@ async fn search_table(database: &mut Database, table: &str, query: &Query) -> Re
 fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
     let (id, host_name) = (store::read_event_id(row)?, text(10)?);
+    // The table of events has no exit, and a runner's row has that of its last start.
+    let exit: Vec<Option<i32>> = row.try_get::<Option<_>, _>(19)?.unwrap_or_default();
     let api_event = v1::Event {
-        exit_code: None,
-        signal: None,
+        exit_code: exit.first().copied().flatten(),
+        signal: exit.get(1).copied().flatten(),
         id: Some(id::event_id_to_proto(id)),
         time_unix_ms: row.try_get(3)?,
         r#type: text(4)?,

@@ -347,7 +347,9 @@ SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)
        epoch, host_id, host, reason, verb, arguments, outcome, link, hmac,
        EXISTS (SELECT 1 FROM projection_cursor c
                WHERE c.state = 'abandoned' AND c.incarnation = e.incarnation AND e.log_index > c.abandoned_after),
-       (SELECT name FROM runners r WHERE r.id = e.runner)
+       (SELECT name FROM runners r WHERE r.id = e.runner),
+       (SELECT ARRAY[exit_code, exit_signal] FROM runners r
+        WHERE e.type IN ('runner.stopped', 'runner.failed') AND r.id = e.runner AND r.epoch = e.epoch)
 FROM events e
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation, log_index, ordinal) < ($4, $5, $6)
   AND ($7 = '' OR project = $7) AND ($8 = '' OR runner = $8) AND ($9 = '' OR actor = $9)

@@ -170,9 +170,11 @@ fn check_thread_limit() -> Result<(), Failure> {
     threads::check_can_spawn(std::thread::available_parallelism().map_or(1, usize::from) + 16)
 }
 
-/// Stricter log levels for libraries that warn about normal events, such as an election in a cluster with one voter, or RabbitMQ
+/// Stricter log levels for libraries that warn about normal events, such as an election in a cluster with one voter, a call
+/// that arrives while Raft stops, or RabbitMQ
 /// returning a message to its sender. When these libraries really fail, they return an error, and this program logs it.
-const LIBRARY_LOG_LEVELS: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
+const LIBRARY_LOG_LEVELS: [(&str, &str); 4] =
+    [("openraft", "error"), ("openraft::raft::raft_inner", "off"), ("lapin", "off"), ("sqlx", "error")];
 
 fn read_join_token(file: &Path) -> Result<stratavore_certs::JoinToken, Failure> {
     stratavore_certs::JoinToken::read(file).map_err(|error| {

@@ -3,6 +3,8 @@
 use serde_json::Value;
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::receivers::TlsProxy;
+use stratavore_chaos::services::Authority;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_chaos::spending::sum;
 use stratavore_stub::Fault;
@@ -80,13 +82,20 @@ fn the_bill_equals_the_cost_that_claude_code_reports_and_a_budget_binds_any_comm
 }
 
 #[test]
-fn no_proxy_a_fallback_model_and_fast_mode_work_as_without_the_proxy() {
+fn no_proxy_a_private_certificate_a_fallback_model_and_fast_mode_work_as_without_the_proxy() {
     let farm = farm_with_real_agents(Plan::default(), 1);
     let (url, port) = (farm.stub.url(), farm.stub.url().rsplit(':').next().unwrap().to_owned());
     let (proxy, no_proxy) = (format!("HTTP_PROXY={url}"), format!("NO_PROXY=a.invalid 127.0.0.1:{port}"));
+    let authority = Authority::create();
+    let gateway = TlsProxy::implicit(&authority, &url);
+    let (private_url, private_ca) = (
+        format!("ANTHROPIC_BASE_URL=https://127.0.0.1:{}", gateway.port),
+        format!("NODE_EXTRA_CA_CERTS={}", authority.path("ca.crt").display()),
+    );
     let is_anything: fn(&Value) -> bool = |body| body["model"].is_string();
     for (flags, arguments, is_wanted) in [
         (&["-e", &proxy, "-e", &no_proxy][..], &["hi"][..], is_anything),
+        (&["-e", &private_url, "-e", &private_ca], &["hi"], is_anything),
         (&[], &["status: 529 1", "--model", "sonnet", "--fallback-model", "haiku"], |body| {
             text(body, "model").contains("haiku")
         }),

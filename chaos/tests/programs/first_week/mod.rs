@@ -5,6 +5,7 @@ mod configuration;
 mod limits;
 mod local;
 mod runners;
+mod seeds;
 mod terminals;
 mod typing;
 

@@ -31,11 +31,14 @@ echo 'print("Mark-hook.")' | put "$claude/hooks/note.py"
 printf 'import sys\nfrom words import BAD\nif BAD in sys.stdin.read(): print("Mark-guard.", file=sys.stderr); sys.exit(2)\n' | put ~/bin/guard.py
 echo 'BAD = "shred"' | put ~/bin/words.py
 put "$claude/settings.json" <<'END'
-{"enabledPlugins": {"sew@shop": true}, "hooks": {
+{"enabledPlugins": {"sew@shop": true},
+ "env": {"MCP_CONNECTION_NONBLOCKING": "false", "MCP_CONNECT_TIMEOUT_MS": "120000", "MCP_TIMEOUT": "120000"},
+ "hooks": {
   "UserPromptSubmit": [{"hooks": [{"type": "command", "command": "python3 ~/.claude/hooks/note.py"}]}],
   "PreToolUse": [{"matcher": "Bash", "hooks": [{"type": "command", "command": "python3 -B $HOME/bin/guard.py"}]}]}}
 END
 
+# The settings above and `alwaysLoad` make Claude Code wait for its servers, so that its requests do not depend on timing.
 put ~/bin/server.py <<'END'
 import json, sys
 for line in sys.stdin:
@@ -49,7 +52,7 @@ for line in sys.stdin:
         print(json.dumps({"jsonrpc": "2.0", "id": call["id"], **answer}), flush=True)
 END
 put ~/.claude.json <<END
-{"mcpServers": {"mine": {"command": "python3", "args": ["$HOME/bin/server.py", "user-server"], "env": {"API_TOKEN": "Never-sent."}}},
+{"mcpServers": {"mine": {"command": "python3", "args": ["$HOME/bin/server.py", "user-server"], "alwaysLoad": true, "env": {"API_TOKEN": "Never-sent."}}},
  "projects": {"$work": {"hasTrustDialogAccepted": true}}}
 END
 
@@ -63,7 +66,7 @@ echo 'Mark-top.' >CLAUDE.md
 echo 'Mark-app.' | put app/CLAUDE.md
 echo 'Mark-local.' >app/CLAUDE.local.md
 cp ~/bin/server.py app/
-echo '{"mcpServers": {"ours": {"command": "python3", "args": ["server.py", "project-server"]}}}' >app/.mcp.json
+echo '{"mcpServers": {"ours": {"command": "python3", "args": ["server.py", "project-server"], "alwaysLoad": true}}}' >app/.mcp.json
 echo '{"enabledMcpjsonServers": ["ours"], "permissions": {"deny": ["Bash(rm:*)"]}}' | put app/.claude/settings.local.json
 printf '#!/bin/sh\necho Mark-git-hook; exit 1\n' | put .githooks/pre-commit
 echo 'PASSWORD=Mark-env' >.env
