@@ -193,13 +193,11 @@ fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
     };
     // The verb, arguments and outcome of a user's request. They are empty unless this is an audit event.
     let request = [text(12)?, text(13)?, text(14)?];
-    Ok(FoundEvent {
-        id,
-        chain_hash: store::read_chain_hash(row, 15)?,
-        api_event,
-        request,
-        log_event: verify::parse_event(row, id)?,
-    })
+    let mut log_event = verify::parse_event(row, id)?;
+    log_event
+        .iter_mut()
+        .for_each(|event| (event.exit_code, event.signal) = (api_event.exit_code, api_event.signal));
+    Ok(FoundEvent { id, chain_hash: store::read_chain_hash(row, 15)?, api_event, request, log_event })
 }
 
 /// Scans this node's event log for one page, for at most [`SCAN_TIME_LIMIT`].
