@@ -7,7 +7,7 @@ use std::io::Read;
 use crate::error::{Result, WithPath};
 use crate::git::lossy_string;
 use crate::store::{Store, list_tree_files};
-use crate::vault::{Need, changed_files};
+use crate::vault::changed_files;
 use crate::{Change, Checkpoint, Vault};
 
 const FILE_BYTES_MAX: u64 = 512 << 10;
@@ -33,15 +33,11 @@ impl Vault {
     /// Returns all files that differ between the two checkpoints. Only the first `FILES_MAX` files come with their texts.
     pub fn changed_texts(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Vec<ChangedText>> {
         let _lock = self.lock()?;
-        // Make sure that the store has the files of both checkpoints.
-        self.load(from, Need::Files)?;
-        let (store, _) = self.load(to, Need::Files)?;
-        let all_changes = changed_files(&store, &from.tree, &to.tree)?;
+        let (store, [from, to]) = self.load_pair(from, to)?;
+        let all_changes = changed_files(&store, &from, &to)?;
         let changes_to_read = &all_changes[..all_changes.len().min(FILES_MAX)];
-        let (mut old_texts, mut new_texts) = (
-            read_texts(&store, &from.tree, changes_to_read)?,
-            read_texts(&store, &to.tree, changes_to_read)?,
-        );
+        let (mut old_texts, mut new_texts) =
+            (read_texts(&store, &from, changes_to_read)?, read_texts(&store, &to, changes_to_read)?);
         let with_texts = |change: Change| ChangedText {
             old: old_texts.remove(&change.path),
             new: new_texts.remove(&change.path),

@@ -48,7 +48,7 @@ use serde::{Deserialize, Serialize};
 pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use settings::Settings;
-pub use vault::Vault;
+pub use vault::{Vault, would_leave_out};
 pub use worktree::{clone_work_tree, switch_to_new_branch};
 
 /// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.

@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, WithPath};
-use crate::git::{bytes_to_path, is_object_id, join_terminated, path_to_bytes};
+use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, path_to_bytes};
 use crate::manifest::{ByteString, FILE};
 use crate::repository::{Repository, read_regular_file};
 use crate::state::{PER_WORKTREE_PATHS, RepositoryState};
+use crate::store::Store;
 use crate::tree_writer::TreeWriter;
 
 /// Says that a work tree shares the objects and refs of another one in the same checkpoint.
@@ -99,4 +100,37 @@ impl Link {
         File::create_new(root.join(".git")).and_then(|mut file| file.write_all(&pointer)).with_path(root)?;
         Ok(Repository { top: root.into(), git_dir, ..main.clone() })
     }
+}
+
+/// `tree` with the files that each of the worktrees had when it was made, where it lacks that worktree. Compared with this, a new
+/// worktree shows its changes instead of a second copy of the repository.
+pub(crate) fn with_fresh_worktrees(store: &Store, tree: &str, states: &[RepositoryState]) -> String {
+    let first_commit = |state: &RepositoryState| {
+        let log = state.files.get(&b"logs/HEAD"[..]).map(|log| lossy_string(&log.0)).unwrap_or_default();
+        log.split(' ').nth(1).filter(|id| is_object_id(id)).map(str::to_owned).or_else(|| state.head.clone())
+    };
+    let worktrees: Vec<_> = states
+        .iter()
+        .filter(|state| state.link.is_some())
+        .filter_map(|state| Some((&state.prefix.0, first_commit(state)?)))
+        .collect();
+    if worktrees.is_empty() || !is_object_id(tree) {
+        return tree.into();
+    }
+
+    let graft = || {
+        let index = store.create_temporary_file(b"")?;
+        fs::remove_file(&index).with_path(&index)?;
+        let git =
+            |arguments| store.git(arguments).env("GIT_INDEX_FILE", &index).env("GIT_WORK_TREE", &store.dir);
+        git("read-tree").args([tree]).run()?;
+        for (prefix, commit) in &worktrees {
+            let prefix = bytes_to_path(prefix).as_os_str();
+            if git("--literal-pathspecs ls-files --").args([prefix]).run()?.is_empty() {
+                git("read-tree -i --prefix").args([prefix, commit.as_ref()]).run()?;
+            }
+        }
+        git("write-tree --missing-ok").run_to_string()
+    };
+    graft().unwrap_or_else(|_| tree.into())
 }

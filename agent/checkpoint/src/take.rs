@@ -198,9 +198,9 @@ fn take_without(
     lineage.anchors = lineage.anchors.take().and_then(|earlier_anchors| {
         pack::find_anchors(store, &states, base_checkpoint.as_ref(), &shared_packs, &earlier_anchors)
     });
-    let changed_count = changed_files(store, &lineage.origin, &checkpoint.tree)
-        .map(|files| files.len())
-        .unwrap_or_else(|_| {
+    let origin = crate::linked::with_fresh_worktrees(store, &lineage.origin, &states);
+    let changed_count =
+        changed_files(store, &origin, &checkpoint.tree).map(|files| files.len()).unwrap_or_else(|_| {
             // Either this is the first checkpoint, or the `origin` tree is not on this machine. The new checkpoint becomes the
             // origin, and `changed_before` keeps the count of files that had changed up to now.
             lineage.origin.clone_from(&checkpoint.tree);

@@ -20,7 +20,7 @@ use crate::index::TrackedPaths;
 use crate::manifest::Manifest;
 use crate::repository::Repository;
 use crate::store::{Format, Store};
-use crate::survey::{Listing, Survey};
+use crate::survey::{LeftOutReason, Listing, Survey};
 use crate::{Change, Checkpoint, Pack, ReachableObjects, pack};
 
 /// The name of a marker file in a store. While it exists, the store is allowed to use borrowed objects instead of the shared
@@ -209,12 +209,20 @@ impl Vault {
         Ok(())
     }
 
+    /// Loads two checkpoints, and returns the trees to compare.
+    pub(crate) fn load_pair(&self, from: &Checkpoint, to: &Checkpoint) -> Result<(Store, [String; 2])> {
+        let ((_, earlier), (store, later)) = (self.load(from, Need::Files)?, self.load(to, Need::Files)?);
+        let trees = [(from, later), (to, earlier)]
+            .map(|(one, other)| crate::linked::with_fresh_worktrees(&store, &one.tree, &other.repositories));
+        Ok((store, trees))
+    }
+
     /// Returns the patch between the work trees of two checkpoints or, with `stat_only`, its `--stat` summary.
     pub fn diff(&self, from: &Checkpoint, to: &Checkpoint, stat_only: bool) -> Result<Vec<u8>> {
         let _lock = self.lock()?;
-        self.load(from, Need::Files)?;
-        let git = self.load(to, Need::Files)?.0.git("diff-tree -r -M --no-ext-diff --no-textconv");
-        git.args([if stat_only { "--stat" } else { "--patch" }, &from.tree, &to.tree]).run()
+        let (store, trees) = self.load_pair(from, to)?;
+        let git = store.git("diff-tree -r -M --no-ext-diff --no-textconv");
+        git.args([if stat_only { "--stat" } else { "--patch" }]).args(trees).run()
     }
 
     /// Returns the first `max_bytes` bytes of the patch, and whether the patch is longer than that.
@@ -225,9 +233,9 @@ impl Vault {
         max_bytes: usize,
     ) -> Result<(Vec<u8>, bool)> {
         let _lock = self.lock()?;
-        self.load(from, Need::Files)?;
-        let git = self.load(to, Need::Files)?.0.git("diff-tree -r -M --no-ext-diff --no-textconv --patch");
-        git.args([&from.tree, &to.tree]).run_streaming(b"", |output| {
+        let (store, trees) = self.load_pair(from, to)?;
+        let git = store.git("diff-tree -r -M --no-ext-diff --no-textconv --patch");
+        git.args(trees).run_streaming(b"", |output| {
             let mut patch = Vec::new();
             Read::take(&mut *output, max_bytes as u64).read_to_end(&mut patch).with_path(&self.dir)?;
             Ok((patch, io::copy(output, &mut io::sink()).with_path(&self.dir)? > 0))
@@ -237,9 +245,25 @@ impl Vault {
     /// The files that differ between the work trees of two checkpoints.
     pub fn changed_files(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Vec<Change>> {
         let _lock = self.lock()?;
-        self.load(from, Need::Files)?;
-        changed_files(&self.load(to, Need::Files)?.0, &from.tree, &to.tree)
+        let (store, [from, to]) = self.load_pair(from, to)?;
+        changed_files(&store, &from, &to)
     }
+}
+
+/// Names what a first checkpoint of `tree` would leave out, as far as that is known without reading any file.
+pub fn would_leave_out(tree: &Path) -> Result<Vec<String>> {
+    let (tree, scratch) = (tree.canonicalize().with_path(tree)?, tempfile::tempdir().with_path(tree)?);
+    let repository = Repository::find_enclosing(&tree)?;
+    let store = Store::open(
+        scratch.path(),
+        repository.as_ref().map_or(Format::Sha1, |repository| repository.format),
+    )?;
+    let Listing { files, left_out, .. } =
+        Survey::scan(&tree, repository, TrackedPaths::new(), &store, false)?.listing;
+    let too_large =
+        files.into_iter().filter(|file| file.size > crate::FILE_BYTES_MAX && file.committed.is_none());
+    let all = too_large.map(|file| (LeftOutReason::TooLarge, file.path)).chain(left_out);
+    Ok(all.map(|(why, name)| format!("{} ({})", lossy_string(&name), why.description())).collect())
 }
 
 /// The user's repository that contains `dir`.

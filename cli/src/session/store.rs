@@ -72,6 +72,10 @@ pub(crate) fn preview_settings(kind: Kind, local: Option<&Project>) -> Result<()
     let home = collect_settings(kind, local)?;
     print_list("these personal settings would be sent:", &home.contents());
     print_list("these would be left out:", &home.left_out);
+    if let Some(tree) = local.and_then(|local| local.uploaded.as_ref()) {
+        let files = stratavore_checkpoint::would_leave_out(tree).map_err(failed_to("read the directory"))?;
+        print_list("these files of the directory would be left out:", &files);
+    }
     Ok(())
 }
 

@@ -114,7 +114,8 @@ fn pull_commits_no_file_that_only_the_persons_own_rules_ignore() {
 fn a_worktree_of_the_session_stays_linked_through_a_move_and_its_work_is_the_branch() {
     for ignore in ["", "echo .claude/ >.gitignore; save ignore"] {
         let work = "git worktree add -q .claude/worktrees/x -b wx; cd .claude/worktrees/x; echo 2 >f; save inner; echo 3 >d/g; git add d";
-        let mut world = session_elsewhere(&format!("{SMALL}; {ignore}"), "a", work);
+        let mut world = session_elsewhere(&format!("{SMALL}; echo 1 >same; save more; {ignore}"), "a", work);
+        assert_eq!(world.last().files_changed, 2);
         world.restore("c");
         assert_eq!(
             world.sh("c/.claude/worktrees/x", "git status -sb; git rev-parse --git-common-dir"),

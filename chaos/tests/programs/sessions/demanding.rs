@@ -105,7 +105,11 @@ fn the_model_reads_the_same_in_place_on_a_host_and_after_a_move() {
         )
         .ok()
     };
-    launch(&["--dry-run"]).says(&["--whole-repository", "work/claude.md (instructions outside"]);
+    launch(&["--dry-run"]).says(&[
+        "--whole-repository",
+        "settings.local.json (ignored)",
+        "work/claude.md (instructions outside",
+    ]);
     let sent = [
         "the plugin sew",
         "the mcp server mine",
