@@ -94,8 +94,8 @@ function Known({ row }: { row: Item }) {
         {mayUse && <Actions row={row} />}
       </div>
 
-      {["failed", "lost", "throttled"].includes(row.state) && (
-        <p class={`note ${row.state === "throttled" ? "waiting" : "failed"}`}>
+      {["failed", "lost", "throttled", "parked"].includes(row.state) && !isQueued && (
+        <p class={`note ${groupOf(row) === "failed" ? "failed" : "waiting"}`}>
           {row.state === "lost" ? (
             "Its host does not answer. It may still be running there."
           ) : (
