@@ -22,8 +22,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// under `left_out`.
 const LEFT_OUT_FIELDS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
-/// Further secret fields, whose values are replaced with the text "left out". They are not added to the `left_out` list, so that
-/// the list is the same as in the exports of Stratavore's first release.
+/// Further secret fields, whose values are replaced with the text "left out". They are listed under `masked`, so that
+/// `left_out` is the same as in the exports of Stratavore's first release.
 const MASKED_FIELDS: [&str; 4] = ["secret_value", "secret_url", "secret_token", "secret_key"];
 
 /// Fields that hold binary data, which is exported in hexadecimal. `spki` is the hash of a public key, and `payload` is the hash
@@ -94,6 +94,7 @@ impl Export {
             "cluster_version": cluster.map(|cluster| cluster.version),
             "digest": HEXLOWER.encode(&state.digest()),
             "left_out": LEFT_OUT_FIELDS,
+            "masked": MASKED_FIELDS,
         });
         header.sort_all_objects();
         Self { index: 0, header, rows: state.rows().collect() }
