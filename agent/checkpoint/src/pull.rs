@@ -73,6 +73,7 @@ impl Vault {
             .map(|what| format!("Not in the checkpoint: {}.", printable_tail(what.as_bytes(), 120)))
             .collect();
         let commit = pull.create_commit(&local, b"", &mut notes)?;
+        pull.name_inner_worktrees(&mut notes);
         let mut pulled = PulledBranch { branch: branch.into(), commit, others: Vec::new(), notes };
         pull.set_branches(&local, &mut pulled)?;
         Ok(pulled)

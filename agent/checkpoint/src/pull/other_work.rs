@@ -36,6 +36,21 @@ impl OwnTips {
 }
 
 impl Pull<'_> {
+    /// Adds a note for each worktree of a nested repository: its files are in no commit, and it gets no branch.
+    pub(super) fn name_inner_worktrees(&self, notes: &mut Vec<String>) {
+        let of_inner = self
+            .manifest
+            .repositories
+            .iter()
+            .filter(|state| state.link.as_ref().is_some_and(|link| !link.main.0.is_empty()));
+        notes.extend(of_inner.map(|state| {
+            format!(
+                "Not pulled: {}, a worktree of a nested repository. `--into DIR` fetches it.",
+                printable_tail(&state.prefix.0, 80)
+            )
+        }));
+    }
+
     /// Sets the branch to `pulled.commit`, and `BRANCH-NAME` for each worktree and branch that has work which `local` lacks. If all
     /// new files are in one worktree, as with `claude -w`, the branch itself gets them.
     pub(super) fn set_branches(&self, local: &Repository, pulled: &mut PulledBranch) -> Result<()> {

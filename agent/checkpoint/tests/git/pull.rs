@@ -148,3 +148,11 @@ fn other_branches_and_worktrees_get_branches_of_their_own_and_the_rest_is_named(
         assert_eq!(world.sh("a", "git diff --name-only main s; git show s-w:f s-fix/a:f"), "new\n3\n2");
     }
 }
+
+#[test]
+fn a_worktree_of_a_nested_repository_is_named() {
+    let world =
+        session_elsewhere(SMALL, "a", "git clone -q . inner; git -C inner worktree add -q ../w; echo 2 >w/f");
+    let notes = world.pull("a").unwrap().notes;
+    assert!(notes.concat().contains("Not pulled: w/, a worktree"), "{notes:?}");
+}
