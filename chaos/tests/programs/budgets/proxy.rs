@@ -114,7 +114,10 @@ fn an_unexpected_response_fails_at_most_the_turn_and_the_session_continues() {
     await_reply("no usage");
     turn(None, "still here");
     await_reply("still here");
-    assert!(sum(&run(&farm, "tokens -o json").items("UsageList"), "estimated_tokens") > 0);
+    // A host reports usage only every two seconds.
+    eventually_true("the estimate to be billed", TIMEOUT, || {
+        sum(&run(&farm, "tokens -o json").items("UsageList"), "estimated_tokens") > 0
+    });
 }
 
 #[test]

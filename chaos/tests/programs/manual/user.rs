@@ -105,6 +105,10 @@ fn a_budget() {
     assert!(page.through(farm, "--state parked").contains(&session));
     page.through(farm, "daily 80M");
     farm.await_session(&session, "idle", |session| session["state"] == "idle");
+    // A host reports usage only every two seconds.
+    eventually_true("the turn to be billed", TIMEOUT, || {
+        !farm.cli(&["tokens", "-o", "json"]).items("UsageList").is_empty()
+    });
     page.finish(farm);
     assert!(farm.laptop("cat bill.csv").lines().count() > 1);
 }
