@@ -119,6 +119,16 @@ impl Failure {
         self
     }
 
+    /// Adds to a refusal that it is not the last word, since another attempt of the request might still be on its way.
+    #[must_use]
+    pub(crate) fn after_unanswered_attempt(mut self, request_id: &str) -> Self {
+        let report = &mut self.0.report;
+        report.cause += "; an earlier attempt got no answer, and might still take effect";
+        let repeat = format!("if you repeat this command, add --request-id {request_id}");
+        report.next = if report.next.is_empty() { repeat } else { format!("{}; {repeat}", report.next) };
+        self
+    }
+
     /// The exit code with which this failure ends the program.
     pub(crate) fn exit_status(&self) -> Exit {
         self.0.report.code

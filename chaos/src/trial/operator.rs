@@ -63,11 +63,12 @@ impl World {
     fn remove(&self, command: &[&str]) -> Option<()> {
         let mut request = Uuid::new_v4();
         self.insist(&format!("`{}`", command.join(" ")), || {
-            let code = self.cli(&[command, &["--request-id", &request.to_string()]].concat()).code;
-            if !UNKNOWN.contains(&code) {
+            let ran = self.cli(&[command, &["--request-id", &request.to_string()]].concat());
+            // The id is kept for as long as the command line advises that.
+            if !UNKNOWN.contains(&ran.code) && !ran.stderr.contains(&format!("--request-id {request}")) {
                 request = Uuid::new_v4();
             }
-            (code == Some(0)).then_some(())
+            succeeded(ran).map(drop)
         })
     }
 

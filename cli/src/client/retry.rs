@@ -91,6 +91,8 @@ pub(crate) struct Retry {
     pause: Duration,
     /// Whether any attempt might have reached a node.
     might_have_reached_node: bool,
+    /// Whether a node might still hold an attempt that it has not answered.
+    has_unanswered_attempt: bool,
     last_error: String,
     /// The elapsed time at the last failure that was not caused by a disconnected host. [`HOST_TIMEOUT`] counts from here.
     host_timeout_start: Duration,
@@ -112,6 +114,7 @@ impl Retry {
             timeout: timeout.unwrap_or(default),
             pause: PAUSE_MIN,
             might_have_reached_node: false,
+            has_unanswered_attempt: false,
             last_error: String::new(),
             host_timeout_start: Duration::ZERO,
             unreachable_advice: "",
@@ -135,10 +138,11 @@ impl Retry {
         if !host_is_disconnected {
             self.host_timeout_start = elapsed;
         }
+        self.has_unanswered_attempt |= matches!(attempt, FailedAttempt::Broken(_) | FailedAttempt::TimedOut);
         let time_limit = match attempt {
             FailedAttempt::Refused(status) => {
                 if !is_transient(&status) {
-                    let refusal = Failure::from_status(&status, &self.operation);
+                    let refusal = self.refusal(&status);
                     // A refusal contains the cluster's time if it objects to the timestamp in the request id. A new id cures
                     // that. But if an earlier attempt reached a node, the request might have taken effect, and a new id would
                     // apply it twice.
@@ -189,6 +193,16 @@ impl Retry {
             Decision::RetryAfter(pause)
         } else {
             Decision::Fail(self.give_up())
+        }
+    }
+
+    fn refusal(&self, status: &Status) -> Failure {
+        let refusal = Failure::from_status(status, &self.operation);
+        match &self.call {
+            Call::Mutation { request_id } if self.has_unanswered_attempt && !request_id.is_empty() => {
+                refusal.after_unanswered_attempt(request_id)
+            }
+            _ => refusal,
         }
     }
 
@@ -350,6 +364,23 @@ mod tests {
             let mut retry = retry_for_mutation();
             retry.decide_after(earlier_attempt, secs(0));
             assert_eq!(exit_code(retry.decide_after(expired(), secs(1))), Exit::Conflict);
+        }
+    }
+
+    #[test]
+    fn p25_a_refusal_says_so_if_an_unanswered_attempt_might_still_take_effect() {
+        for (earlier, is_in_doubt) in [
+            (FailedAttempt::TimedOut, true),
+            (FailedAttempt::Broken(String::new()), true),
+            (FailedAttempt::Unreached(String::new()), false),
+            (FailedAttempt::Refused(Status::unavailable("no leader")), false),
+        ] {
+            let mut retry = retry_for_mutation();
+            retry.decide_after(earlier, secs(0));
+            let refused = FailedAttempt::Refused(Status::already_exists("x"));
+            let Decision::Fail(failure) = retry.decide_after(refused, secs(1)) else { panic!() };
+            assert_eq!(failure.exit_status(), Exit::Conflict);
+            assert_eq!(failure.render().contains("--request-id u"), is_in_doubt, "{}", failure.render());
         }
     }
 

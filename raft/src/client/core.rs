@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use crate::client::handle::{Leadership, Raft};
 use crate::error::{ProposeError, ReadError};
 use crate::fatal::FatalFailures;
+use crate::state::refusals::Refusals;
 use crate::types::{Command, LogId, TypeConfig};
 
 /// How long to retry a request while the leader has no *lease*, which is a recent answer from a quorum. Without a lease, openraft
@@ -40,6 +41,7 @@ pub(crate) struct Core {
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// Holds the first failure that has stopped this node, if any.
     pub(crate) fatal: FatalFailures,
+    pub(crate) refusals: Refusals,
     /// False while this node must not become leader, for example because its copy of the replicated state is damaged.
     is_willing_to_lead: Arc<AtomicBool>,
     /// True once this node has been told to shut down. It remains a member of the cluster.
@@ -56,9 +58,22 @@ pub(crate) struct CommittedEntry {
 }
 
 impl Core {
-    pub(crate) fn new(raft: Raft, leadership: watch::Receiver<Leadership>, fatal: FatalFailures) -> Self {
+    pub(crate) fn new(
+        raft: Raft,
+        leadership: watch::Receiver<Leadership>,
+        fatal: FatalFailures,
+        refusals: Refusals,
+    ) -> Self {
         let (is_willing_to_lead, is_shutting_down) = (Arc::new(AtomicBool::new(true)), Arc::default());
-        Self { raft, leadership, fatal, is_willing_to_lead, is_shutting_down, clock: Arc::default() }
+        Self {
+            raft,
+            leadership,
+            fatal,
+            refusals,
+            is_willing_to_lead,
+            is_shutting_down,
+            clock: Arc::default(),
+        }
     }
 
     /// The current leader and term, as far as this node knows.

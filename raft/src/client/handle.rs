@@ -119,7 +119,7 @@ impl Handle {
         let removed = watch::Sender::new(false);
         let watcher = watch_core(raft.clone(), leadership_sender, removed.clone(), fatal.clone());
         let log_size_limiter = size_limit::run(raft.clone(), log.clone());
-        let core = Core::new(raft, leadership, fatal);
+        let core = Core::new(raft, leadership, fatal, state.refusals().clone());
         // The forwarder tells the failure detector when its stream to the leader breaks. If the leader's process has exited, the
         // detector then starts an election without waiting for a timeout.
         let (broken_stream_sender, broken_streams) = mpsc::channel(BROKEN_STREAMS_MAX);

@@ -202,7 +202,8 @@ impl Handle {
         // The leader answers only with the entry's log position. The reply comes from this node's own state machine, which keeps
         // replies only while a watcher exists. So the watcher must be created before the entry is sent.
         let reply_watcher = self.shared.state.replies().watch();
-        let request = self.shared.forwarder.propose(leader, &member, bytes.clone());
+        let request =
+            self.shared.forwarder.propose(leader, &member, bytes.clone(), reply_watcher.last_applied());
         let answer = tokio::select! {
             answer = request => answer,
             () = self.wait_until_deposed(leader) => {

@@ -6,6 +6,7 @@ pub(crate) mod digests;
 pub(crate) mod events;
 pub(crate) mod machine;
 pub(crate) mod rebuild;
+pub(crate) mod refusals;
 pub(crate) mod replies;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_stream;

@@ -110,6 +110,11 @@ pub(crate) struct ReplyWatcher {
 }
 
 impl ReplyWatcher {
+    /// The index of the last entry whose reply a caller on this node can have got.
+    pub(crate) fn last_applied(&self) -> u64 {
+        self.replies.lock().last_applied
+    }
+
     /// Waits until this node has applied `index`, and returns that entry's reply. Returns `None` if the reply is not known.
     pub(crate) async fn reply_at(&self, index: u64) -> Option<Reply> {
         let receiver = {

@@ -22,6 +22,7 @@ use crate::layout::{Layout, replace_file, sync_dir};
 use crate::metrics::Counters;
 use crate::state::db::{Identity, StateDb, applied_index, put_identity};
 use crate::state::digests::Digests;
+use crate::state::refusals::Refusals;
 use crate::state::replies::Replies;
 use crate::state::snapshot::{SnapshotDir, prune_and_find_newest_snapshot};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
@@ -92,6 +93,7 @@ struct Inner {
     applied: watch::Sender<u64>,
     changes: broadcast::Sender<Arc<AppliedBatch>>,
     replies: Replies,
+    refusals: Refusals,
     digests: Digests,
     /// Describes how the database differs from the state that the applied log entries produced, or is `None` if no difference has
     /// been found (rule P24).
@@ -196,6 +198,7 @@ impl StateStore {
             image: RwLock::new(image),
             db: RwLock::new(Arc::new(db)),
             replies: Replies::default(),
+            refusals: Refusals::default(),
             digests: Digests::default(),
             damage: Mutex::new(damage),
             writing: tokio::sync::Mutex::default(),
@@ -264,6 +267,10 @@ impl StateStore {
     /// The results of applied entries. When this node forwards a caller's proposal to the leader, the caller gets the result here.
     pub(crate) fn replies(&self) -> &Replies {
         &self.inner.replies
+    }
+
+    pub(crate) fn refusals(&self) -> &Refusals {
+        &self.inner.refusals
     }
 
     /// Hashes of the state at recent indexes, for comparison with other nodes.

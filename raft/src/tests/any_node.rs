@@ -307,3 +307,25 @@ async fn without_a_leader_a_proposal_fails_after_the_leader_timeout() {
     assert_eq!(refused, ProposeError::NotLeader { leader: None });
     assert!(began.elapsed() >= crate::client::propose::LEADER_TIMEOUT);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p25_an_attempt_that_arrives_after_the_refusal_of_a_later_one_is_dropped() {
+    let nodes = cluster().await;
+    let (leader, follower) = (nodes[&1].handle(), nodes[&2].handle());
+    let remove = model::command::RemoveProject { project: "p99".parse().unwrap() };
+    let request = model::Entry {
+        request_id: Some(Uuid::from_u128(1)),
+        ..entry(model::Actor::User("admin".parse().unwrap()), model::Command::RemoveProject(remove))
+    };
+    let refused = leader.propose(request.clone()).await.unwrap();
+    assert!(refused.reply.rejected().is_some(), "the project does not exist yet");
+    propose(follower, 99..100).await;
+
+    let (member, bytes) = (follower.member(NodeId(1)).unwrap(), crate::record::encode_entry(&request));
+    let held_up = follower.shared.forwarder.propose(NodeId(1), &member, bytes, refused.index - 1).await;
+    assert!(matches!(held_up, crate::client::forward::ForwardResult::Unavailable(_)), "{held_up:?}");
+    assert!(has_project(leader, 99));
+
+    assert_eq!(follower.propose(request).await.unwrap().reply.rejected(), None, "a new attempt counts");
+    assert!(!has_project(follower, 99));
+}

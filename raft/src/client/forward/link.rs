@@ -143,7 +143,7 @@ impl ForwardStream {
         let mut bytes = 0;
         let mut read_waiters = Vec::new();
         let first_over_limit = batch.iter().position(|request| {
-            if let QueuedRequest::Propose(entry, _) = request {
+            if let QueuedRequest::Propose(entry, ..) = request {
                 bytes += entry.len();
             }
             bytes > FRAME_BYTES_MAX
@@ -154,10 +154,10 @@ impl ForwardStream {
         for request in batch.drain(..count) {
             match request {
                 // The caller gave up before the request was sent, so skip it.
-                QueuedRequest::Propose(_, waiter) | QueuedRequest::Read(waiter) if waiter.is_closed() => {}
-                QueuedRequest::Propose(entry, waiter) => {
+                QueuedRequest::Propose(_, _, waiter) | QueuedRequest::Read(waiter) if waiter.is_closed() => {}
+                QueuedRequest::Propose(entry, applied, waiter) => {
                     let id = self.register_waiters(vec![waiter]);
-                    frame.entries.push(pb::ForwardedEntry { id, entry });
+                    frame.entries.push(pb::ForwardedEntry { id, entry, applied: Some(applied) });
                 }
                 QueuedRequest::Read(waiter) => read_waiters.push(waiter),
             }

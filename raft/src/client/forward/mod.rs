@@ -45,7 +45,8 @@ pub(crate) enum ForwardResult {
 /// A request for the task that owns the stream, with the channel for its result.
 #[derive(Debug)]
 enum QueuedRequest {
-    Propose(Bytes, oneshot::Sender<ForwardResult>),
+    /// An entry, and the index that this node had applied when it was proposed.
+    Propose(Bytes, u64, oneshot::Sender<ForwardResult>),
     Read(oneshot::Sender<ForwardResult>),
 }
 
@@ -53,7 +54,7 @@ impl QueuedRequest {
     /// The channel for the request's result.
     fn into_result_sender(self) -> oneshot::Sender<ForwardResult> {
         match self {
-            Self::Propose(_, sender) | Self::Read(sender) => sender,
+            Self::Propose(_, _, sender) | Self::Read(sender) => sender,
         }
     }
 }
@@ -129,8 +130,14 @@ impl Forwarder {
     }
 
     /// Asks `node` to append an encoded entry to the Raft log.
-    pub(crate) async fn propose(&self, node: NodeId, member: &Member, entry: Bytes) -> ForwardResult {
-        self.send_request(node, member, |sender| QueuedRequest::Propose(entry, sender)).await
+    pub(crate) async fn propose(
+        &self,
+        node: NodeId,
+        member: &Member,
+        entry: Bytes,
+        applied: u64,
+    ) -> ForwardResult {
+        self.send_request(node, member, |sender| QueuedRequest::Propose(entry, applied, sender)).await
     }
 
     /// Asks `node` to confirm that it is the leader, and to return the log index that a linearizable read must wait for.

@@ -79,9 +79,9 @@ pub(crate) async fn run(
 }
 
 fn start_requests(core: &Core, from: NodeId, frame: pb::ForwardRequest, pending: &Pending) {
-    for pb::ForwardedEntry { id, entry } in frame.entries {
+    for pb::ForwardedEntry { id, entry, applied } in frame.entries {
         let core = core.clone();
-        let outcome = async move { Some(serve_proposal(&core, from, entry).await) };
+        let outcome = async move { Some(serve_proposal(&core, from, entry, applied).await) };
         pending.push(async move { pb::ForwardOutcome { id, outcome: outcome.await } }.boxed());
     }
     for id in frame.reads {
@@ -91,11 +91,18 @@ fn start_requests(core: &Core, from: NodeId, frame: pb::ForwardRequest, pending:
     }
 }
 
-async fn serve_proposal(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
+async fn serve_proposal(core: &Core, from: NodeId, bytes: bytes::Bytes, applied: Option<u64>) -> Outcome {
     let command = match validate_and_stamp(core, from, bytes) {
         Ok(command) => command,
         Err(reason) => return Outcome::Refused(reason),
     };
+    // Whoever still waits for this attempt repeats it, with a newer index (rule P25).
+    if applied
+        .zip(command.decoded.as_deref())
+        .is_some_and(|(index, entry)| core.refusals.has_since(index, entry))
+    {
+        return Outcome::Unavailable("another attempt of this request was refused meanwhile".into());
+    }
     match core.write(command).await {
         Ok(written) => Outcome::Applied(pb::ForwardApplied {
             index: written.id.index(),

@@ -161,6 +161,7 @@ impl StateStore {
                 "a command panicked in apply"
             );
         }
+        self.inner.refusals.record(position.index, entry, &outcome.reply);
         Ok(Response { reply: Some(outcome.reply) })
     }
 
