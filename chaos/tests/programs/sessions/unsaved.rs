@@ -145,7 +145,8 @@ fn a_task_that_has_finished_since_the_backup_is_not_run_again_but_restart_runs_i
 
 #[test]
 fn p14_a_session_that_is_newer_than_the_backup_continues_elsewhere_when_its_host_dies() {
-    let mut farm = SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {hold: 20s}\n"), 2);
+    // A host follows a restored cluster after 10 s of silence and a wait between attempts. The hold must outlast both.
+    let mut farm = SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {hold: 60s}\n"), 2);
     farm.repository();
     farm.cli(&["cluster", "snapshot", "../backup"]).ok();
     let name = farm.chat(&[]);
