@@ -16,6 +16,8 @@ use serde_json::json;
 use crate::questions::wakeup;
 use crate::{Mode, Result, Start, files, status};
 
+/// Begins everything that Stratavore itself tells the model, except the request to continue.
+pub const NOTICE_MARK: &str = "[Stratavore] ";
 const ASKING_FILE: &str = "run/mail-asking.json";
 const HANDED_FILE: &str = "run/mail-handed.json";
 const TYPED_FILE: &str = "run/mail-typed.jsonl";

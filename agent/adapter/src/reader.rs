@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::mail::NOTICE_MARK;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, Kind, Status, status};
 
@@ -129,7 +130,9 @@ impl Thread {
     fn apply_entry(&mut self, TranscriptEntry { role, text }: &TranscriptEntry) {
         match role.as_str() {
             "person" if self.title.is_empty() && self.in_turn => {
-                self.title = transcript_text::sanitize(text.lines().next().unwrap_or(""), 80);
+                let mut own_lines =
+                    text.lines().skip_while(|line| line.starts_with(NOTICE_MARK) || line.is_empty());
+                self.title = transcript_text::sanitize(own_lines.next().unwrap_or(""), 80);
             }
             "agent" => self.last_sentence = transcript_text::last_sentence(text),
             "tool" => self.last_tool_call = transcript_text::one_line(text),

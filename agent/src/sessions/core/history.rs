@@ -122,7 +122,10 @@ impl History {
                 (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself)
             }
             Record::FilesStored(are_stored) => self.run.are_files_stored = are_stored,
-            Record::Opened(_) => self.run.records_messages = true,
+            Record::Opened(_) => {
+                self.run.records_messages = true;
+                self.messages.unrecorded.clear();
+            }
             Record::Said { .. } => {}
         }
     }

@@ -6,13 +6,11 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use stratavore_adapter::TranscriptEntry;
-use stratavore_adapter::mail::Message;
+use stratavore_adapter::mail::{Message, NOTICE_MARK};
 use stratavore_journal::{MessageRecord, MessageSource, Record};
 
 /// At least as many as can wait in the cluster, so that each of those can be confirmed.
 const RECENT_MAX: usize = 512;
-/// Begins everything that Stratavore itself tells the model, except the request to continue.
-pub(super) const NOTICE_MARK: &str = "[Stratavore] ";
 
 #[derive(Debug, Clone, Default)]
 pub struct Messages {
@@ -23,6 +21,8 @@ pub struct Messages {
     pub(super) recent: VecDeque<String>,
     /// How many ids `recent` has ever got.
     pub(super) recent_count: usize,
+    /// Messages that the last run had for its program, and that the transcript lacks.
+    pub(super) unrecorded: Vec<String>,
     /// The newest notice of a loss.
     pub(super) missing: String,
 }
@@ -51,7 +51,11 @@ impl Messages {
 
     /// The cluster gives a new run its messages again, unless they were withdrawn. A person who resumes has seen what is missing.
     pub(super) fn begin_run(&mut self, is_new_runner: bool) {
-        self.pending.retain(|(record, _)| record.source != MessageSource::Sent);
+        let given = self.pending.extract_if(.., |(record, _)| record.source == MessageSource::Sent);
+        // Nothing can stand before a slash command, and Stratavore's own words ask for no work.
+        let given = given
+            .filter(|(record, _)| !record.text.starts_with('/') && !record.text.starts_with(NOTICE_MARK));
+        self.unrecorded.extend(given.map(|(record, _)| record.id));
         if is_new_runner && self.pending().all(|record| record.source != MessageSource::Loss) {
             self.missing.clear();
         }

@@ -4,12 +4,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use stratavore_adapter::Mode;
-use stratavore_adapter::mail::{MailStart, Message};
+use stratavore_adapter::mail::{MailStart, Message, NOTICE_MARK};
 use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record};
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
 
-use super::messages::NOTICE_MARK;
 use super::{History, PreviousRun};
 
 const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
@@ -17,6 +16,10 @@ const INTERRUPTED_TEXT: &str = "Continue. The session was interrupted and has be
 const LACK_OF_MEMORY_TEXT: &str = " It was stopped because its machine ran short of memory.";
 const UNANSWERED_TEXT: &str = "You were waiting for an answer when the session was stopped. If the conversation says that the user \
     rejected or interrupted that request, the stop wrote that: nobody refused it. Ask again if you still need it.";
+const REPEATED_NOTE: &str =
+    "a message is given again, since the transcript lacks it; the model is told that it might have begun it";
+const REPEATED_TEXT: &str = "The user's next message might have reached you before: the session was stopped before this \
+    conversation recorded it. Check whether some or all of its work is done already, before you repeat anything.";
 const CHECK_FILES_TEXT: &str = "Your last changes to files may be missing: check them.";
 
 /// What the host has found while it prepared the run.
@@ -137,6 +140,26 @@ impl Circumstances {
         losses.filter(|loss| !history.messages.is_known(&loss.id)).collect()
     }
 
+    /// What person and model are told if a message comes again that the program might have worked on. On a full disk, a program
+    /// works without writing its transcript. `coming` are the ids of the messages that this run will get.
+    fn repetition(&self, history: &History, coming: &[&String]) -> Vec<Record> {
+        // The first prompt is recorded before the setup. Without any transcript, it is most likely the setup that was stopped.
+        let has_model = history.reader.summary().own_id.is_some();
+        let comes_again = |id: &String| coming.contains(&id) && (has_model || *id != self.runner);
+        let text = format!("{NOTICE_MARK}{REPEATED_TEXT}");
+        let messages = &history.messages;
+        if !messages.unrecorded.iter().any(comes_again)
+            || messages.pending().any(|record| record.text == text)
+        {
+            return Vec::new();
+        }
+        let (id, source) = (format!("repeated-{}", self.epoch), MessageSource::Hint);
+        vec![
+            note(REPEATED_NOTE.into()),
+            Record::Message(MessageRecord { id, text, source, about: String::new() }),
+        ]
+    }
+
     /// The call with which the run fetches the messages that it begins with.
     #[must_use]
     pub fn mail_call(&self, history: &History) -> MailCall {
@@ -160,6 +183,9 @@ impl Circumstances {
         let (launch_message, losses) = (self.unsent_launch_message(history), self.losses(history));
         // Only a chat can wait for a person's next message.
         let must_redo = self.mode != Mode::Chat && losses.iter().any(|loss| loss.is_certain);
+        let coming: Vec<_> =
+            given.iter().chain(&launch_message).map(|message| &message.id).chain(waiting).collect();
+        let repetition = self.repetition(history, &coming);
         opening.write(history, [Record::Opened(true)]);
         if self.launch_message.is_some()
             && launch_message.is_none()
@@ -183,6 +209,7 @@ impl Circumstances {
         if has_model {
             self.add_own_messages(&mut opening, history, must_redo);
         }
+        opening.write(history, repetition);
         // The person says what comes next.
         if launch_message.is_some() {
             opening.drop_pending(history, MessageSource::Continue);

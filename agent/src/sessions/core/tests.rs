@@ -63,6 +63,29 @@ fn the_message_of_a_resume_is_sent_at_each_start_until_the_transcript_has_it() {
 }
 
 #[test]
+fn s11_a_message_that_the_program_might_have_begun_comes_again_with_a_warning_unless_it_was_withdrawn() {
+    for (waiting, warnings) in [(vec!["m".to_owned()], 1), (vec![], 0)] {
+        let mut history = after_one_turn();
+        let (records, _) = history.messages.accept(vec![Message { id: "m".into(), text: "deploy".into() }]);
+        records.into_iter().for_each(|record| history.apply(record));
+        end(&mut history, false, Ending::default());
+        for epoch in [2, 3] {
+            history.begin_journal(epoch);
+            history.apply(Record::Begin(Box::default()));
+            let found = Circumstances {
+                epoch,
+                mode: Mode::Chat,
+                takes_messages: true,
+                is_same_tree: true,
+                ..Circumstances::default()
+            };
+            let notice = found.open(&mut history, Vec::new(), &waiting).mail.notice;
+            assert_eq!(notice.matches("might have reached you before").count(), warnings, "{notice}");
+        }
+    }
+}
+
+#[test]
 fn a_request_to_continue_survives_a_second_interruption_and_says_that_nobody_refused() {
     let mut history = after_one_turn();
     end(&mut history, true, Ending { code: None, was_asking: true });

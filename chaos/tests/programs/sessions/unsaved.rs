@@ -119,6 +119,27 @@ fn a_transcript_with_a_gap_or_one_that_was_rewritten_gives_the_model_its_whole_c
 }
 
 #[test]
+fn s11_a_message_whose_turn_was_not_written_down_comes_again_with_a_warning() {
+    let farm = small_store();
+    let name = farm.chat(&[]);
+    farm.turn(&name, "FIRST");
+    // Each line that the program writes is dropped, as on a full disk.
+    farm.beside(&name, "f=$(ls ../agent/projects/*/*.jsonl); mv $f $HOME/kept; mkdir $f");
+    farm.say(&name, "run: touch begun; sleep 600");
+    farm.beside(&name, "until test -e begun; do sleep 0.1; done");
+    let before = farm.stub.requests().len();
+    farm.cli(&["move", &name, "--now", "--to", &format!("host-{}", 1 - farm.host_of(&name))]).ok();
+    farm.await_requests(before + 1);
+    let request = farm.request_with("might have reached you before");
+    assert!(request.contains("Heard: FIRST"), "{request}");
+    let again = eventually("the message again", TIMEOUT, || {
+        let mut requests = farm.stub.requests().into_iter().skip(before);
+        requests.find(|request| request.body.contains("touch begun")).ok_or("none")
+    });
+    assert!(again.body.contains("might have reached you before"), "{}", again.body);
+}
+
+#[test]
 fn a_task_that_has_finished_since_the_backup_is_not_run_again_but_restart_runs_it() {
     let mut farm = SessionFarm::start(Plan::default().lease(LEASE), 1);
     farm.repository();
