@@ -39,7 +39,7 @@ numbered!(
     [HostUnreachable, NotListed, HostRebooted, HostRemoved]
 );
 numbered!(model::LeaseBound as LeaseBound, "lease bound", [Unbounded, Bounding, Bounded]);
-scalar!(model::Isolation as bool: |level: &Self| *level == Self::User, |isolated: bool| Ok(isolated.into()));
+numbered!(model::Isolation as Isolation, "isolation", [Process, User]);
 
 message!(model::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
@@ -51,7 +51,7 @@ message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms,
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
-    isolation: isolated, parent
+    isolation, parent
 });
 message!(model::Parent as Parent { runner, sessions });
 message!(model::ProjectFile as ProjectFile {
