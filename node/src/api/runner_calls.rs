@@ -120,12 +120,32 @@ impl RunnerCaller {
         session_spec.home = caller_session.map(|session| session.home).unwrap_or_default();
         let labels = requested.labels.clone().into_iter().chain(caller_spec.labels).collect();
         // `file` holds the settings from the project's `.stratavore.yaml`.
+        // Every field is listed, so that a new one does not compile until somebody has decided whether a runner may set it.
         Ok(v1::RunnerSpec {
             env: caller_spec.env,
             file: caller_spec.file,
             labels,
             session: Some(session_spec),
-            ..requested
+            workdir: String::new(),
+            tty: false,
+            no_stdin: false,
+            god: String::new(),
+            command: requested.command,
+            priority: requested.priority,
+            isolation: requested.isolation,
+            slots: requested.slots,
+            cpu_milli: requested.cpu_milli,
+            memory_bytes: requested.memory_bytes,
+            host: requested.host,
+            constraints: requested.constraints,
+            together: requested.together,
+            on_disconnect: requested.on_disconnect,
+            hold_ms: requested.hold_ms,
+            restart: requested.restart,
+            max_runtime_ms: requested.max_runtime_ms,
+            token_limit: requested.token_limit,
+            rows: requested.rows,
+            cols: requested.cols,
         })
     }
 
