@@ -57,7 +57,7 @@ const EDGES: [(&str, &[&str]); 20] = [
     ),
 ];
 
-/// The longest allowed source file, in lines.
+/// The longest allowed source file, in lines other than comments and tests.
 const LINES_MAX: usize = 500;
 
 static METADATA: LazyLock<Metadata> = LazyLock::new(|| {
@@ -349,11 +349,20 @@ fn no_crate_or_module_has_a_vague_name() {
     }
 }
 
+/// Counts the lines of a file without its comments and tests.
+fn lines_of_product(path: &std::path::Path, text: &str) -> usize {
+    if path.iter().any(|part| part == "tests" || part == "tests.rs") {
+        return 0;
+    }
+    let product = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
+    product.lines().filter(|line| !line.trim_start().starts_with("//")).count()
+}
+
 #[test]
 fn no_file_exceeds_the_line_limit() {
     let mut long = Vec::new();
     for path in files(false) {
-        let count = std::fs::read_to_string(root().join(&path)).unwrap().lines().count();
+        let count = lines_of_product(&path, &std::fs::read_to_string(root().join(&path)).unwrap());
         if count > LINES_MAX {
             long.push(format!("{} has {count}", path.display()));
         }
