@@ -30,7 +30,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record page lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual page lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -121,6 +121,9 @@ record: packages cargo ## keep what a release promises and stores, for the tests
 	@deploy/packages.sh test
 	$(DEBUG_ENV) cargo build --workspace --bins
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
+
+manual: ## write the generated parts of the manual, after a change of a command's help
+	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='test(=manual::lists::commands)'
 
 page: ## build the web page into node/ui/dist, after a change of its sources
 	@deploy/packages.sh agents

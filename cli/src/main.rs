@@ -27,6 +27,7 @@ mod token;
 mod view;
 
 use std::ffi::OsString;
+use std::io::Write;
 use std::process::ExitCode;
 
 use stratavore_cli::filter;
@@ -67,13 +68,17 @@ fn report_failure(failure: &Failure) -> ExitCode {
     failure.exit_status().into()
 }
 
-/// Handles an error from clap. The texts for `--help` and `--version` also arrive as errors, and are printed unchanged.
+/// Handles an error from clap. The texts for `--help` and `--version` also arrive as errors.
 fn report_parse_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     match command_line::usage::failure_from_clap(error, arguments) {
         Some(failure) => report_failure(&failure),
         None => {
             // A print error is ignored, because it means that the output pipe was closed.
-            error.print().ok();
+            match command_line::usage::requested_help(error, arguments) {
+                Some(help) if error.use_stderr() => write!(anstream::stderr(), "{}", help.ansi()).ok(),
+                Some(help) => write!(anstream::stdout(), "{}", help.ansi()).ok(),
+                None => error.print().ok(),
+            };
             if error.use_stderr() { Exit::Usage.into() } else { ExitCode::SUCCESS }
         }
     }

@@ -81,6 +81,12 @@ impl Entry {
     }
 }
 
+/// The commands that a help text lists, under any heading.
+#[must_use]
+pub fn commands(help: &str) -> Vec<String> {
+    entries(help).iter().filter_map(Entry::command).map(str::to_owned).collect()
+}
+
 /// Splits a help text into its commands and options. A command is indented by two spaces, and an option by at most six.
 fn entries(help: &str) -> Vec<Entry> {
     let mut found: Vec<Entry> = Vec::new();
@@ -88,7 +94,7 @@ fn entries(help: &str) -> Vec<Entry> {
     for line in help.lines().filter(|line| !line.trim().is_empty()) {
         let indent = line.len() - line.trim_start().len();
         if indent == 0 {
-            of_commands = line == "Commands:";
+            of_commands = line.ends_with("ommands:");
             of_options = line.ends_with("ptions:");
             continue;
         }

@@ -10,7 +10,7 @@ pub mod sessions;
 pub mod stored;
 
 mod doors;
-mod grammar;
+pub mod grammar;
 mod rpcs;
 mod schemas;
 mod shapes;

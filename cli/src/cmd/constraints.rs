@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::OK;
 use crate::app::App;
 use crate::args::Output;
+use crate::command_line::help::heading;
 use crate::errors::Result;
 use crate::{client, cluster_reads, view};
 
@@ -18,28 +19,29 @@ use crate::{client, cluster_reads, view};
 pub(crate) struct ConstraintArgs {
     /// Reserve a countable resource of the host or of the cluster, like gpu=2. A name without a number reserves one unit.
     #[arg(long = "resource", value_name = "NAME[=N]", value_parser = parse_amount_or_one)]
+    #[arg(help_heading = heading::PLACEMENT)]
     resources: Vec<(String, u64)>,
     /// Run only on hosts that meet this condition: LABEL, LABEL=VALUE, host:NAME, group:NAME (a runner of that group is on the
     /// host), feature:WORD (an ability detected on the host), program:NAME (the program is installed), 'program:claude>=2.1'.
-    #[arg(long, value_name = "CONDITION")]
+    #[arg(long, value_name = "CONDITION", help_heading = heading::PLACEMENT)]
     require: Vec<String>,
     /// Never run on hosts that meet this condition.
-    #[arg(long, value_name = "CONDITION")]
+    #[arg(long, value_name = "CONDITION", help_heading = heading::PLACEMENT)]
     forbid: Vec<String>,
     /// Prefer hosts that meet this condition.
-    #[arg(long, value_name = "CONDITION")]
+    #[arg(long, value_name = "CONDITION", help_heading = heading::PLACEMENT)]
     prefer: Vec<String>,
     /// Avoid hosts that meet this condition, if possible.
-    #[arg(long, value_name = "CONDITION")]
+    #[arg(long, value_name = "CONDITION", help_heading = heading::PLACEMENT)]
     avoid: Vec<String>,
     /// Put the runner in this group, which --spread and group:NAME conditions refer to. Each project has its own groups.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = heading::PLACEMENT)]
     group: Option<String>,
     /// Spread the group's runners evenly over the values of this host label. Use `host` to spread them over the individual hosts.
-    #[arg(long, value_name = "LABEL")]
+    #[arg(long, value_name = "LABEL", help_heading = heading::PLACEMENT)]
     spread: Option<String>,
     /// Also allow hosts with this taint (a tag that keeps other launches away).
-    #[arg(long = "tolerate", value_name = "TAINT")]
+    #[arg(long = "tolerate", value_name = "TAINT", help_heading = heading::PLACEMENT)]
     tolerations: Vec<String>,
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::OK;
 use crate::command_line;
+use crate::command_line::help::{self, Length};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::table::Table;
@@ -48,7 +49,7 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
                 .advise("stratavore help")
         })?;
     }
-    view::print(&command.render_long_help().ansi().to_string())?;
+    view::print(&help::render(command.clone(), Length::Long).ansi().to_string())?;
     OK
 }
 

@@ -18,6 +18,7 @@ use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::{Output, value};
 use crate::client;
+use crate::command_line::help::heading;
 use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::term::{raw, term_variables};
@@ -70,70 +71,74 @@ pub(crate) struct LaunchArgs {
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var, action = ArgAction::Append)]
     pub(crate) env: Vec<(String, String)>,
     /// Working directory on the host; by default the project's path.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = heading::PROCESS)]
     pub(crate) workdir: Option<String>,
     /// Only on this host.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     pub(crate) host: Option<String>,
     /// Only on hosts with this label.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value, action = ArgAction::Append)]
+    #[arg(help_heading = heading::PLACEMENT)]
     pub(crate) labels: Vec<(String, String)>,
     /// Slots (units of host capacity) that each runner takes.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = heading::PLACEMENT)]
     pub(crate) slots: u32,
     /// Reserve and limit CPU: 2, 0.5, 500m.
-    #[arg(long, value_name = "CORES", value_parser = value::parse_cpu_milli)]
+    #[arg(long, value_name = "CORES", value_parser = value::parse_cpu_milli, help_heading = heading::PLACEMENT)]
     pub(crate) cpu: Option<u32>,
     /// Reserve and limit memory: 512M, 2G.
-    #[arg(long, value_name = "BYTES", value_parser = value::parse_size)]
+    #[arg(long, value_name = "BYTES", value_parser = value::parse_size, help_heading = heading::PLACEMENT)]
     pub(crate) memory: Option<u64>,
     #[command(flatten)]
     pub(crate) constraints: constraints::ConstraintArgs,
     /// `user`: run under your own Unix account on the host, isolated from other users. The default is the project's setting.
-    #[arg(long, value_enum, ignore_case = true)]
+    #[arg(long, value_enum, ignore_case = true, help_heading = heading::SESSION)]
     pub(crate) isolation: Option<Isolation>,
     /// Use pipes instead of a terminal; stdout and stderr stay separate.
-    #[arg(long)]
+    #[arg(long, help_heading = heading::PROCESS)]
     pub(crate) no_tty: bool,
     /// `none`: the command reads end-of-file at once, as with </dev/null. Implies --no-tty.
-    #[arg(long, value_enum, ignore_case = true, conflicts_with = "chat")]
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "chat", help_heading = heading::PROCESS)]
     pub(crate) stdin: Option<Stdin>,
     /// Do not attach.
     #[arg(short = 'd', long)]
     pub(crate) detach: bool,
     /// What to do when the host loses contact with the cluster: keep running (the default for plain commands), or stop and
     /// continue on another host (the default for coding agents).
-    #[arg(long, value_enum, ignore_case = true)]
+    #[arg(long, value_enum, ignore_case = true, help_heading = heading::PROCESS)]
     pub(crate) on_disconnect: Option<OnDisconnect>,
     /// How long a runner with --on-disconnect stop keeps running after its host has lost contact.
-    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration, help_heading = heading::PROCESS)]
     pub(crate) hold: Option<Duration>,
     /// Whether to start the command again when it exits; on-failure and always imply --on-disconnect stop.
-    #[arg(long, value_enum, ignore_case = true, default_value_t = Restart::Never)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Restart::Never, help_heading = heading::PROCESS)]
     pub(crate) restart: Restart,
     /// Fail with exit code 6 instead of queueing when there is not enough quota or capacity.
-    #[arg(long)]
+    #[arg(long, help_heading = heading::QUEUE)]
     pub(crate) no_queue: bool,
     /// Start nothing: say where each runner would go, or why it would wait and what would make it fit.
     #[arg(long, conflicts_with_all = ["at", "cron"])]
     pub(crate) dry_run: bool,
     /// From -9 to 9: higher priorities start first when capacity is short. A priority above 0 needs the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
+    #[arg(help_heading = heading::QUEUE)]
     pub(crate) priority: i32,
     /// Start all --count runners at once, instead of each one as soon as it fits.
-    #[arg(long)]
+    #[arg(long, help_heading = heading::QUEUE)]
     pub(crate) together: bool,
     /// Stop the runner after this time.
-    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration, help_heading = heading::PROCESS)]
     pub(crate) max_runtime: Option<Duration>,
     #[command(flatten)]
     pub(crate) when: schedules::LaunchTimeArgs,
     /// A YAML or JSON list with one entry for each runner. An entry's keys are the option names of this command, plus `project`,
     /// `command` and `task`.
     #[arg(short = 'f', long, value_name = "FILE", conflicts_with_all = ["together", "at", "cron"])]
+    #[arg(help_heading = heading::QUEUE)]
     pub(crate) file: Option<PathBuf>,
     /// Idempotency key: repeating a launch with the same key starts nothing new.
-    #[arg(long, value_name = "UUID")]
+    #[arg(long, value_name = "UUID", help_heading = heading::QUEUE)]
     pub(crate) request_id: Option<Uuid>,
     /// The command; by default the project's command, or else the host's $SHELL.
     #[arg(last = true, value_name = "COMMAND")]

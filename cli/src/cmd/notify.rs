@@ -16,6 +16,7 @@ use stratavore_proto::v1::{
 use super::{OK, secrets};
 use crate::app::App;
 use crate::args::value::parse_duration;
+use crate::command_line::help::heading;
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, complete, view};
 
@@ -101,35 +102,35 @@ struct AddArgs {
     ask_key: bool,
     /// What to report: the groups 'questions', 'ends', 'failures', 'moves' and 'alerts', or event types such as
     /// 'session.turn_ended' and 'budget.*'.
-    #[arg(long, value_name = "EVENT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "EVENT,…", value_delimiter = ',', help_heading = heading::DELIVERY)]
     events: Vec<String>,
     /// Report only the events of these projects.
-    #[arg(long = "project", value_name = "PROJECT", add = complete::projects())]
+    #[arg(long = "project", value_name = "PROJECT", add = complete::projects(), help_heading = heading::DELIVERY)]
     projects: Vec<String>,
     /// Also report sessions that others started, if your roles let you see them.
-    #[arg(long)]
+    #[arg(long, help_heading = heading::DELIVERY)]
     everybody: bool,
     /// How much a message reveals: 'none' (only the kind of event), 'names' (also names, such as the session's), or 'full' (also
     /// what the coding agent wrote; the default).
-    #[arg(long, value_parser = ["none", "names", "full"])]
+    #[arg(long, value_parser = ["none", "names", "full"], help_heading = heading::DELIVERY)]
     text: Option<String>,
     /// Leave out messages with a lower priority.
-    #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES)]
+    #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES, help_heading = heading::DELIVERY)]
     min_priority: Option<String>,
     /// Delay messages during these hours of each day, like 22:00-07:00.
-    #[arg(long, value_name = "FROM-UNTIL")]
+    #[arg(long, value_name = "FROM-UNTIL", help_heading = heading::DELIVERY)]
     quiet_hours: Option<String>,
     /// The lowest priority that is sent during quiet hours; by default urgent.
-    #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES, requires = "quiet_hours")]
+    #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES, requires = "quiet_hours", help_heading = heading::DELIVERY)]
     wake_priority: Option<String>,
     /// Time zone of the quiet hours, like Europe/Berlin; by default this machine's.
-    #[arg(long, value_name = "ZONE", requires = "quiet_hours")]
+    #[arg(long, value_name = "ZONE", requires = "quiet_hours", help_heading = heading::DELIVERY)]
     time_zone: Option<String>,
     /// Send one reminder when a question has been unanswered for this long; by default 15m, 0 for never.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = heading::DELIVERY)]
     remind_after: Option<Duration>,
     /// How long the buttons and links in a message work; by default 24h. With 0, messages have no buttons or links.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = heading::DELIVERY)]
     buttons_for: Option<Duration>,
     /// Replace an existing channel with the same name, and keep its undelivered messages.
     #[arg(long)]

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::OK;
 use crate::app::App;
+use crate::command_line::help::heading;
 use crate::errors::{Failure, Result};
 use crate::{client, complete, view};
 
@@ -22,13 +23,13 @@ use crate::{client, complete, view};
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchTimeArgs {
     /// Launch at a later time, like 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
-    #[arg(long, value_name = "TIME", group = "later", conflicts_with = "from")]
+    #[arg(long, value_name = "TIME", group = "later", conflicts_with = "from", help_heading = heading::QUEUE)]
     at: Option<String>,
     /// Launch repeatedly, by a cron pattern: '0 3 * * mon-fri', @daily.
-    #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from")]
+    #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from", help_heading = heading::QUEUE)]
     cron: Option<String>,
     /// Time zone of --at and --cron, like Europe/Berlin; the default is the project's zone, or else this machine's.
-    #[arg(long, value_name = "ZONE", requires = "later")]
+    #[arg(long, value_name = "ZONE", requires = "later", help_heading = heading::QUEUE)]
     time_zone: Option<String>,
 }
 

@@ -20,6 +20,7 @@ use super::launch::LaunchArgs;
 use super::new;
 use crate::app::App;
 use crate::args::value;
+use crate::command_line::help::heading;
 use crate::errors::{Failure, Result};
 use crate::session::store::{Store, has_settings, preview_settings, upload_settings};
 use crate::session::tree;
@@ -47,20 +48,20 @@ impl Workspace {
 pub(crate) struct SessionArgs {
     /// The kind of coding agent; by default it is recognised from the command. `--agent command` runs the command as it is,
     /// without treating it as a coding agent.
-    #[arg(long, value_parser = value::coding_agent_parser())]
+    #[arg(long, value_parser = value::coding_agent_parser(), help_heading = heading::SESSION)]
     pub(crate) agent: Option<Kind>,
     /// Chat in lines of text instead of the coding agent's own screen: each typed line is a message.
     #[arg(long)]
     pub(crate) chat: bool,
     /// Work in the project's directory (`path`), in a clone on its own branch (`worktree`), or in an empty directory (`scratch`);
     /// by default `path`, or `worktree` if sessions would share the directory or run with `--isolation user`.
-    #[arg(long, value_enum, ignore_case = true, conflicts_with = "from")]
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "from", help_heading = heading::SESSION)]
     pub(crate) workspace: Option<Workspace>,
     /// Upload this directory, with its uncommitted work; the project is created if it is missing.
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
     /// With --from: upload the whole repository that contains the directory, and work in that directory.
-    #[arg(long, requires = "from")]
+    #[arg(long, requires = "from", help_heading = heading::SESSION)]
     pub(crate) whole_repository: bool,
 }
 

@@ -13,6 +13,7 @@ use stratavore_settings::amount;
 use stratavore_settings::project::{NAME as PROJECT_FILE_NAME, ProjectFile};
 use stratavore_settings::quotas::Quota;
 
+use crate::command_line::help::heading;
 use crate::errors::{Failure, Result};
 use crate::{filter, view};
 
@@ -25,10 +26,10 @@ pub(crate) struct TuningArgs {
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     model: Option<String>,
     /// Total tokens that each session is allowed to use, like 500k; after that, the session's requests to the model fail.
-    #[arg(long, value_name = "TOKENS", value_parser = parse_tokens)]
+    #[arg(long, value_name = "TOKENS", value_parser = parse_tokens, help_heading = heading::SESSION)]
     token_limit: Option<u64>,
     /// Not supported: neither Claude Code nor Codex has a temperature option.
-    #[arg(long, value_name = "T")]
+    #[arg(long, value_name = "T", help_heading = heading::SESSION)]
     temperature: Option<String>,
 }
 

@@ -8,6 +8,7 @@
 
 #[cfg(test)]
 mod examples;
+pub(crate) mod help;
 pub(crate) mod usage;
 
 use std::ffi::OsString;
@@ -61,6 +62,13 @@ struct SmartCli {
 /// The clap definition of all commands, for completion and help.
 pub(crate) fn clap_command() -> clap::Command {
     Cli::command()
+}
+
+/// The built definition of `stratavore PROJECT …`.
+fn smart_launch_command() -> clap::Command {
+    let mut command = SmartCli::command();
+    command.build();
+    command
 }
 
 /// The clap definition with shell completion for project names, contexts (saved cluster logins) and paths.

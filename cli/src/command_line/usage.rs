@@ -8,6 +8,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
 
+use super::help::{self, Length};
 use crate::errors::{Exit, Failure};
 use crate::filter;
 
@@ -168,6 +169,23 @@ fn first_word(line: &[OsString]) -> Option<String> {
         .ok()?
         .subcommand_name()
         .map(str::to_owned)
+}
+
+/// The help that a command line asks for, or gets because it names no command. `None` for any other error of clap.
+pub(crate) fn requested_help(error: &clap::Error, line: &[OsString]) -> Option<clap::builder::StyledStr> {
+    let asks = |word: &OsString| word == "-h" || word == "--help";
+    let at = line.iter().position(asks);
+    let length = match error.kind() {
+        ErrorKind::DisplayHelp if line.get(at?)? == "--help" => Length::Long,
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Length::Short,
+        _ => return None,
+    };
+    let line = &line[..at.unwrap_or(line.len())];
+    let command = match first_word(line) {
+        Some(word) if super::clap_command().find_subcommand(&word).is_none() => super::smart_launch_command(),
+        _ => innermost_command(line),
+    };
+    Some(help::render(command, length))
 }
 
 /// The innermost subcommand that an invalid command line names.

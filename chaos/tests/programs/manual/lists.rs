@@ -5,6 +5,7 @@ use std::path::Path;
 
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
+use stratavore_chaos::release::grammar;
 
 use super::{assert_none, files, path, read, spans};
 
@@ -114,18 +115,36 @@ fn exit_codes() {
     }
 }
 
-pub(super) fn commands_in(help: &str) -> Vec<&str> {
-    let lines = between(help, "Commands:\n", "\n\n").lines().filter(|line| !line.starts_with("   "));
-    lines.filter_map(|line| line.split_whitespace().next()).collect()
+/// Adds the help of a command and of those below it. The options of every command are left to the program's own help.
+fn add_help(page: &mut String, farm: &LocalFarm, program: &Path, words: &[&str]) {
+    let help = printed(farm, program, &[words, &["--help"]].concat());
+    let name = [&[&*program.file_name().unwrap().to_string_lossy()], words].concat().join(" ");
+    let mut is_global = false;
+    let own = help.lines().map(str::trim_end).filter(|line| {
+        if line.starts_with(char::is_alphabetic) {
+            is_global = *line == "Global options:" && !words.is_empty();
+        }
+        !is_global
+    });
+    let (level, own) = (if words.is_empty() { "##" } else { "###" }, Vec::from_iter(own).join("\n"));
+    *page += &format!("\n{level} {name}\n\n```text\n{}\n```\n", own.trim_end());
+    for command in grammar::commands(&help).iter().filter(|command| *command != "help") {
+        add_help(page, farm, program, &[words, &[command]].concat());
+    }
 }
 
+/// The page is generated, apart from its introduction.
 #[test]
 fn commands() {
     let (farm, page) = (LocalFarm::empty(), read("docs/commands.md"));
+    let mut generated = page.split("\n## ").next().unwrap().to_owned();
     let programs = farm.binaries();
     for program in [programs.cli(), programs.node(), programs.agent()] {
-        let (name, help) = (program.file_name().unwrap().display(), printed(&farm, &program, &["--help"]));
-        let listed = rows(between(&page, &format!("\n## {name}\n"), "\n## "));
-        compare(&format!("docs/commands.md, {name}"), &names(&listed), &commands_in(&help));
+        add_help(&mut generated, &farm, &program, &[]);
     }
+    if std::env::var_os("STRATAVORE_WRITE_MANUAL").is_some() {
+        return std::fs::write(path("docs/commands.md"), generated).unwrap();
+    }
+    let first = page.lines().zip(generated.lines()).find(|(old, new)| old != new);
+    assert!(page == generated, "docs/commands.md is out of date at {first:?}; next: make manual");
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
+use stratavore_chaos::release::grammar;
 
-use super::lists::commands_in;
 use super::{assert_none, files, pages, path, prose, read, shell_lines, spans};
 
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
@@ -135,7 +135,7 @@ fn every_command_of_the_daemons_has_an_example_that_parses() {
         let help = |words: &[&str]| {
             run(farm.command(&Binaries::directory().join(program)).args(words).arg("--help")).ok().stdout
         };
-        for command in commands_in(&help(&[])).into_iter().filter(|command| *command != "help") {
+        for command in grammar::commands(&help(&[])).iter().filter(|command| *command != "help") {
             let help = help(&[command]);
             let (_, examples) = help.split_once("\nExample").unwrap_or_else(|| panic!("no example: {help}"));
             for example in examples.lines().skip(1).filter(|line| !line.is_empty()) {

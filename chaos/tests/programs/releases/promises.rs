@@ -58,11 +58,7 @@ fn a_project_that_is_called_like_a_later_command_is_reached_by_launch() {
     let farm = Plan::default().start();
     let first = Promises::load(&release::all()[0]).0.remove("commands").unwrap();
     let listed = farm.bare(&["--help"]).ok().stdout;
-    let commands =
-        listed.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    // Continuation lines are indented further.
-    let commands = commands.filter(|line| !line.starts_with("   "));
-    let names = commands.filter_map(|line| line.split_whitespace().next()).map(str::to_owned);
+    let names = release::grammar::commands(&listed).into_iter();
     // `help` comes with every parser, and is in no list.
     let later = names.filter(|name| name != "help" && !first.contains(&format!("stratavore {name}")));
     for name in later.chain(life::LIKE_COMMANDS.map(str::to_owned)).collect::<BTreeSet<_>>() {
