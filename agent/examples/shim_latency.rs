@@ -1,5 +1,4 @@
-//! Benchmarks the start time, memory, keystroke latency and output throughput of the shim. A runner is a program that the cluster
-//! runs, and its shim is the process that owns its terminal.
+//! Benchmarks the start time, memory, keystroke latency and output throughput of the shim.
 //!
 //! Run `shim_latency [path of stratavore-agent]`. It prints one `name value unit` per line. The `stratavore-agent` executable
 //! contains the shim. By default it is expected one directory above this benchmark's executable.
@@ -61,7 +60,7 @@ async fn start_runner(
     };
     let spec = StartSpec {
         runner,
-        // An epoch identifies one start of a runner. Any value will do here.
+        // Any epoch will do here.
         epoch: v1::Epoch { incarnation: 1, index: 1 },
         start,
         kill_grace: Duration::from_secs(3),

@@ -1,8 +1,7 @@
 //! Creates a Unix account on this host for each *person* (a user of the cluster), so that the person's runners can run under it
-//! (`--isolation user`). A *runner* is a program that the cluster runs, such as a coding agent. A *session* is one conversation
-//! of a coding agent, with its files. A session can be stopped and resumed, so it can have several *runs*.
+//! (`--isolation user`). A session can be stopped and resumed, so it can have several *runs*.
 //!
-//! The host agent (this daemon) keeps the accounts in the directory `agent.accounts_dir`, shown here as ACCOUNTS:
+//! The host agent keeps the accounts in the directory `agent.accounts_dir`, shown here as ACCOUNTS:
 //!
 //! ```text
 //! ACCOUNTS/uids/UID                     a symlink that reserves the uid; its target is the text CLUSTER_ID/PERSON

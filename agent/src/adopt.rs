@@ -1,8 +1,5 @@
-//! Lets the host agent (the daemon on each host) *adopt* runners: it reads each runner's state from disk and connects to its
-//! shim. This happens when the agent starts, and whenever a shim stops responding.
-//!
-//! A *runner* is a program that the cluster runs. A *shim* is the process that owns one runner's terminal and outlives the agent.
-//! An *epoch* is one start of a runner. Each epoch has its own directory, and is identified by a `RunnerKey`.
+//! Lets the host agent *adopt* runners: it reads each runner's state from disk and connects to its shim. This happens when
+//! the agent starts, and whenever a shim stops responding.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The command line of `stratavore-agent`, the *host agent*: the daemon on each machine that runs commands for the cluster.
-//! The doc comments on commands and flags are the help text.
+//! The command line of `stratavore-agent`. The doc comments on commands and flags are the help text.
 
 use std::path::PathBuf;
 use std::time::Duration;

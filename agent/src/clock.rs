@@ -1,11 +1,11 @@
-//! The clocks that the host agent (Stratavore's daemon on a host) reads.
+//! The clocks that the host agent reads.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns `CLOCK_BOOTTIME` in nanoseconds. This clock keeps counting during suspend and never jumps, so leases are measured on
-/// it (rule P5 in docs/protocol.md). A lease is the time for which the cluster counts a host as present after their last contact.
+/// it (rule P5 in docs/protocol.md).
 #[must_use]
 pub(crate) fn boottime_ns() -> u64 {
     let now = clock_gettime(ClockId::Boottime);

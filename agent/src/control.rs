@@ -1,6 +1,5 @@
-//! The control socket of the host agent, the daemon that manages the cluster's runners (supervised commands) on one host.
-//! `stratavore-agent stop` uses the socket to reach a running agent. Requests are accepted only from root and from the Unix
-//! user that runs the agent.
+//! The control socket of the host agent. `stratavore-agent stop` uses the socket to reach a running agent. Requests are
+//! accepted only from root and from the Unix user that runs the agent.
 
 use std::io;
 use std::path::Path;

@@ -1,8 +1,6 @@
 //! The host agent's data directory: the paths in it, and the lock that keeps two agents from using it at once.
 //!
-//! A *runner* is a program that the cluster runs on this host. An *epoch* is one run of a runner, and is identified by a
-//! `RunnerKey`. Each epoch has a subdirectory, in which the runner's *shim* writes its files. The shim is the process that owns
-//! the runner's terminal, and it outlives the agent.
+//! Each epoch of a runner has a subdirectory, in which the runner's shim writes its files.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -35,9 +33,6 @@ impl DataDir {
     }
 
     /// Creates the directory and the subdirectories `pki` and `runners`, private to this user.
-    ///
-    /// # Errors
-    /// File system errors.
     pub(crate) fn create(&self) -> io::Result<()> {
         for dir in [self.root.clone(), self.pki(), self.runners()] {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;

@@ -1,6 +1,5 @@
-//! A pool of spare runner directories. Each start of a runner (a process that the cluster runs) needs a directory with a few
-//! files in it. The host agent (the daemon on this host) prepares such directories while it is idle, so that a start costs only
-//! one rename.
+//! A pool of spare runner directories. Each start of a runner needs a directory with a few files in it. The host agent prepares
+//! such directories while it is idle, so that a start costs only one rename.
 
 use std::path::{Path, PathBuf};
 

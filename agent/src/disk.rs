@@ -1,7 +1,6 @@
-//! Watches the free space under the data directory of the host agent, the daemon that starts *runners* (the programs that the
-//! cluster runs). When space is low, the disk counts as *full* and no new runner starts. Log messages call this state "disk
-//! pressure". A *reserve* file occupies some space in advance. When an essential write fails for lack of space, the reserve is
-//! deleted to make room.
+//! Watches the free space under the data directory of the host agent. When space is low, the disk counts as *full* and no new
+//! runner starts. Log messages call this state "disk pressure". A *reserve* file occupies some space in advance. When an
+//! essential write fails for lack of space, the reserve is deleted to make room.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -51,9 +50,6 @@ impl Disk {
     }
 
     /// Measures the file system.
-    ///
-    /// # Errors
-    /// Fails if `statvfs` fails.
     pub(crate) fn space(&self) -> io::Result<Space> {
         let stat = statvfs(&self.dir)?;
         Ok(Space {

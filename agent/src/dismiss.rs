@@ -1,5 +1,4 @@
-//! Tells the shim of an ended runner to exit, and waits until it has. A *runner* is a program that the cluster runs on this host.
-//! Its *shim* is a separate process that owns its terminal.
+//! Tells the shim of an ended runner to exit, and waits until it has.
 
 use std::time::Duration;
 

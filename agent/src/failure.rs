@@ -1,5 +1,4 @@
-//! Exit codes of the host agent, `stratavore-agent`, and the error type that carries them. The host agent is the daemon that runs
-//! the cluster's commands on one machine.
+//! Exit codes of the host agent, `stratavore-agent`, and the error type that carries them.
 
 use stratavore_settings::failure;
 

@@ -1,5 +1,5 @@
-//! Reads this machine's fixed properties (its *facts*) and its current load, mostly from /proc. The host agent, Stratavore's
-//! daemon on this machine, reports both to the cluster.
+//! Reads this machine's fixed properties (its *facts*) and its current load, mostly from /proc. The host agent reports both to
+//! the cluster.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ pub(crate) fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-/// Collects the facts that the scheduler uses to choose a host for a *runner* (a program that the cluster runs).
+/// Collects the facts that the scheduler uses to choose a host for a runner.
 ///
 /// - `slots` is how many runners are allowed to run here at once.
 /// - `features` names the optional capabilities that the host agent has found on this host.

@@ -1,10 +1,8 @@
 //! Measures this host's total and available memory, and sets which processes the kernel kills first when memory runs out. A
-//! host's memory is that of the machine, or less if the host agent or its runners are in a control group with a limit. A *runner*
-//! is a program that the cluster runs, and a *session* is a runner whose work is saved, usually that of a coding agent.
+//! host's memory is that of the machine, or less if the host agent or its runners are in a control group with a limit.
 //!
 //! The *reserve* is the memory that should stay available, configured as a percentage. When less than half of it is left, the
-//! host agent *parks* sessions: it stops them, and they resume later. A *score* is a process's `oom_score_adj`; the kernel kills
-//! processes with higher scores first.
+//! host agent parks sessions. A *score* is a process's `oom_score_adj`; the kernel kills processes with higher scores first.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +15,7 @@ use crate::host::meminfo_bytes;
 /// machine needs no more spare memory than a small one for the same work.
 const BYTES_PER_PERCENT_MAX: u64 = 200 << 20;
 
-/// The score of the host agent and of its shims, the processes that own the runners' terminals.
+/// The score of the host agent and of its shims.
 const HOST_AGENT_SCORE: i32 = -900;
 /// The score of a runner of priority 0 that runs a plain command. A host agent that runs as a systemd user service starts with a
 /// score of 200, and may lack the capability to lower it. This score is higher, so that the runner is still killed first.

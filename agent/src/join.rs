@@ -1,5 +1,5 @@
 //! The `join` command, which makes this host part of a cluster. It generates a private key that never leaves the host, and sends
-//! a one-time join token to a node (one of the cluster's servers), which answers with a certificate for the key.
+//! a one-time join token to a node, which answers with a certificate for the key.
 //!
 //! The key is saved before the token is used. If the node's answer is lost, a retry therefore presents the same key, and the node
 //! repeats its answer instead of rejecting the token as used. `agent.json` is written last, because the host counts as a member
@@ -52,7 +52,6 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let request = v1::JoinRequest {
         name: args.name.clone().unwrap_or_else(default_host_name),
         labels: args.labels.iter().cloned().collect(),
-        // The host's capacity. By default, each command that the cluster runs here takes one slot.
         slots: args.slots,
         host_id,
         ..stratavore_join::request(&token, &key).map_err(join_failure)?
@@ -199,7 +198,6 @@ fn store_response(
         incarnation: response.incarnation,
         slots: args.slots,
         labels: args.labels.iter().cloned().collect(),
-        // A gateway is a node that accepts connections from hosts.
         nodes: Gateway::from_nodes(&response.nodes),
     };
     let result = credentials.save(&dir.pki(), CREDENTIALS_NAME).map_err(|error| format_error_chain(&error));

@@ -1,9 +1,5 @@
-//! The *ledger* writes the host agent's on-disk records about *runners*, the programs that the cluster runs. The *supervisor*,
-//! the part of the agent that decides what to start and stop, requests these writes. The ledger performs them in order and in
-//! batches.
-//!
-//! An *epoch* is one start of a runner. It is identified by the position of the Raft log entry that requested the start. A
-//! [`RunnerKey`] names a runner and one of its epochs.
+//! The *ledger* writes the host agent's on-disk records about runners. The *supervisor*, the part of the agent that decides
+//! what to start and stop, requests these writes. The ledger performs them in order and in batches.
 //!
 //! Before an epoch starts, the ledger records a *start intent*: it creates a directory for that epoch. It then saves the
 //! *watermark*, the Raft log position up to which it has created a directory for every requested start. The directories ensure

@@ -1,10 +1,9 @@
 //! The host agent, `stratavore-agent`. This daemon runs on each host, where it starts and stops runners at the cluster's request.
-//! A *runner* is a program that the cluster runs, such as a shell or a coding agent (Claude Code and its like). This crate
-//! depends on the wire protocol (`stratavore_proto`), but knows nothing of the cluster's replicated state.
+//! This crate depends on the wire protocol (`stratavore_proto`), but knows nothing of the cluster's replicated state.
 //!
 //! The crate has three main modules:
 //!
-//! - [`shim`] implements the *shim*, a process that owns one runner's terminal and outlives the host agent.
+//! - [`shim`] implements the shim process.
 //! - [`runner`] starts shims, reconnects to them and sends them requests.
 //! - [`supervisor`] decides what to start and stop, without any I/O.
 //!

@@ -14,8 +14,8 @@ use rustix::io::Errno;
 /// Fails if the file cannot be opened, or cannot be locked for any other reason.
 pub(crate) fn try_acquire(path: &Path) -> io::Result<Option<File>> {
     let file = match open_or_create(path) {
-        // Locking must work on a read-only file system too. The host agent (this daemon) needs locks in order to stop the
-        // commands that it has started, and it must be able to do so after a disk has become read-only.
+        // Locking must work on a read-only file system too. The host agent needs locks in order to stop the commands that it
+        // has started, and it must be able to do so after a disk has become read-only.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open_read_only(path)?,
         other => other?,
     };

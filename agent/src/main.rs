@@ -1,11 +1,10 @@
-//! `stratavore-agent` is the host agent: the daemon that supervises the runners of one host. A runner is one program that the
-//! cluster runs. The same executable also serves as several helper processes. The first command-line argument selects the
-//! helper:
+//! `stratavore-agent` is the host agent: the daemon that supervises the runners of one host. The same executable also serves as
+//! several helper processes. The first command-line argument selects the helper:
 //!
 //! - A *shim* owns one runner's terminal, and keeps running if the host agent exits.
 //! - The *zygote* is a small process that forks the shims.
-//! - One *entry point* starts a session's coding agent, such as Claude Code. A session is one conversation with a coding agent.
-//!   Another entry point serves `stratavore exec`, which runs a user's command in a session's working directory.
+//! - One *entry point* starts a session's coding agent, such as Claude Code. Another entry point serves `stratavore exec`,
+//!   which runs a user's command in a session's working directory.
 //! - The *hook* is run by a coding agent that has a question for a person. It passes the question on to the cluster.
 //! - The *proxy* forwards the runners' requests to the provider of an AI model.
 //! - A *worker* reads and writes a runner's files for the host agent, if that runner runs under a separate Unix account.

@@ -1,9 +1,7 @@
 //! Reads and writes two files. `agent.json` says which cluster this host belongs to. `trust.json`, the *trust bundle*, says which
 //! nodes the host is allowed to connect to.
 //!
-//! The host agent is the daemon on this host, and the nodes are the cluster's servers. A *gateway* is a node that accepts
-//! connections from host agents, and a *welcome* is the message with which it accepts a connection. The cluster's *incarnation*
-//! is a number that rises whenever the cluster is restored from a backup, or is recovered by force after it has lost its quorum.
+//! A *welcome* is the message with which a gateway accepts a connection.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,7 +22,7 @@ pub(crate) struct Membership {
     pub(crate) name: String,
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
-    /// The host's capacity for runners, the programs that the cluster runs. By default each runner takes one slot.
+    /// The host's capacity for runners.
     pub(crate) slots: u32,
     pub(crate) labels: BTreeMap<String, String>,
     /// The gateways that the cluster named when the host joined.

@@ -1,7 +1,7 @@
 //! Tracks the starts whose *intent* could not be recorded yet. This module does no I/O.
 //!
-//! A *start* is the cluster's request that this host run a command, called a runner. The host agent records its intent to carry
-//! out a start by creating a directory for it on disk, before it runs the command.
+//! A *start* is the cluster's request that this host run a runner. The host agent records its intent to carry out a start by
+//! creating a directory for it on disk, before it runs the command.
 //!
 //! The agent also keeps a *watermark* on disk: a position in the Raft log. Every start that was requested up to that position
 //! has been given a directory. So if a start at or below the watermark has no directory after the agent restarts, the directory

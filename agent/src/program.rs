@@ -1,5 +1,5 @@
-//! The entry point of `stratavore-agent`, the host agent: the daemon that runs commands on one host for the cluster. This module
-//! parses the arguments, sets up logging and the runtime, runs the subcommand and returns its exit code.
+//! The entry point of `stratavore-agent`. This module parses the arguments, sets up logging and the runtime, runs the subcommand
+//! and returns its exit code.
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -1,5 +1,4 @@
-//! The host agent's connections to all reachable shims. A *runner* is a program that the cluster runs. Its *shim* is the process
-//! that owns the runner's terminal and outlives the host agent.
+//! The host agent's connections to all reachable shims.
 //!
 //! The tasks that supervise runners add and remove connections; the tasks that serve users' requests look them up.
 
@@ -10,7 +9,7 @@ use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::runner::Client;
 
-/// The connections to running shims. A `Client` is one connection, and a `RunnerKey` identifies one start of a runner.
+/// The connections to running shims. A `Client` is one connection.
 #[derive(Debug)]
 pub(crate) struct Registry {
     dir: DataDir,

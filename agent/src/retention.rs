@@ -1,7 +1,7 @@
-//! Cleans up the directories of ended runners on this host. A *runner* is one program that the cluster runs. Each start of a
-//! runner has its own directory, which holds the output log. Once the cluster has acknowledged that a runner has ended, the
-//! directory gets a *marker* file, which records the time. Only directories with a marker are removed. This module limits their
-//! age, number and total size, and also removes the oldest directories when the disk is nearly full.
+//! Cleans up the directories of ended runners on this host. Each start of a runner has its own directory, which holds the output
+//! log. Once the cluster has acknowledged that a runner has ended, the directory gets a *marker* file, which records the time.
+//! Only directories with a marker are removed. This module limits their age, number and total size, and also removes the oldest
+//! directories when the disk is nearly full.
 
 use std::io;
 use std::path::Path;
@@ -20,8 +20,8 @@ use crate::event_loop::Input;
 use crate::host::boot_id;
 use crate::runner;
 
-/// The time between two cleanup passes. The first pass is also delayed by this time, because right after startup the host agent
-/// (the daemon on this host) is busy reading the runners' directories.
+/// The time between two cleanup passes. The first pass is also delayed by this time, because right after startup the host agent is
+/// busy reading the runners' directories.
 const PASS_PERIOD: Duration = Duration::from_secs(600);
 
 /// The time between two checks of the free disk space. If the disk is nearly full, a pass starts at once.
@@ -103,7 +103,7 @@ fn run_pass(
     cutoff: Option<SystemTime>,
 ) -> io::Result<PassOutcome> {
     let (mut ended, now) = (Vec::new(), Now::read());
-    // An *epoch* is one start of a runner. Each epoch has its own directory, which `key` identifies.
+    // Each epoch has its own directory, which `key` identifies.
     for key in list_epochs(dir)? {
         let marker = dir.acknowledged_marker(&key);
         if let Ok(acknowledged_at) = read_acknowledgement_time(&marker, &now) {

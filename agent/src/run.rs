@@ -1,6 +1,5 @@
-//! The host agent's `run` command. The agent is the daemon that runs programs on this machine for the cluster. Each such program
-//! is a *runner*. `run` opens the data directory, adopts the runners that an earlier agent process left running, and starts the
-//! agent's tasks.
+//! The host agent's `run` command. It opens the data directory, adopts the runners that an earlier agent process left running, and
+//! starts the agent's tasks.
 //!
 //! There are two main tasks. The [`Link`] keeps a connection to a node of the cluster. The [`EventLoop`] is the
 //! I/O layer around the [`Core`]: the core decides which runners to start and stop, and the event loop carries that out.
@@ -99,8 +98,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
 
     let ending = event_loop.run(event_loop_receiver, exit).await;
     if matches!(ending, Ending::RunnersStopped(HaltCause::StopCommand | HaltCause::HostShutdown)) {
-        // Sessions (conversations of coding agents) upload their last data through the link. Before stopping the link, wait a
-        // limited time for those uploads.
+        // Sessions upload their last data through the link. Before stopping the link, wait a limited time for those uploads.
         sessions.wait_for_uploads().await;
     }
     stop_link.cancel();
@@ -186,7 +184,7 @@ async fn build_event_loop_parts(
     let gauge = MemoryGauge::new(
         HostCapabilities::own_memory_group().as_deref().into_iter().chain(containment.memory_group()),
     );
-    // The facts are what the agent reports to the cluster about this host. Slots are the host's capacity for runners.
+    // The facts are what the agent reports to the cluster about this host.
     let facts = host::collect_facts(
         membership.slots,
         gauge.total(),

@@ -1,14 +1,12 @@
-//! Re-exports logic of the host agent (the `stratavore-agent` daemon) that needs no I/O and no clock. The simulator in
-//! `chaos/sim` runs this code in virtual time, and the real host agent runs the same code. The simulator also uses
-//! [`crate::supervisor`], which is public already.
+//! Re-exports logic of the host agent that needs no I/O and no clock. The simulator in `chaos/sim` runs this code in virtual
+//! time, and the real host agent runs the same code. The simulator also uses [`crate::supervisor`], which is public already.
 
-// Reconnecting to the cluster's nodes, and deciding when to switch to a restored copy of the cluster (a later *incarnation*).
+// Reconnecting to the cluster's nodes, and deciding when to switch to a restored copy of the cluster (a later incarnation).
 pub use crate::link::REDIAL_INTERVAL_MAX;
 pub use crate::link::followed::{may_switch_incarnation, proves_quorum};
 // Before the host agent starts a command, it records on disk its *intent* to do so. `MissingIntents` tracks the intents that
 // could not be recorded yet.
 pub use crate::missing_intents::MissingIntents;
-// A *shim* is the process that owns a running command's terminal.
 pub use crate::runner::DeadShim;
 // `event_loop` is the host agent's I/O layer, but these items from it do no I/O.
 pub use crate::event_loop::connection_numbers::highest_used_connection;

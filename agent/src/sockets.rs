@@ -1,6 +1,5 @@
-//! Chooses the directory for the Unix sockets of the host agent and of its *shims*. A shim is a process that owns the terminal of
-//! one command that the cluster runs on this host. `stratavore-agent run` records the chosen path in a file in the host agent's
-//! data directory, so that `stratavore-agent stop` can find the sockets.
+//! Chooses the directory for the Unix sockets of the host agent and of its shims. `stratavore-agent run` records the chosen path
+//! in a file in the host agent's data directory, so that `stratavore-agent stop` can find the sockets.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,5 @@
-//! The `stop` command ends a running host agent. With `--runners` it also stops every *runner*, that is, every command that this
-//! host runs for the cluster. Stopping the runners works even if the agent is dead or the cluster is unreachable, because `stop`
-//! can talk to the shims directly. A *shim* is the process that owns one runner's terminal and outlives the agent.
+//! The `stop` command ends a running host agent. With `--runners` it also stops every runner. Stopping the runners works even if
+//! the agent is dead or the cluster is unreachable, because `stop` can talk to the shims directly.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -193,8 +192,7 @@ async fn stop_runner(
                     signalled_at.is_some_and(|signalled_at| signalled_at.elapsed() > UNRESPONSIVE_TIMEOUT);
                 signalled_at.get_or_insert_with(Instant::now);
                 warn!(runner = %key, cause, force, "the shim does not respond, so it is sent a signal");
-                // A runner can be started several times. Each run is called an epoch and has its own directory, in which a file
-                // identifies the shim's process.
+                // Each epoch has its own directory, in which a file identifies the shim's process.
                 if let Err(error) = launcher.signal_shim(&dir.epoch_dir(&key), force) {
                     warn!(runner = %key, %error, "the runner's directory cannot be read");
                 }

@@ -1,5 +1,5 @@
 //! Checks the host agent's systemd unit. By default systemd kills every process of a unit when it stops the unit. That would kill
-//! the runners (the programs that the agent runs for the cluster) whenever the agent is restarted.
+//! the runners whenever the agent is restarted.
 
 use std::process::Command;
 

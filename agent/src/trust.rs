@@ -1,6 +1,5 @@
-//! The `trust` command, with which this host's operator tells the host agent (the daemon on this host) where to find the
-//! cluster's servers, called nodes. The command is needed when the cluster was restored at another address, or from a backup so
-//! old that this host knows none of the backup's nodes.
+//! The `trust` command, with which this host's operator tells the host agent where to find the nodes. The command is needed when
+//! the cluster was restored at another address, or from a backup so old that this host knows none of the backup's nodes.
 //!
 //! On its next connection, the host agent accepts any node at the given addresses, provided that the node has a certificate from
 //! the cluster's certificate authority (CA).
@@ -49,7 +48,6 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     Credentials::load(&dir.pki(), "host")
         .and_then(|current| current.with_trusted_ca(current.issuer_der())?.save(&dir.pki(), "host"))
         .map_err(|error| credentials_failure(&error))?;
-    // A gateway is a node that accepts connections from host agents.
     let nodes = (0..)
         .zip(&args.node)
         .map(|(id, address)| Gateway {

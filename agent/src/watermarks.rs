@@ -1,6 +1,5 @@
 //! Stores the two *watermarks*, counters that must survive a crash of the host agent: how far it has applied the cluster's
-//! requests to start runners, and how many connections it has attempted (rule P14 in docs/protocol.md). A runner is a program
-//! that the cluster runs.
+//! requests to start runners, and how many connections it has attempted (rule P14 in docs/protocol.md).
 //!
 //! The watermarks are stored in a file with two *slots*. Each slot is a line of fixed size that holds both watermarks and a
 //! checksum. Writes alternate between the slots, so a torn write leaves the other slot intact. Since the file never grows, one
@@ -34,8 +33,7 @@ pub(crate) struct DurableCounters {
     pub connection: u64,
 }
 
-/// One line of the file. `incarnation` and `index` together are [`DurableCounters::applied_position`]: `index` is the Raft index, and
-/// `incarnation` is a number that grows each time the cluster is restored or recovered by force.
+/// One line of the file. `incarnation` and `index` together are [`DurableCounters::applied_position`].
 #[derive(Debug, Serialize, Deserialize)]
 struct Slot {
     incarnation: u64,

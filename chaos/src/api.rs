@@ -62,9 +62,6 @@ pub async fn connect_to(file: &Path, address: String) -> anyhow::Result<Channel>
 }
 
 /// Calls the RPC at `path` with `body` as the encoded request, and returns the encoded response.
-///
-/// # Errors
-/// The server's status.
 pub async fn call(channel: Channel, path: &'static str, body: Bytes) -> Result<Bytes, Status> {
     let mut client = tonic::client::Grpc::new(channel).max_encoding_message_size(usize::MAX);
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -73,9 +70,6 @@ pub async fn call(channel: Channel, path: &'static str, body: Bytes) -> Result<B
 }
 
 /// Starts a unary or streaming RPC and returns as soon as the server accepts it.
-///
-/// # Errors
-/// The server's refusal.
 pub async fn open(channel: Channel, path: &str, body: Bytes) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(|error| Status::from_error(error.into()))?;

@@ -1,5 +1,5 @@
-//! Starts agent sessions that ask for permission to run a command, and waits for their questions in the inbox (the
-//! cluster's list of questions for people). Tests of the different ways to answer share these helpers.
+//! Starts agent sessions that ask for permission to run a command, and waits for their questions in the inbox. Tests
+//! of the different ways to answer share these helpers.
 
 use serde_json::Value;
 

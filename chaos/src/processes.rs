@@ -1,5 +1,5 @@
-//! Finds, measures and kills processes through `/proc`. Tests use it to check that nothing is left running. A shim is
-//! the process that owns a runner's terminal, and its guardian is its parent process, which has the same command line.
+//! Finds, measures and kills processes through `/proc`. Tests use it to check that nothing is left running. A shim's
+//! guardian is its parent process, which has the same command line.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

@@ -1,5 +1,5 @@
-//! A test cluster (a "farm") for agent sessions. Its hosts share no files and run coding agents against a stub
-//! of the model APIs. The farm's work directory stands for the user's laptop, and no host can see it.
+//! A test farm for agent sessions. Its hosts share no files and run coding agents against a stub of the model APIs.
+//! The farm's work directory stands for the user's laptop, and no host can see it.
 
 use std::fs;
 use std::io::Write;
@@ -240,7 +240,7 @@ impl SessionFarm {
         self.cli_until_ok(&["send", name, &format!("{message}\n")]);
     }
 
-    /// Sends a message and waits until the turn and its checkpoint (snapshot of the files) are stored.
+    /// Sends a message and waits until the turn and its checkpoint are stored.
     #[track_caller]
     pub fn turn(&self, name: &str, message: &str) -> Value {
         let before = self.session(name)["turns"].as_u64().unwrap_or(0);

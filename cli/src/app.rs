@@ -1,9 +1,8 @@
 //! [`App`] holds the state of one run of the `stratavore` program: the global flags, the selected cluster and the client for it.
-//! Every command receives the `App`. A cluster is selected by a *context*: the node addresses, certificate and key that were
-//! saved when the user logged in.
+//! Every command receives the `App`. A cluster is selected by a context.
 //!
-//! A *runner* is a program that the cluster runs on a host. A process inside a runner can call the cluster without a context,
-//! under the runner's identity. Such calls go through the *host agent*, which is Stratavore's daemon on that host.
+//! A process inside a runner can call the cluster without a context, under the runner's identity. Such calls go through the host
+//! agent.
 
 use std::cell::{Cell, OnceCell};
 

@@ -17,9 +17,6 @@ use crate::client::{self, Client};
 use crate::errors::Result;
 
 /// Returns the project called `name`, or all projects if `name` is empty.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
     let answer = app
         .client()?
@@ -33,9 +30,6 @@ pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result
 
 /// Fetches the project in which a command is about to be launched. The request changes nothing, but it is sent with
 /// `Client::mutate` to get the same retries and timeout as the launch request.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn fetch_project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
     let call = async |channel, _| {
         client::projects(channel)
@@ -46,11 +40,7 @@ pub(crate) async fn fetch_project_for_launch(app: &App, name: &str) -> Result<Op
     Ok(app.client()?.mutate(&format!("launch in {name}"), request_id, call).await?.projects.pop())
 }
 
-/// Fetches all pages of the runners that match a filter. A *runner* is one program that the cluster runs. Also returns the Raft
-/// index at which the last page was read.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
+/// Fetches all pages of the runners that match a filter. Also returns the Raft index at which the last page was read.
 pub(crate) async fn fetch_runners(
     app: &App,
     filter: &RunnerFilter,
@@ -69,9 +59,6 @@ pub(crate) async fn fetch_runners(
 }
 
 /// Fetches one page of runners. An empty `page_token` selects the first page.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn fetch_runners_page(
     app: &App,
     filter: &RunnerFilter,
@@ -93,9 +80,6 @@ pub(crate) async fn fetch_runners_page(
 }
 
 /// Returns the hosts.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn fetch_hosts(app: &App, include_removed: bool, stale: bool) -> Result<ListHostsResponse> {
     app.client()?
         .read("list the hosts", async |channel| {

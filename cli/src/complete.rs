@@ -45,7 +45,7 @@ pub(crate) fn projects() -> ArgValueCompleter {
     })
 }
 
-/// Names of the runners (processes that the cluster runs) that have not ended.
+/// Names of the runners that have not ended.
 pub(crate) fn runners() -> ArgValueCompleter {
     cluster_completer(async |app| {
         let (runners, _) = cluster_reads::fetch_runners(app, &RunnerFilter::default(), ALLOW_STALE).await?;
@@ -156,7 +156,7 @@ pub(crate) fn nodes() -> ArgValueCompleter {
     })
 }
 
-/// Names of contexts (saved logins to clusters).
+/// Names of contexts.
 pub(crate) fn contexts() -> ArgValueCompleter {
     ArgValueCompleter::new(|typed: &OsStr| {
         let names = contexts_file(&Globals::default())

@@ -69,7 +69,7 @@ struct FailureData {
     silent: bool,
 }
 
-/// The `reason` of a failure that occurs because the user has no *context*, that is, no saved login to a cluster.
+/// The `reason` of a failure that occurs because the user has no context.
 const NO_CONTEXT: &str = "no_context";
 
 /// What every command returns.
@@ -258,7 +258,6 @@ fn exit_for_grpc_code(code: Code) -> Exit {
 
 /// The `next:` line for a refusal in which the cluster suggests no next step.
 fn default_next_step(reason: &str) -> &'static str {
-    // A *runner* is a program that the cluster runs. Its *driver* is the one client that is allowed to type into its terminal.
     match reason {
         "driver_taken" => "repeat with --steal to take over, or with --observe to watch",
         "no_terminal" => "stratavore logs",

@@ -31,9 +31,6 @@ impl Readable {
     }
 
     /// Waits until a read would not block, or the other end is closed. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails when polling the descriptor fails.
     pub(crate) async fn wait(&self) -> io::Result<()> {
         loop {
             let mut guard = self.0.readable().await?;

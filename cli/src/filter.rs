@@ -1,5 +1,4 @@
-//! Makes the output of a runner (a program that the cluster runs) safe to print on a terminal. Only printable text, newlines,
-//! tabs and colour sequences (SGR) pass.
+//! Makes the output of a runner safe to print on a terminal. Only printable text, newlines, tabs and colour sequences (SGR) pass.
 //!
 //! The filter is a state machine over bytes, so it recognises a sequence even if it is split between two chunks. Control strings
 //! (OSC, DCS, APC, PM, SOS) are dropped whole, because some terminals answer or execute them. A carriage return that does not end

@@ -45,9 +45,6 @@ impl TokenSpec {
 
 /// Creates a join token and registers its hash with the cluster. The token contains a *pin*: the hash of the public key of the
 /// cluster's certificate authority (CA). The joining machine uses the pin to recognise the cluster.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn create_join_token(
     app: &App,
     spec: TokenSpec,
@@ -104,9 +101,6 @@ pub(crate) fn sha256(secret: &str) -> [u8; 32] {
 }
 
 /// Creates an API token and registers its hash with the cluster.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn create_api_token(app: &App, spec: TokenSpec) -> Result<(String, v1::TokenInfo)> {
     // The prefix marks the text as an API token.
     let token = format!("sva1.{}", new_secret());

@@ -1,9 +1,5 @@
 //! The entry point of the state machine, which every node calls for each committed Raft entry. It runs the checks that all
 //! entries share, then calls the command's own code.
-//!
-//! The cluster remembers each recent request id with its reply in a *dedup row*, so that a retried request takes effect only
-//! once. *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log. The *cluster version*
-//! says which features are in force; it is raised after all nodes have been upgraded.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -29,9 +25,8 @@ use crate::tx::{Counters, Tx};
 ///
 /// `changes` collects the changed rows, which the caller then persists.
 pub fn apply(state: &mut State, changes: &mut Changes, position: LogPosition, entry: &Entry) -> Outcome {
-    // The counters give sequence numbers to the events that this entry emits, and to the runners that it queues. A runner is a
-    // process that the cluster runs on a host. A batch is an entry that contains other entries, its parts. The parts share the
-    // counters.
+    // The counters give sequence numbers to the events that this entry emits, and to the runners that it queues. A batch is an
+    // entry that contains other entries, its parts. The parts share the counters.
     let mut counters = Counters::default();
     let Command::Batch(entries) = &entry.command else {
         return transact_catching_panics(
@@ -114,8 +109,7 @@ fn transact(
     let reply = match check_and_apply(&mut tx, timestamped.entry) {
         Ok(Accepted::Replayed(reply)) => return Outcome { reply, events: Vec::new() },
         Ok(Accepted::Applied(reply)) => reply,
-        // The *history backlog* holds the events that have not been exported yet. This request was refused because the backlog is
-        // too full, so the refusal must not add another event (rule P26).
+        // This request was refused because the history backlog is too full, so the refusal must not add another event (rule P26).
         Err(rejected) if rejected.code == Code::HistoryBacklog => {
             return Outcome { reply: Reply::Rejected(rejected), events: Vec::new() };
         }

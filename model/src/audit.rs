@@ -11,8 +11,7 @@
 //! - The link of the segment's last event. Snapshots and backups of the state therefore always contain the newest link.
 //!
 //! The texts in an [`AuditRecord`] are hashed into links, and nodes of different releases must compute the same links. Their
-//! wording can therefore change only with a new *cluster version*, the number that says which features are in force (rule P22 in
-//! docs/protocol.md).
+//! wording can therefore change only with a new cluster version (rule P22 in docs/protocol.md).
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -236,7 +235,7 @@ mod tests {
             state.rows().filter(|row| row.table() != crate::Table::Segment).collect::<Vec<_>>()
         };
         assert_eq!(rows_except_segments(&lab.state), rows_except_segments(&before));
-        // This command is accepted but changes nothing, because the host is not cordoned (closed to new work).
+        // This command is accepted but changes nothing, because the host is not cordoned.
         lab.cordon("a", false).unwrap();
         let applied = audit_record("cordon_host", "host=a cordoned=false", DONE);
         assert_eq!(newest_kind_and_audit(&lab), (EventKind::CommandApplied, applied));

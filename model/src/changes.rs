@@ -1,5 +1,4 @@
-//! Collects the effects of applying Raft entries: the changed rows and the new events. A *row* is one record of the replicated
-//! state. An *event* is a record of something that happened, and is kept in the event log. The node writes these changes to its
+//! Collects the effects of applying Raft entries: the changed rows and the new events. The node writes these changes to its
 //! database in one atomic write.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Notification channels, as the replicated state stores them. A channel is one person's way of being notified, such as a webhook
 //! or an e-mail address. Its record holds the person's settings, and says how far the leader has got in sending messages about
-//! the cluster's events. Some messages carry a *question*, which a coding agent (such as Claude Code) asks a person.
+//! the cluster's events.
 
 use serde::Serialize;
 
@@ -115,8 +115,7 @@ pub struct Preferences {
     pub events: Vec<String>,
     /// The projects to notify about; empty means all.
     pub projects: Vec<ProjectName>,
-    /// Whether to notify about everybody's runners (commands that the cluster runs), and not only about those that this person
-    /// started.
+    /// Whether to notify about everybody's runners, and not only about those that this person started.
     pub everybody: bool,
     /// How much the text of a message may reveal.
     pub text: Disclosure,

@@ -1,11 +1,7 @@
-//! The cluster-wide rows of the replicated state: the cluster's settings, its clock and its Raft nodes. The rows use these terms:
+//! The cluster-wide rows of the replicated state: the cluster's settings, its clock and its Raft nodes.
 //!
-//! - A *runner* is a program that the cluster runs on a host.
-//! - A *lease* is how long a host counts as present after it has last sent a renewal to the leader.
-//! - A runner's *hold* is how long the runner is allowed to keep running while its host has no contact with the leader.
-//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log.
-//! - The *digest* is a hash over all serialized rows, with which nodes check that their states are equal. Fields that were added
-//!   in a later release are not serialized while they have their default value, so that existing rows keep their digest.
+//! The *digest* is a hash over all serialized rows, with which nodes check that their states are equal. Fields that were added in
+//! a later release are not serialized while they have their default value, so that existing rows keep their digest.
 
 use std::fmt;
 
@@ -135,8 +131,7 @@ pub struct ClusterRecord {
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     #[serde(rename = "ca_lost_at")]
     pub ca_exposed_at_index: u64,
-    /// Whether the session store has ever been used. That store is where the nodes keep the conversations and files of coding
-    /// agents.
+    /// Whether the session store has ever been used.
     #[serde(skip_serializing_if = "is_false")]
     pub has_store: bool,
     /// Whether the cluster was created by a Stratavore release that has user roles. This decides the role of a user who joins
@@ -213,7 +208,7 @@ pub struct ClockRecord {
 pub struct NodeAddresses {
     /// For the API.
     pub grpc: String,
-    /// For the host agents, the daemons that run on the hosts.
+    /// For the host agents.
     pub quic: String,
     /// For the other nodes.
     pub raft: String,

@@ -21,9 +21,8 @@ pub const DEDUP_ROWS_MAX: usize = 1_000_000;
 /// The row count at which new requests are refused. It is above [`DEDUP_ROWS_MAX`] because rows keep arriving between two trims.
 pub const ROWS_HARD_LIMIT: usize = DEDUP_ROWS_MAX + DEDUP_ROWS_MAX / 4;
 
-/// The most runner ids that one reply stores, so that the reply stays within 256 bytes. A *runner* is one program that the
-/// cluster runs on a host. A reply about more runners stores only their count. Those runners can still be found, because the
-/// record of each runner contains the request id.
+/// The most runner ids that one reply stores, so that the reply stays within 256 bytes. A reply about more runners stores only
+/// their count. Those runners can still be found, because the record of each runner contains the request id.
 pub const STORED_RUNNER_IDS_MAX: usize = 20;
 
 /// The short form of a reply, at most 256 bytes, from which [`crate::Reply`] is rebuilt for a retry. The variants identify what

@@ -1,14 +1,10 @@
-//! Decides whether a runner starts again after it has ended. A *runner* is a program that the cluster runs on a host, and an
-//! *epoch* is one start of a runner. The decision is the table below. It depends only on the cause (rows) and on what the user
-//! requested (columns), not on how the cluster learned of the end. A cluster that is still at *cluster version* 5, the
-//! feature set of the first release (0.1.0), uses [`version_5`] instead.
+//! Decides whether a runner starts again after it has ended. The decision is the table below. It depends only on the cause (rows)
+//! and on what the user requested (columns), not on how the cluster learned of the end. A cluster that is still at cluster
+//! version 5 (release 0.1.0) uses [`version_5`] instead.
 //!
-//! The first two columns are the values of `--on-disconnect`, for a runner without `--restart`. When its host loses contact with
-//! the Raft leader, a `keep` runner runs on and a `stop` runner stops. The next two columns are values of `--restart`, which only
-//! a `stop` runner can have. The last two apply once a user has run `stratavore kill` or `stratavore restart`.
-//!
-//! A *session* is a conversation of a coding agent, such as Claude Code, that runs in a runner and can be resumed. *Parking*
-//! stops a session so that it frees its host and resumes later. *Draining* a host moves its runners to other hosts.
+//! The first two columns are the values of `--on-disconnect`, for a runner without `--restart`. The next two columns are values
+//! of `--restart`, which only a `stop` runner can have. The last two apply once a user has run `stratavore kill` or
+//! `stratavore restart`.
 //!
 //! ```text
 //!                                            --on-disconnect       --restart

@@ -9,7 +9,7 @@ use crate::time::Millis;
 /// One proposed command, with its sender, time and request id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Who sent the command: a user, a host (a worker machine), a node (a Raft member), or the cluster itself.
+    /// Who sent the command: a user, a host, a node, or the cluster itself.
     pub actor: Actor,
     /// Set whenever a user asks for a change. A retry carries the same id, so that it takes effect only once (rule P25 in
     /// docs/protocol.md).

@@ -1,17 +1,7 @@
 //! Events: numbered records of what has happened, which the replicated commands emit. The events form the *event log*, which is
 //! replicated like the rest of the state. The Raft leader exports them to Postgres and RabbitMQ.
 //!
-//! - The *audit chain* links the events by hashes: each event's hash includes the previous event's hash, which makes tampering
-//!   detectable.
-//! - A *runner* is a program that the cluster runs on a host, and an *epoch* is one run of a runner.
-//! - A *session* is one conversation with a coding agent. It runs in a runner.
-//! - A *fence* is the leader's declaration that runners on an unresponsive host are dead, so that they can start elsewhere. (In
-//!   some other files, the word means a host's mechanism for killing processes.)
-//! - A *recovery* is a restore from a backup, or a forced restart of the cluster after it has lost most of its nodes. Either kind
-//!   can lose the newest Raft entries.
-//! - A *budget* limits the spending on language models.
-//! - The *reason* is an event's text field, [`RecordedEvent::reason`]. It holds the cause or other details, such as an id.
-//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the Raft log.
+//! The *reason* is an event's text field, [`RecordedEvent::reason`]. It holds the cause or other details, such as an id.
 
 use std::fmt;
 use std::str::FromStr;

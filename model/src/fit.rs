@@ -1,10 +1,5 @@
-//! Checks whether a *runner* (a program that the cluster runs) fits on a host. The scheduler uses these checks to choose a host
-//! and to explain its choice, and the replicated state machine uses them again before it assigns the runner. Sharing the checks
-//! keeps these decisions consistent.
-//!
-//! A *slot* is a unit of a host's capacity; a runner takes one slot by default. A *group* is a named set of runners; a runner can
-//! require or forbid that its host runs a member of a given group. A *taint* is a tag on a host that keeps runners away unless
-//! they list it in their tolerations.
+//! Checks whether a runner fits on a host. The scheduler uses these checks to choose a host and to explain its choice, and the
+//! replicated state machine uses them again before it assigns the runner. Sharing the checks keeps these decisions consistent.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -60,8 +60,7 @@ pub struct Held {
 /// Events that have not been exported yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
-    /// The size of the backlog. Events are stored in *segments* of consecutive events, and a partly exported segment counts in
-    /// full.
+    /// The size of the backlog. Events are stored in segments, and a partly exported segment counts in full.
     pub bytes: u64,
     /// The limit on `bytes`. It is 0 if the cluster does not export events: such a cluster can always delete old events, so it
     /// needs no limit.

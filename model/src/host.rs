@@ -1,17 +1,8 @@
-//! The record of a host in the replicated state. A host is a machine that runs programs (*runners*) for the cluster. Its
-//! *agent* is the `stratavore-agent` daemon on it.
+//! The record of a host in the replicated state. A host is a machine that runs runners for the cluster. Its *agent* is the
+//! `stratavore-agent` daemon on it.
 //!
-//! - A host renews a *lease* with the Raft leader to show that it is present.
-//! - A runner's *hold* is how long the runner is allowed to keep running while its host has no contact with the leader.
-//! - A *shim* is the process on a host that supervises one runner. It kills the runner when the hold runs out, at its
-//!   *deadline*.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead and can be restarted elsewhere. The fence
-//!   *covers* those runners.
-//! - An *epoch* is one run of a runner. A *host epoch* is a period that begins when the cluster *admits* a host, which means
-//!   that it accepts the agent's connection. It lasts across reconnections, and ends with a reboot, a fence, a recovery or the
-//!   host's removal. Both kinds of epoch are identified by a position in the Raft log.
-//! - A *recovery* means restoring the cluster from a backup, or forcing it to continue after it has lost its quorum. Either can
-//!   lose the newest log entries.
+//! A *host epoch* is a period that begins when the cluster *admits* a host, which means that it accepts the agent's connection.
+//! It lasts across reconnections, and ends with a reboot, a fence, a recovery or the host's removal.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +16,8 @@ use crate::time::Millis;
 /// Key-value tags that a host has, or that a runner requires of its host.
 pub type Labels = BTreeMap<String, String>;
 
-/// A host's number of slots if it joins without specifying one. A slot is a unit of capacity, and a runner takes one by
-/// default. The value is roughly the number of idle coding-agent sessions that fit on one machine.
+/// A host's number of slots if it joins without specifying one. The value is roughly the number of idle coding-agent sessions
+/// that fit on one machine.
 pub const SLOTS_DEFAULT: u32 = 1000;
 
 /// The connection state of a host.

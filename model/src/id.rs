@@ -162,7 +162,7 @@ id_type!(
     ClusterId, 16, "cluster id"
 );
 id_type!(
-    /// Identifies a runner (a program that the cluster runs). The id stays the same across restarts.
+    /// Identifies a runner. The id stays the same across restarts.
     RunnerId, 10, "runner id"
 );
 id_type!(

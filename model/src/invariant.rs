@@ -1,17 +1,5 @@
 //! Checks the invariants that must hold in the replicated state, whatever Raft entries led to it. These checks read the whole
 //! state and are slow, so they are meant for tests and the simulation. Rule numbers such as P7 refer to docs/protocol.md.
-//!
-//! - A *runner* is one program that the cluster runs, and an *epoch* is one run of it. A runner is *pending* until it is
-//!   *placed* on a host. It is *live* until it has ended. An ended runner is *settled* once it is proven that none of its
-//!   processes is left.
-//! - A project has a limited number of *quota places*. A runner that holds one is *admitted*; other live runners wait for one.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead and can start elsewhere. It *covers* those
-//!   runners.
-//! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader.
-//! - A *host epoch* begins when the cluster accepts a host as ready, and ends when the host reboots or is fenced.
-//! - A *recovery* is a restore from a backup, or a forced restart after a lost quorum. Both can lose the newest Raft entries.
-//! - When a host connects, it sends its *runner list*, which names all its runners.
-//! - A *row* is one record of the state, such as a runner or a host. The state's *digest* is a hash of all rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -68,7 +56,7 @@ pub fn check(state: &State) -> Vec<Violation> {
 pub fn check_host_capacity(state: &State, host: HostId) -> Vec<Violation> {
     let mut violations = Vec::new();
     let Some(record) = state.host(host) else { return violations };
-    // A runner takes one or more of its host's *slots*. `cpu_milli` is in thousandths of a core.
+    // `cpu_milli` is in thousandths of a core.
     let load = state.host_load(host);
     if load.slots > record.slots {
         violations.push(violation!("host {host} uses {} of {} slots", load.slots, record.slots));
@@ -111,7 +99,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     let has_reboot = host.is_some_and(|host| host.rebooted.is_some());
     let is_host_removed = host.is_some_and(|host| host.state == HostState::Removed);
     let has_restart_delay = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    // The cluster version says which features are enabled. Version 6 changed the rules for restarts.
+    // Cluster version 6 changed the rules for restarts.
     let since_version_6 = state.is_version_at_least(VERSION_6);
     // The runner has ended, and will restart once it is settled.
     let awaits_settling = since_version_6 && ended && !runner.settled && runner.restart_wanted;
@@ -123,7 +111,6 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
         (!placed || (host.is_some() && runner.epoch.is_some()), "is placed without host or epoch"),
         (!pending || (runner.host.is_none() && runner.epoch.is_none()), "is pending with a host or epoch"),
         (runner.epoch.is_some() == runner.host.is_some(), "has only one of host and epoch"),
-        // A runner is *lost* while nobody knows whether it still runs.
         (runner.lost.is_none() || placed, "is lost without being placed"),
         (!pending || runner.want == Want::Run, "is pending but was asked to stop"),
         (!placed || runner.admitted, "is placed without a quota place"),
@@ -180,8 +167,7 @@ fn check_host_rows(state: &State, violations: &mut Vec<Violation>) {
 fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
     let has_epoch = host.host_epoch.is_some();
     let removed = host.state == HostState::Removed;
-    // A host's *lease* is how long it counts as alive after it last contacted the leader. An unbounded lease never expires. A
-    // host can have such a lease only if it is the cluster's only host.
+    // An unbounded lease never expires. A host can have such a lease only if it is the cluster's only host.
     let is_alone = state.registered_host_count() == 1;
     [
         // `ended_host_epoch` and `covered` are cleared when the next host epoch begins.
@@ -189,7 +175,6 @@ fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
         (host.covered.is_empty() || !has_epoch, "has a host epoch while covered runners remain"),
         (!removed || !has_epoch, "is removed but has a host epoch"),
         (!host.is_runner_list_missing || !has_epoch, "has a host epoch but has not sent its runner list"),
-        // A *draining* host is being emptied of runners. A *cordoned* host is closed to new runners.
         (!host.draining || host.cordoned, "is draining but accepts new runners"),
         (
             removed || is_alone || host.lease.bound != LeaseBound::Unbounded,

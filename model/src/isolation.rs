@@ -1,10 +1,10 @@
-//! Isolation determines which Unix user a runner runs as. A *runner* is one program that the cluster runs on one of its hosts.
+//! Isolation determines which Unix user a runner runs as.
 
 use serde::Serialize;
 
 use crate::host::HostRecord;
 
-/// A host reports this feature if it offers [`Isolation::User`]. A *feature* is a word that names a capability of a host.
+/// A host reports this feature if it offers [`Isolation::User`].
 pub const USER_ISOLATION_FEATURE: &str = "isolation:user";
 /// A host reports this feature if it applies [`Isolation::User`] to every runner, even to one launched without isolation.
 pub const FORCED_ISOLATION_FEATURE: &str = "isolation:always";
@@ -12,7 +12,7 @@ pub const FORCED_ISOLATION_FEATURE: &str = "isolation:always";
 /// The levels of isolation, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
 pub enum Isolation {
-    /// The runner runs as the same Unix user as the host agent, the daemon that starts it.
+    /// The runner runs as the same Unix user as the host agent.
     #[default]
     Process,
     /// The runner runs as a Unix user that belongs to the person who launched it.

@@ -2,23 +2,17 @@
 //! it grants a host's lease (rules P5, P7, P9-P11, P13 in docs/protocol.md). The leader makes its decisions with these functions.
 //! The Raft commands that record those decisions call the same functions to check them.
 //!
-//! - A *runner* is one program that the cluster runs on a host. An *epoch* identifies one start of a runner.
 //! - A host counts as present while it has a *lease*, which it must keep renewing with the leader. A lease lasts `ttl_ms`.
-//! - A runner's *disconnect policy* says what happens when its host loses contact with the leader. A `stop` runner stops and can
-//!   be started elsewhere. A `keep` runner keeps running and is never replaced.
-//! - A `stop` runner's *hold* is how long it is allowed to keep running without that contact.
+//! - A `stop` runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader.
 //! - A *shim* is the process on a host that supervises one runner. It kills the runner at a *deadline*, when the hold runs out.
 //! - A *fence* is the leader's declaration that certain runners on a silent host are dead. The fence *covers* those runners.
 //! - A *kill mechanism*, such as a cgroup, is how a host kills a runner's processes. It is *strong* if killing the shim is
 //!   certain to kill all those processes.
 //! - A host's lease is `Bounded` if its shims have deadlines, `Unbounded` if they have none, and `Bounding` while the deadlines
 //!   are being set.
-//! - A *host epoch* identifies the period from a host's admission until it reboots or is fenced.
 //! - A *boot* is one run of a host's operating system. After a reboot, the *earlier boot* might still be running, because the new
 //!   boot might really be a clone of the machine. The leader therefore waits until the earlier boot has been silent for a
 //!   runner's hold before it treats that runner as ended (rule P8).
-//! - *Maintenance* is an announced outage of the nodes (the Raft servers). It extends leases and holds.
-//! - The *cluster version* says which features are in force. An operator raises it after upgrading the nodes.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! The cluster's replicated state and the commands that change it. The cluster runs users' programs, called *runners*, on
-//! machines called *hosts*. The *nodes* manage the cluster, and every node applies the same Raft log entries with this crate.
+//! The cluster's replicated state and the commands that change it. Every node applies the same Raft log entries with this crate.
 //!
 //! The [`State`] consists of tables of records, called *rows*, and of indexes that are derived from the rows. [`apply()`] applies
 //! one [`Entry`] to the state and returns an [`Outcome`]: the command's reply, and the events that describe what changed. It also
@@ -7,10 +6,9 @@
 //! disk. Each command has its own file in `command/`.
 //!
 //! The state holds the cluster's settings and current time, nodes, users, hosts, the public keys that are allowed to connect, the
-//! tokens for joining the cluster, projects, runners, sessions (conversations of coding agents), secrets, and recent request ids
-//! with their replies. It also holds the size of the event log; the `raft` crate stores the events themselves. Three things are
-//! not replicated: data that changes periodically (hosts' heartbeats and load), large data (terminal output), and the indexes,
-//! which each node derives for itself.
+//! tokens for joining the cluster, projects, runners, sessions, secrets, and recent request ids with their replies. It also holds
+//! the size of the event log; the `raft` crate stores the events themselves. Three things are not replicated: data that changes
+//! periodically (hosts' heartbeats and load), large data (terminal output), and the indexes, which each node derives for itself.
 //!
 //! The crate reads no clock, and uses no randomness, I/O, async or hash maps. Each entry carries the time and any new ids that it
 //! needs, so the same entries in the same order give the same state and events on every node. If a command is refused, the

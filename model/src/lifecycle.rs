@@ -1,21 +1,10 @@
-//! A *runner* is a program that the cluster runs on one of its hosts. This file has the changes to a runner's record that several
-//! Raft commands share: ending the runner, queueing it again, marking it lost and asking it to stop.
+//! The changes to a runner's record that several Raft commands share: ending the runner, queueing it again, marking it lost and
+//! asking it to stop.
 //!
-//! - A runner is *pending* while it waits in the queue, and *placed* once it has been assigned to a host. It is *live* until it
-//!   ends.
-//! - An *epoch* is one start of a runner.
-//! - An ended runner is *settled* once it is proven that none of its processes is left.
-//! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - A project's quota limits how many runners it has at once. A runner that counts towards the quota is `admitted`, and holds a
-//!   *quota place*.
-//! - A *fence* is the Raft leader's declaration that the runners on an unresponsive host are dead, which allows them to start
-//!   elsewhere.
-//! - A *session* is a conversation with a coding agent, which a runner runs. A *parked* session has been stopped for the time
-//!   being, for example because its budget is used up. Its runner waits in the queue.
-//! - A runner's `run_details` are extra facts about its current epoch, such as that it is being moved to another host or parked.
+//! A runner's `run_details` are extra facts about its current epoch, such as that it is being moved to another host or parked.
 //!
-//! The cluster version selects the behaviour that all nodes use. Version 6 fixed several bugs. Old and new nodes must apply
-//! Raft entries identically during an upgrade, so the old behaviour stays until an operator raises the cluster to version 6.
+//! Cluster version 6 fixed several bugs. Old and new nodes must apply Raft entries identically during an upgrade, so the old
+//! behaviour stays until an operator raises the cluster to version 6.
 
 use std::sync::Arc;
 
@@ -166,7 +155,6 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: EpochEn
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let runner =
         if tx.state().is_version_at_least(VERSION_6) { add_last_start_to_history(runner) } else { runner };
-    // `spec.god` is an operator's reason for exempting the runner from quotas. It is empty for a normal runner.
     let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
     let queue_place = tx.next_queue_place();
     let is_backing_off = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));

@@ -1,11 +1,7 @@
 //! The size limits for the replicated state and for the requests that change it, and the functions that check those limits.
 //!
-//! The *cluster version* selects the features that are in force, and an operator raises it with `stratavore cluster finalize`
-//! after upgrading all nodes. Some limits are higher from cluster version 6 on. Until then the lower limits apply, so that old
-//! and new nodes accept the same Raft log entries (rule P22 in docs/protocol.md).
-//!
-//! A *runner* is a program that the cluster runs on a host. Its *spec* describes what to run, and a *launch* is a request to
-//! start runners. A runner is *live* until it has ended.
+//! Some limits are higher from cluster version 6 on. Until then the lower limits apply, so that old and new nodes accept the same
+//! Raft log entries (rule P22 in docs/protocol.md).
 
 use crate::cluster::ClusterRecord;
 use crate::command::VERSION_6;
@@ -43,8 +39,8 @@ pub const DEAD_RUNNERS_PER_ENTRY_MAX: usize = 4096;
 /// operator should take down one node at a time.
 pub const MAINTENANCE_MS_MAX: u64 = 30 * 60 * 1000;
 
-/// The maximum number of slots (units of capacity) that a host can offer or a runner can ask for. This is well above what a real
-/// host can run, which is on the order of ten thousand idle coding agents.
+/// The maximum number of slots that a host can offer or a runner can ask for. This is well above what a real host can run, which
+/// is on the order of ten thousand idle coding agents.
 pub const SLOTS_MAX: u32 = 100_000;
 
 /// The maximum number of live runners in a cluster. It allows for a million queued runners, plus ten times the number that the
@@ -64,15 +60,13 @@ pub const PROJECTS_MAX: usize = 10_000;
 /// The maximum number of hosts, not counting removed hosts.
 pub const HOSTS_MAX: usize = 20_000;
 
-/// The maximum number of forgotten hosts that the cluster records after a restore from a backup (rule P30). A host is *forgotten*
-/// if it joined after the backup was taken. While such a host is recorded, the cluster delays starting any runner that might
-/// already be running there. Once this limit is reached, the cluster records another forgotten host only after one of the
-/// recorded hosts has joined again or been removed.
+/// The maximum number of forgotten hosts that the cluster records after a restore from a backup (rule P30). While such a host is
+/// recorded, the cluster delays starting any runner that might already be running there. Once this limit is reached, the cluster
+/// records another forgotten host only after one of the recorded hosts has joined again or been removed.
 pub const FORGOTTEN_HOSTS_MAX: usize = 256;
 
-/// The maximum number of join tokens (one-time secrets for joining the cluster). Used and expired tokens are kept for a day and
-/// count too. The limit lets every host of the largest cluster join twice in one day. At 200 bytes per token, a full table takes
-/// 8 MB.
+/// The maximum number of join tokens. Used and expired tokens are kept for a day and count too. The limit lets every host of the
+/// largest cluster join twice in one day. At 200 bytes per token, a full table takes 8 MB.
 pub const TOKENS_MAX: usize = 2 * HOSTS_MAX;
 
 /// The maximum number of users. Users are never deleted, but the limit is enough for a new user every minute for months. At 500
@@ -247,7 +241,6 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
         let message = format!("{} slots exceed the limit of {SLOTS_MAX}", spec.slots);
         return Err(Rejected::bad_argument("spec.slots", message, "ask for fewer slots"));
     }
-    // `god` holds the reason that was given with `--god`.
     if spec.god.len() > GOD_REASON_BYTES_MAX {
         let message = format!("the reason is longer than {GOD_REASON_BYTES_MAX} bytes");
         return Err(Rejected::bad_argument("spec.god", message, "shorten it"));
@@ -270,9 +263,8 @@ fn check_policies(spec: &RunnerSpec) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Checks the requested *hold*: how long the runner is allowed to keep running after its host has lost contact with the Raft
-/// leader (rule P9). A hold of 0 selects the cluster's default. Any other hold must be at least as long as the *lease*, the time
-/// for which a silent host still counts as present.
+/// Checks the requested hold (rule P9). A hold of 0 selects the cluster's default. Any other hold must be at least as long as the
+/// lease.
 pub(crate) fn check_hold(spec: &RunnerSpec, cluster: &ClusterRecord) -> Result<(), Rejected> {
     let lease = &cluster.lease;
     if spec.hold_ms != 0 && !(lease.ttl_ms..=lease.hold_max_ms).contains(&spec.hold_ms) {

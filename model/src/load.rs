@@ -1,8 +1,8 @@
-//! The load that runners (the programs that the cluster runs) put on a host: the sums of what they reserve, and the groups that
-//! they belong to or forbid. The scheduler and the placement checks read the load.
+//! The load that runners put on a host: the sums of what they reserve, and the groups that they belong to or forbid. The
+//! scheduler and the placement checks read the load.
 //!
-//! A *group* is a named set of runners. A runner *forbids* a group if it must not share a host with that group's members. Here a
-//! group is represented by its *key*, a hash of its name.
+//! A runner *forbids* a group if it must not share a host with that group's members. Here a group is represented by its *key*, a
+//! hash of its name.
 
 use std::fmt;
 use std::sync::Arc;

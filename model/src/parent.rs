@@ -1,5 +1,4 @@
-//! Records who has started a session. A *runner* is a program that the cluster runs, and a *session* is a conversation of a
-//! coding agent, which runs in a runner.
+//! Records who has started a session.
 //!
 //! A runner can start sessions, and their runners can start further sessions, so a session can have a chain of ancestor sessions.
 //! What a session spends also counts against the budgets of its ancestors, and the ancestors are allowed to control it.
@@ -48,7 +47,7 @@ impl RunnerSpec {
         self.parent.as_ref().map_or(&[], |parent| &parent.sessions)
     }
 
-    /// The budget scopes of the session's ancestors. A scope, here `session:ID`, names whose spending a budget limits.
+    /// The budget scopes of the session's ancestors, each of the form `session:ID`.
     pub fn inherited_scopes(&self) -> impl Iterator<Item = String> {
         self.ancestors().iter().map(|session| format!("session:{session}"))
     }

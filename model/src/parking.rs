@@ -1,14 +1,13 @@
 //! The rules for parking sessions, which the scheduler and several commands use.
 //!
-//! A *session* is one conversation of a coding agent, and its *runner* is the program that the cluster runs for it on a host. A
-//! session is *parked* when it has to release its host: a runner of higher priority preempts it, memory runs short, or its budget
-//! is spent. The session's runner then waits in the queue, in the state `pending`, until it can be placed on a host again.
+//! A session is *parked* when it has to release its host: a runner of higher priority preempts it, memory runs short, or its
+//! budget is spent. The session's runner then waits in the queue, in the state `pending`, until it can be placed on a host again.
 //!
-//! The coding agent is stopped in an orderly way, so that the host can save the conversation and files. A *turn* is one message
-//! and the coding agent's work on it. An interrupted turn continues when the runner starts again.
+//! The coding agent is stopped in an orderly way, so that the host can save the conversation and files. An interrupted turn
+//! continues when the runner starts again.
 //!
-//! A *budget* limits the spending on language models. In a runner's record, `run_details.parked` holds the [`Parked`] mark, and
-//! `earlier` lists the runner's earlier starts, the newest last.
+//! In a runner's record, `run_details.parked` holds the [`Parked`] mark, and `earlier` lists the runner's earlier starts, the
+//! newest last.
 
 use serde::Serialize;
 
@@ -83,15 +82,14 @@ pub enum Preemptibility {
 
 impl Preemptibility {
     /// Classifies `runner`. Returns `None` if it cannot be preempted, for example because it has no session, someone is attached
-    /// to its terminal, or its session is a task. A task is a session that ends after one turn anyway.
+    /// to its terminal, or its session is a task, which ends after one turn anyway.
     #[must_use]
     pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
         let is_running = runner.state == RunnerState::Running && runner.want == Want::Run;
         let session =
             session_of_runner(state, runner).filter(|session| is_running && !session.summary.attached)?;
         let shown_state = session.shown_state(state);
-        // An epoch is one start of a runner, and its meter records what that start has spent. `refused` is the cost of a model
-        // request that the host has held back for lack of budget.
+        // `refused` is the cost of a model request that the host has held back for lack of budget.
         let refused_cost = find_meter(state, session.id, runner.epoch?).and_then(|meter| meter.refused);
         let is_blocked = |request: &Cost| blocking_budget(state, runner, *request).is_some();
         // Users see "parked" not only for a session in the queue, but also for one that keeps its host while such a request is
@@ -113,8 +111,7 @@ impl Preemptibility {
             SessionState::Idle | SessionState::Failed if now.since(session.active_at) >= QUIET_MS => {
                 Some(Self::Idle)
             }
-            // "running" means that the coding agent does not report its activity. "lost" means that nobody knows whether it still
-            // runs.
+            // "running" means that the coding agent does not report its activity.
             SessionState::Running | SessionState::Lost => None,
             _ => Some(Self::Busy),
         }

@@ -1,6 +1,5 @@
-//! A project as the replicated state stores it. A project is a named group of *runners*, the programs that the cluster runs on
-//! its hosts. The project gives its runners a default directory and a default command, and limits them with quotas. A *session*
-//! is one conversation of a coding agent, which runs in a runner.
+//! A project as the replicated state stores it. A project is a named group of runners. It gives its runners a default directory
+//! and a default command, and limits them with quotas.
 
 use serde::Serialize;
 
@@ -39,8 +38,8 @@ pub struct ProjectRecord {
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub weight: u32,
     /// When one of the project's runners was last assigned to a host, rounded down to the minute. The scheduler uses it to tell
-    /// how long the project has been waiting for its next assignment. The field stays 0 until the cluster version (the set of
-    /// features in force) is raised to 6.
+    /// how long the project has been waiting for its next assignment. The field stays 0 until the cluster version is raised to
+    /// 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub served_at: Millis,
     /// Quota: the total CPU of the project's runners that are assigned to hosts, in thousandths of a core. 0 means no limit.

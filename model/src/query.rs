@@ -1,9 +1,5 @@
 //! Read-only queries of the replicated state: finding runners and hosts by what a person typed, filtering runners, and checking a
 //! caller's public key. This module also computes a host's *desired set*, the list of runners that the host must run or stop.
-//!
-//! A *runner* is one program that the cluster runs, and it is *live* until it has ended. An *epoch* is one run of a runner. A
-//! *session* is a conversation with a coding agent, which runs in a runner. A *fence* is the Raft leader's declaration that
-//! certain runners on an unresponsive host are dead, so that they can start elsewhere. The fence *covers* those runners.
 
 use std::collections::BTreeSet;
 

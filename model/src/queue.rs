@@ -1,7 +1,4 @@
-//! The order in which the pending runners of one project start. A *runner* is a program that the cluster runs, and it is
-//! *pending* while it waits to be started. The scheduler iterates over the pending runners in this order.
-//!
-//! One launch request can create several runners. If they must all start together, they form a *batch*.
+//! The order in which the pending runners of one project start. The scheduler iterates over the pending runners in this order.
 //!
 //! A runner's field `queued` is its [`QueuePlace`], which gives the order of arrival. It consists of the index of the Raft log
 //! entry that made the runner pending, and an ordinal that orders the runners of that entry.
@@ -135,8 +132,7 @@ impl RunnerRecord {
 }
 
 impl RunnerSpec {
-    /// What the runner reserves on its host: slots (the units of a host's capacity for runners), thousandths of a CPU core, and
-    /// bytes of memory.
+    /// What the runner reserves on its host: slots, thousandths of a CPU core, and bytes of memory.
     #[must_use]
     pub fn resources(&self) -> [u128; 3] {
         [self.slots.into(), self.cpu_milli.into(), self.memory_bytes.into()]
@@ -147,7 +143,6 @@ impl RunnerSpec {
 /// behind it would wait forever.
 pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
     let ProjectRecord { name, max_runners, .. } = project;
-    // `spec.god` is an operator's reason for exempting the launch from quotas. It is empty for a normal launch.
     if !spec.together || !spec.god.is_empty() || count <= *max_runners as usize {
         return Ok(());
     }

@@ -1,12 +1,10 @@
-//! Quotas limit the number of runners, and the CPU and memory that they use. A *runner* is a program that the cluster runs. A
-//! *launch* is a request for one or more runners, which then wait in a queue until each is *placed* on a host. Quotas can be set
-//! in three places: in the cluster for one project, in a project's `.stratavore.yaml` ("the file"), and in the cluster globally.
+//! Quotas limit the number of runners, and the CPU and memory that they use. Quotas can be set in three places: in the cluster
+//! for one project, in a project's `.stratavore.yaml` ("the file"), and in the cluster globally.
 //!
 //! Most quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. The
 //! exception is a project's `max_runners`: it counts *admitted* runners. Admission is an earlier step, which gives a runner one
 //! of the project's `max_runners` places while it is still in the queue ([`crate::lifecycle`]).
 //!
-//! `spec.god` is an operator's reason for exempting a runner from quotas and spending budgets, and is empty for other runners.
 //! `spec.together` means that the runners of a launch must all start at once. [`Usage::exceeded_quota`] returns a quota that
 //! would be exceeded if a given number of runners were added.
 

@@ -1,12 +1,11 @@
-//! Tells which runners (commands that the cluster runs) must wait to be started after a recovery (rule P30 in docs/protocol.md).
-//! A recovery is a restore from a backup, or a forced restart of a cluster that has lost its quorum. Both can lose the newest
-//! Raft log entries. If the entry that placed a runner on a host is lost, the state shows the runner as pending (waiting for a
-//! host), although it is running. If the entry that added a host is lost, the host is called *forgotten*. A forgotten host might
-//! have runners too. So when such a host tries to connect, the cluster creates a record for it.
+//! Tells which runners must wait to be started after a recovery (rule P30 in docs/protocol.md). A recovery is a restore from a
+//! backup, or a forced restart of a cluster that has lost its quorum. Both can lose the newest Raft log entries. If the entry
+//! that placed a runner on a host is lost, the state shows the runner as pending, although it is running. If the entry that
+//! added a host is lost, the host is forgotten. A forgotten host might have runners too. So when such a host tries to connect,
+//! the cluster creates a record for it.
 //!
-//! Each recovery increases a counter, the cluster's *incarnation*. `raised_at_index` is the log index at which that last
-//! happened, or 0 if there was no recovery. After a recovery, the cluster waits for each host to send the full list of its
-//! runners.
+//! `raised_at_index` is the log index at which the incarnation was last raised, or 0 if there was no recovery. After a recovery,
+//! the cluster waits for each host to send the full list of its runners.
 
 use crate::command::VERSION_6;
 use crate::host::{HostRecord, HostState};
@@ -40,7 +39,7 @@ impl State {
     /// Whether forgotten hosts might still turn up and be recorded, because there was a recovery.
     #[must_use]
     pub fn might_have_forgotten_hosts(&self) -> bool {
-        // The cluster version is the set of features in force. Forgotten hosts are recorded only from version 6 on.
+        // Forgotten hosts are recorded only from cluster version 6 on.
         self.is_version_at_least(VERSION_6)
             && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
     }

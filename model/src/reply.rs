@@ -1,9 +1,5 @@
 //! The replies that the proposer of a Raft log entry gets when the entry is applied. If the entry is rejected, the reply says
 //! why.
-//!
-//! A *runner* is one program that the cluster runs on a host, and an *epoch* is one run of a runner. A *fence* is the leader's
-//! declaration that certain runners on an unresponsive host are dead, so that they can be started elsewhere. The fence is said to
-//! *cover* those runners.
 
 use std::sync::Arc;
 
@@ -90,8 +86,7 @@ codes! {
     DuplicateHost = "duplicate_host",
     NotInitialized = "not_initialized",
     AlreadyInitialized = "already_initialized",
-    // The proposed *incarnation* is not above the cluster's current one. The incarnation is a number that each restore or forced
-    // recovery raises.
+    // The proposed incarnation is not above the cluster's current one.
     OlderIncarnation = "older_incarnation",
     // A runner normally has a deadline, at which it stops if its host has lost contact with the cluster. This host's runners
     // might have none.

@@ -1,9 +1,7 @@
-//! Limits and delays for restarting a *runner*, a program that the cluster runs. Whether a runner is restarted at all is decided
-//! in [`crate::end`]. A runner's restart policy is `never`, `on-failure` or `always`.
+//! Limits and delays for restarting a runner. Whether a runner is restarted at all is decided in [`crate::end`]. A runner's
+//! restart policy is `never`, `on-failure` or `always`.
 //!
-//! To *place* a runner is to assign it to a host. Each placement begins a new *start* of the runner, which is identified by an
-//! *epoch*. The *back-off* is the delay before a restart. All times are *cluster time*, a clock that is part of the replicated
-//! state, so that every node computes the same result.
+//! All times are cluster time, so that every node computes the same result.
 
 use std::sync::Arc;
 
@@ -347,7 +345,6 @@ mod tests {
         ended.exit = Some(exit_with_code(1));
         lab.report(a, vec![ended]).unwrap();
         assert_eq!(state_and_reason(&lab, runner).0, ShownState::Failed);
-        // `settled` means that the runner has ended and none of its processes is left.
         assert!(lab.state.runner(runner).unwrap().settled);
     }
 
@@ -358,7 +355,6 @@ mod tests {
         place_and_exit(&mut lab, runner, a, exit_with_code(1));
         lab.advance_clock(1000);
         lab.assign(runner, a).unwrap();
-        // To fence a host is to declare its runners dead, after the host has been silent long enough to have stopped them itself.
         lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
         let epoch = lab.assign(runner, b).unwrap();
         // A host that has been out of contact with the cluster for too long kills the runner, with the reason "lease_expired".
@@ -383,7 +379,6 @@ mod tests {
         let runner = lab.launch_with_policy(RestartPolicy::Always).unwrap();
         let others = lab.launch("web", 2);
         place_and_exit(&mut lab, runner, a, exit_with_code(0));
-        // `admitted` means that the runner counts against the project's quota.
         assert!(lab.state.runner(runner).unwrap().admitted);
         assert!(!lab.state.runner(others[1]).unwrap().admitted);
         assert_eq!(lab.state.runners_in_back_off(lab.state.now()).count(), 1);

@@ -1,8 +1,5 @@
 //! The roles of users, and the role that each command requires. A role applies to the whole cluster or to one project, and
 //! includes the lower roles.
-//!
-//! Many commands concern a *runner*, which is a program that the cluster runs on a host, or a *session*, which is a conversation
-//! of a coding agent. A *launch* is a request to start runners.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,9 +45,9 @@ pub struct Roles {
 
 static NO_ROLES: Roles = Roles { global: None, projects: BTreeMap::new() };
 static VIEWER: Roles = Roles::cluster_wide(UserRole::Viewer);
-/// The admin role for the whole cluster. It is also the default for a stored user or join token (an invitation to the cluster)
-/// whose `roles` field is unset. The field is unset for the user who created the cluster, and for all users and join tokens that
-/// Stratavore's first release created.
+/// The admin role for the whole cluster. It is also the default for a stored user or join token whose `roles` field is unset. The
+/// field is unset for the user who created the cluster, and for all users and join tokens that Stratavore's first release
+/// created.
 pub static ADMIN: Roles = Roles::cluster_wide(UserRole::Admin);
 
 impl Roles {
@@ -59,8 +56,7 @@ impl Roles {
         Self { global: Some(role), projects: BTreeMap::new() }
     }
 
-    /// The roles of an actor, that is, of whoever sends a request. A node (one of the cluster's servers) is a viewer, because
-    /// nodes query each other's status.
+    /// The roles of an actor. A node is a viewer, because nodes query each other's status.
     #[must_use]
     pub fn of<'a>(state: &'a State, actor: &Actor) -> &'a Self {
         match actor {
@@ -159,8 +155,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
     };
     let require_for_session =
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
-    // A priority above 0 requires the operator role, and so does an exemption from quotas and budgets. `spec.god` holds the
-    // reason for such an exemption, which the user gives with `--god`. It is empty for ordinary runners.
+    // A priority above 0 requires the operator role, and so does an exemption from quotas and budgets.
     let require_for_launch = |launch: &Launch| match launch.spec.priority {
         ..=0 if launch.spec.god.is_empty() => roles.require(Developer, Some(&launch.project)),
         _ => roles.require(Operator, None),
@@ -186,7 +181,6 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemoveSchedule(target) => {
             state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
-        // Coding agents ask questions, such as whether they may use a tool. A policy is a rule that answers them automatically.
         Command::AnswerQuestion(answer) => {
             state.question(&answer.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
@@ -194,7 +188,6 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemovePolicy(target) => {
             state.policy(&target.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
-        // A channel is a destination for a user's notifications.
         Command::AddChannel(_) if !roles.has_in_any_project(Developer) => {
             Err(roles.missing_role_error(Developer, ""))
         }

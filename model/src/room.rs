@@ -1,12 +1,10 @@
-//! Estimates whether the hosts have capacity for a launch right now. A *launch* is a request to start *runners*, the programs
-//! that the cluster runs on hosts. Runners wait in a queue until the scheduler assigns them a host. The launch command needs the
-//! estimate before that happens: to say in its reply whether the runners will have to wait, and to refuse the launch in that case
-//! if the user passed `--no-queue`.
+//! Estimates whether the hosts have capacity for a launch right now. Runners wait in a queue until the scheduler assigns them a
+//! host. The launch command needs the estimate before that happens: to say in its reply whether the runners will have to wait,
+//! and to refuse the launch in that case if the user passed `--no-queue`.
 //!
-//! A *slot* is a unit of a host's capacity; a runner takes one by default. A [`Need`] is what a runner requires of a host. A
-//! [`Misfit`] is a reason why a runner does not fit on a host. It is *caused by load* if it can go away when other runners end. A
-//! host is *suitable* if it has no misfit, or only one that is caused by load. *Shared* resources belong to the whole cluster and
-//! not to a host.
+//! A [`Need`] is what a runner requires of a host. A [`Misfit`] is a reason why a runner does not fit on a host. It is *caused by
+//! load* if it can go away when other runners end. A host is *suitable* if it has no misfit, or only one that is caused by load.
+//! *Shared* resources belong to the whole cluster and not to a host.
 
 use crate::fit::{Misfit, Need, first_misfit_reason};
 use crate::host::HostRecord;

@@ -35,10 +35,9 @@ pub enum Table {
     Host = 5,
     /// The registered public keys of nodes, hosts and users.
     Key = 6,
-    /// Join tokens: the secrets with which a new node, host or user joins the cluster.
+    /// Join tokens.
     Token = 7,
     Project = 8,
-    /// Runners: the commands that the cluster runs on its hosts.
     Runner = 9,
     /// Remembered requests, so that a retry is not applied twice.
     Dedup = 10,
@@ -46,7 +45,6 @@ pub enum Table {
     Segment = 11,
     /// How far the event log has been exported to external systems, such as Postgres.
     History = 12,
-    /// Sessions: the conversations of coding agents, such as Claude Code.
     Session = 13,
     Secret = 14,
     /// Schedules that start runners at a later time, once or repeatedly.
@@ -177,8 +175,8 @@ impl RowKey {
             Self::Runner(id) => id.as_str().as_bytes().to_vec(),
             // The id has a fixed length, so no separator is needed.
             Self::Dedup(id, actor) => [id.as_bytes().as_slice(), actor.to_string().as_bytes()].concat(),
-            // An event id consists of the cluster's incarnation (a counter that each recovery raises), the Raft log index, and
-            // the event's position within that log entry.
+            // An event id consists of the cluster's incarnation, the Raft log index, and the event's position within that log
+            // entry.
             Self::Segment(first) => [
                 first.incarnation.to_be_bytes().as_slice(),
                 &first.index.to_be_bytes(),

@@ -1,18 +1,5 @@
 //! The row of a runner in the replicated state. A *runner* is one program that the cluster runs. It keeps its id through all its
 //! restarts.
-//!
-//! - A *launch* is a request to create one or more runners. A runner is *pending* until it is *placed*, which means assigned to a
-//!   host.
-//! - An *epoch* is one start of a runner.
-//! - A runner is *lost* while the cluster cannot tell whether it is running.
-//! - A host renews its *lease* with the leader regularly, to show that it is alive.
-//! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader.
-//! - A *shim* is the process on a host that supervises one runner.
-//! - A *session* is a conversation of a coding agent, such as Claude Code, that runs as a runner. A *parked* session has been
-//!   stopped to release its host, and resumes later.
-//! - A *recovery* is either a restore from a backup, or forcing the surviving nodes to go on without a quorum. Both can
-//!   lose the newest Raft log entries. Each recovery raises a number, the cluster's *incarnation*.
-//! - The *cluster version* selects the set of features that all nodes have agreed to use.
 
 mod state;
 
@@ -323,8 +310,8 @@ pub struct EarlierBoot {
     /// Identifies the lease that the host had during the earlier boot; it is unrelated to the runner's epoch. That boot counts as
     /// over if no renewal of this lease arrives for the length of the hold.
     pub host_epoch: Epoch,
-    /// The most time by which the host might have extended its runners' holds during the earlier boot. Holds are extended when an
-    /// operator announces that the cluster's nodes will be down for maintenance (rule P13).
+    /// The most time by which the host might have extended its runners' holds during the earlier boot. Holds are extended during
+    /// maintenance (rule P13).
     #[serde(rename = "widened_ms")]
     pub max_extension_ms: u64,
 }

@@ -1,5 +1,4 @@
-//! Schedules: launches that happen at a later time, once or repeatedly. A launch starts one or more *runners*, the programs that
-//! the cluster runs on its hosts.
+//! Schedules: launches that happen at a later time, once or repeatedly.
 //!
 //! This crate does not evaluate cron expressions or time zones. Instead, a node computes when a schedule fires next, and puts
 //! that time in the Raft log entry that creates or fires the schedule.

@@ -1,5 +1,5 @@
 //! Secrets are environment variables that the cluster stores for one person or one project, and sets for that person's or
-//! project's runners. A runner is a program that the cluster runs on a host.
+//! project's runners.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,8 @@
 //! A session's record in the replicated state. A *session* is one conversation of a coding agent, such as Claude Code, together
-//! with its files. The record is small, because the conversation and the files are in the *store*, the cluster's replicated
-//! storage for sessions.
+//! with its files. The record is small, because the conversation and the files are in the store.
 //!
-//! Terms used here:
-//! - A *runner* is a program that the cluster runs on a host, and a *launch* is the request to start one. A session outlives its
-//!   runners. The runner that currently runs the session's coding agent is the session's *owner*.
-//! - An *epoch* is one run of a runner; each restart begins a new epoch. Each epoch appends its data to a separate *journal* in
-//!   the store.
-//! - A *turn* is one message to the coding agent, and the work that the coding agent does in response.
-//! - A *checkpoint* is a copy of the session's files at one moment.
-//! - A *parked* session has been suspended, for example because its budget is used up. It resumes later.
+//! A session outlives its runners. The runner that currently runs the session's coding agent is the session's *owner*.
+//! Each epoch appends its data to a separate journal in the store.
 
 use std::sync::Arc;
 
@@ -27,7 +20,7 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::{mailbox, parking};
 
-/// A host reports its abilities as strings called *features*. This feature says that the host can run sessions.
+/// The feature that says that a host can run sessions.
 pub const SESSIONS_FEATURE: &str = "sessions";
 /// The prefix of the features that name an installed coding agent, such as `program:claude`.
 pub const PROGRAM_FEATURE_PREFIX: &str = "program:";
@@ -234,8 +227,7 @@ pub struct SessionRecord {
 }
 
 impl SessionRecord {
-    /// The runner that owns the session. A runner owns its session from its launch until it is *settled*, which means that it has
-    /// ended and none of its processes is left (rule S1).
+    /// The runner that owns the session. A runner owns its session from its launch until it is settled (rule S1).
     #[must_use]
     pub fn owning_runner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)

@@ -1,13 +1,5 @@
 //! The transaction in which one Raft log entry is applied to the replicated state. Commands change the state's rows and emit
 //! events through the transaction, which either commits completely or leaves no trace (rule P23 in docs/protocol.md).
-//!
-//! - A *runner* is one process that the cluster runs for a user, and an *epoch* is one run of a runner. A *session* is one
-//!   conversation of a coding agent.
-//! - The event log is counted and trimmed in *segments*, which are runs of consecutive events.
-//! - The *audit chain* makes tampering with the event log detectable. Each event in the chain has a *link*: a hash over the event
-//!   and the previous event's link. The chain starts with the command that creates the cluster.
-//! - The *digest* is a hash over all rows, by which nodes check that their states are equal.
-//! - The *incarnation* is a number that increases whenever the cluster is restored from a backup or recovered by force.
 
 use std::collections::btree_map::{self, BTreeMap};
 use std::sync::Arc;
@@ -230,7 +222,7 @@ impl<'a> Tx<'a> {
         self.emit(kind, &session.id.to_string(), |event| {
             event.project = Some(session.project.clone());
             // `session.runner` is left out if the session was deleted or *adopted*. Adopting replaces a missing or outdated row
-            // with a copy from the session store, where the nodes keep conversations outside the replicated state.
+            // with a copy from the session store.
             event.runner = session
                 .runner
                 .filter(|_| !matches!(kind, EventKind::SessionDeleted | EventKind::SessionAdopted));

@@ -1,7 +1,5 @@
-//! Regression tests for runner ends that were once handled wrongly. `Lab` is an in-memory cluster state to
-//! which commands are applied directly. A `Keep` runner runs on when its host loses contact; a `Stop` runner
-//! is fenced (declared dead) after a wait and starts elsewhere. Prefixes such as `p8_` are rule numbers in
-//! docs/protocol.md.
+//! Regression tests for runner ends that were once handled wrongly. `Lab` is an in-memory cluster state to which commands are
+//! applied directly. Prefixes such as `p8_` are rule numbers in docs/protocol.md.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;

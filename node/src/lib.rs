@@ -1,5 +1,4 @@
-//! The program `stratavored`, which is one *node* of a Raft cluster. The cluster runs commands on machines called *hosts*. Each
-//! such command is a *runner*, and each host is managed by a daemon, the *host agent*.
+//! The program `stratavored`, which is one node of a Raft cluster.
 //!
 //! A node serves the gRPC API, admits new nodes, hosts and users to the cluster, and talks to the host agents over QUIC. While it
 //! is the Raft leader, it also places runners on hosts and decides which hosts are alive.
@@ -15,8 +14,7 @@
 //!
 //! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends
 //! instructions to the host agents. `join` admits newcomers to the cluster, and `link` holds the connections to the host agents.
-//! `watches` are API calls that stream changes to clients. A *renewal* is a host's heartbeat. A host's *gateway* is the node to
-//! which its host agent is connected.
+//! `watches` are API calls that stream changes to clients. A *renewal* is a host's heartbeat.
 //!
 //! ```text
 //!  listen (TLS) -> grpc -> api ------> raft::Handle <------ leader (placement, liveness, timers, membership)

@@ -1,6 +1,6 @@
 //! Fetches the *project file*, `.stratavore.yaml`, from a host that has the project's directory. A node does this before it
-//! proposes a *launch*, a request to run a command. The Raft state machine can then apply the file's quotas and its limits on AI
-//! model tokens, and the user sees any warnings about the file.
+//! proposes a launch. The Raft state machine can then apply the file's quotas and its limits on AI model tokens, and the user
+//! sees any warnings about the file.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

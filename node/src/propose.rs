@@ -15,7 +15,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A retry might commit the entry twice, so the entry must be idempotent. These kinds of entry qualify:
 ///
 /// - an entry with a request id, by which the cluster recognises a repetition (rule P25 in docs/protocol.md);
-/// - a host's report on the state of one of its runners (the programs that it runs for users).
+/// - a host's report on the state of one of its runners.
 ///
 /// # Errors
 /// Returns a permanent error at once. Returns a transient error only after `max_wait` has passed.

@@ -14,7 +14,7 @@ pub struct Access {
     /// The agent's socket, in the abstract namespace: runners under other accounts cannot enter its directories.
     pub socket: String,
     pub project: String,
-    /// The runner's id together with its epoch, which identifies one start of the runner.
+    /// The runner's id together with its epoch.
     pub runner: String,
     /// A secret that the agent checks.
     pub proof: String,

@@ -17,7 +17,7 @@ pub(crate) const FORMAT_VERSION: u32 = 1;
 
 // The names of the column families. `LOGS` holds the Raft log entries, and `META` holds single values in either database. `ROWS`
 // holds the records of the replicated state. `EVENTS` lists what has happened in the cluster, and `RUNNER_EVENTS` indexes those
-// events by runner (a program that the cluster runs).
+// events by runner.
 pub(crate) const LOGS: &str = "logs";
 pub(crate) const META: &str = "meta";
 pub(crate) const ROWS: &str = "rows";

@@ -33,8 +33,8 @@ pub enum OpenError {
         dir.display()
     )]
     UnknownFormat { dir: PathBuf, found: u32, known: u32 },
-    /// The cluster version is higher than this program supports (rule P22). That number determines which features the cluster
-    /// uses. An operator raises it after an upgrade by running `cluster finalize`.
+    /// The cluster version is higher than this program supports (rule P22). An operator raises it after an upgrade by running
+    /// `cluster finalize`.
     #[error(
         "{} belongs to a cluster with version {found}, but this program only supports versions up to {known}: \
          `cluster finalize` cannot be undone; run the newer version",
@@ -187,7 +187,7 @@ pub enum RebuildError {
     Storage(#[from] io::Error),
 }
 
-/// Why stored events could not be read. An event is the record of one change in the cluster.
+/// Why stored events could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum EventError {
     /// Some of the requested events have been deleted. `oldest` is the oldest event that is still stored.

@@ -13,8 +13,7 @@ use crate::record::{decode_row, encode_row};
 use crate::state::db::{StateDb, put_digest};
 use crate::state::store::active_database_path;
 
-/// What [`alter_project_paths`] does with the digest. The digest is a hash over all rows of the replicated state, and is stored
-/// in the same database.
+/// What [`alter_project_paths`] does with the digest, which is stored in the same database as the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DigestHandling {
     /// The digest is left unchanged, so the node detects the damage itself at startup. This simulates a broken disk.

@@ -137,8 +137,8 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
     assemble(log, tail, mark_file, state, counters, fatal)
 }
 
-/// Refuses a cluster version (the set of features in force) that is newer than this program knows. With such a version, this node
-/// would apply entries differently from the other nodes (rule P22).
+/// Refuses a cluster version that is newer than this program knows. With such a version, this node would apply entries
+/// differently from the other nodes (rule P22).
 fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
     let known = stratavore_model::NEWEST_CLUSTER_VERSION;
     // `image` is the in-memory copy of the replicated state.

@@ -1,7 +1,6 @@
-//! Places batches: runners of one launch that must all start together (gang scheduling).
+//! Places batches (gang scheduling).
 //!
-//! A runner is *admitted* when it counts toward its project's limit on runners. Shared resources, such as licences, are counted for the
-//! whole cluster instead of per host.
+//! Shared resources, such as licences, are counted for the whole cluster instead of per host.
 
 use stratavore_model::constraints::{Amounts, NO_AMOUNTS, count_runners_that_fit};
 use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, first_misfit_reason};

@@ -1,8 +1,7 @@
 //! Explains why a runner is where it is, or why it is still pending, for `stratavore explain`.
 //!
-//! A `Need` is what a runner requires of a host, and a misfit is a reason why a host does not meet it. A runner is *admitted* when it
-//! counts toward its project's limit on runners. A *reservation* holds a host's free capacity for a large runner that has waited long. A
-//! batch is a set of runners that must start together.
+//! A `Need` is what a runner requires of a host, and a misfit is a reason why a host does not meet it. A *reservation* holds a
+//! host's free capacity for a large runner that has waited long.
 
 use stratavore_model::constraints::{EACH_HOST, shortages};
 use stratavore_model::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
@@ -263,9 +262,9 @@ fn host_name(view: &View<'_>, runner: &RunnerRecord) -> String {
 /// The most hosts that one sentence names.
 const NAMED_HOSTS_MAX: usize = 5;
 
-/// Names the hosts that have not reported their runners since a restore or recovery, and says what to do about them. Older runners may
-/// still be running there, so they cannot be placed yet (rule P30 in docs/protocol.md). Returns `None` if all hosts have reported. A
-/// *forgotten* host is one that joined after the restored backup was taken.
+/// Names the hosts that have not reported their runners since a restore or recovery, and says what to do about them. Older
+/// runners may still be running there, so they cannot be placed yet (rule P30 in docs/protocol.md). Returns `None` if all hosts
+/// have reported.
 #[must_use]
 pub fn describe_awaited_hosts(state: &State) -> Option<String> {
     let hosts = state.hosts_without_runner_list().filter_map(|id| state.host(id));

@@ -1,8 +1,7 @@
 //! Computes a plan: which pending runner goes to which host, in queue order. The leader proposes the plan as one or more Raft log
 //! entries.
 //!
-//! A `Need` is what a runner requires of a host. A runner is *admitted* when it holds one of the places that its project's limit on
-//! runners allows; only admitted runners are in the queue. A batch is a set of runners that must start together.
+//! A `Need` is what a runner requires of a host. Only admitted runners are in the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Preemption: chooses sessions to stop so that a runner that fits no host can start. A stopped session is *parked*: it keeps its
-//! conversation and continues later. The `model` crate decides which sessions may be parked ([`Preemptibility`]). A session is
-//! *busy* while it works on a message (a turn), and *blocked* while it waits for a spending budget.
+//! Preemption: chooses sessions to stop so that a runner that fits no host can start. A stopped session is parked. The `model`
+//! crate decides which sessions may be parked ([`Preemptibility`]). A session is *busy* while it works on a turn, and *blocked*
+//! while it waits for a spending budget.
 //!
 //! The victims of one runner are parked together, when none of them is busy. The runner then becomes a *nominee* for their host, and the
 //! capacity that it needs there counts as taken. Otherwise the first victim to stop would get its own slot back.

@@ -1,8 +1,8 @@
 //! Tracks quotas within a plan. Free quota goes to runners in queue order. But once a runner has waited long, quota that becomes free is
 //! reserved for it, because small runners would otherwise take it piece by piece forever.
 //!
-//! A quota's `Scope` is a project, a project's `.stratavore.yaml` file, or the whole cluster. An `Excess` says which quota a runner would
-//! exceed. Runners launched with `--god` are exempt. A batch is a set of runners that must start together.
+//! A quota's `Scope` is a project, a project's `.stratavore.yaml` file, or the whole cluster. An `Excess` says which quota a
+//! runner would exceed. Runners launched with `--god` are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Tests that no kind of runner starves: large runners among small ones, batches (runners that must start together), low priorities and
-//! projects with a low weight. `Lab` is the `model` crate's test fixture, a state to which commands are applied.
+//! Tests that no kind of runner starves: large runners among small ones, batches, low priorities and projects with a low weight.
+//! `Lab` is the `model` crate's test fixture, a state to which commands are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

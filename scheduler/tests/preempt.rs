@@ -1,5 +1,5 @@
-//! Tests preemption: which sessions are parked (stopped, to continue later) for which runners, and which runner gets the freed capacity.
-//! `Lab` is the `model` crate's test fixture, a state to which commands are applied.
+//! Tests preemption: which sessions are parked for which runners, and which runner gets the freed capacity. `Lab` is the `model`
+//! crate's test fixture, a state to which commands are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,6 +1,6 @@
-//! Tests of plans. Property tests over random clusters check that plans are feasible, complete and deterministic, that no placement is
-//! refused, and that explanations agree with them. Example tests follow. `Lab` is the `model` crate's test fixture, a state to which
-//! commands are applied. A runner is *admitted* when it counts toward its project's limit on runners.
+//! Tests of plans. Property tests over random clusters check that plans are feasible, complete and deterministic, that no
+//! placement is refused, and that explanations agree with them. Example tests follow. `Lab` is the `model` crate's test fixture,
+//! a state to which commands are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -11,8 +11,7 @@ use sha2::{Digest, Sha256};
 
 /// Longest path of a unix socket: `sun_path` has 108 bytes with the final zero.
 pub const SOCKET_PATH_MAX: usize = 107;
-/// Bytes that a directory from [`socket_dir`] leaves for a socket's name, which consists of a runner id, its epoch
-/// (start number) and a suffix.
+/// Bytes that a directory from [`socket_dir`] leaves for a socket's name, which consists of a runner id, its epoch and a suffix.
 pub const SOCKET_NAME_MAX: usize = 42;
 
 /// Why a directory cannot be used.

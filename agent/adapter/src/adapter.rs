@@ -1,11 +1,11 @@
 //! The trait that is implemented for each supported coding agent (Claude Code, Codex, ...), and the types that its methods use.
 //! In this file, "the program" is the coding agent.
 //!
-//! The program keeps its settings and transcripts in a directory, its *home*, such as `~/.claude`. A *session* is a conversation
-//! with the program that Stratavore runs and stores. Each session has a separate home, called its *private home*.
+//! The program keeps its settings and transcripts in a directory, its *home*, such as `~/.claude`. Each session has a separate
+//! home, called its *private home*.
 //!
 //! The functions in `run.rs` ask the adapter how to start the program, and pass it the session's settings as a [`Start`]. The
-//! host agent (Stratavore's daemon) asks the adapter how to read the program's files.
+//! host agent asks the adapter how to read the program's files.
 
 use std::path::{Path, PathBuf};
 
@@ -107,7 +107,7 @@ pub(crate) struct Properties {
     pub(crate) home: Option<(&'static str, &'static str)>,
     /// The folder of transcripts.
     pub(crate) transcripts: Option<&'static str>,
-    /// The paths that are included in checkpoints (the stored snapshots of a session's files).
+    /// The paths that are included in checkpoints.
     pub(crate) checkpointed: &'static [&'static str],
     /// The user's personal settings files, which are copied to the host that runs the session. The most important come first.
     pub(crate) user_settings_files: &'static [&'static str],

@@ -1,6 +1,6 @@
-//! The format in which a program, such as `stratavore mcp`, sends a message or a cancellation to a *chat*: a session in which a
-//! coding agent is driven by lines of text on stdin. Unlike a line that a person types, an encoded message can contain line
-//! breaks. It is also never mistaken for the answer to a question that the coding agent has asked.
+//! The format in which a program, such as `stratavore mcp`, sends a message or a cancellation to a chat. Unlike a line that a
+//! person types, an encoded message can contain line breaks. It is also never mistaken for the answer to a question that the
+//! coding agent has asked.
 
 /// The character Ctrl-P, which begins every encoded command. A terminal passes it on unchanged. It must equal `MESSAGE_MARK` in
 /// `node/src/api/runner_calls.rs`.

@@ -1,5 +1,5 @@
-//! The fallback adapter. An *adapter* decides how a program is started, and each supported coding agent (such as Claude Code) has
-//! its own. This adapter handles all other commands, and runs them exactly as the user typed them.
+//! The fallback adapter. It handles all commands other than the supported coding agents, and runs them exactly as the user typed
+//! them.
 
 use crate::adapter::{Adapter, Host, Launch, Properties};
 use crate::{Mode, Result, Start};

@@ -2,8 +2,8 @@
 //! module to find a conversation that was started without Stratavore. It also uses the module to install a conversation from the
 //! cluster, so that the local coding agent can resume it.
 //!
-//! A coding agent records each conversation in a *transcript*, a file of JSON lines. It keeps the transcripts in its *home*, such
-//! as `~/.claude`. A *sub-agent* is a helper that a coding agent starts, and has its own transcript.
+//! A coding agent keeps its transcripts, files of JSON lines, in its *home*, such as `~/.claude`. A *sub-agent* is a helper that
+//! a coding agent starts, and has its own transcript.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -49,8 +49,7 @@ pub(crate) struct TranscriptHeader {
 /// conversation. Codex's sub-agents do get a header, with `parent` set.
 pub(crate) fn read_headers(kind: Kind, home: &Path, transcripts: &[String]) -> Vec<TranscriptHeader> {
     let read_header = |file: &String| {
-        // A `Thread` collects what the lines read so far say about the conversation. The *adapter* of a coding agent knows
-        // that agent's file formats and paths.
+        // A `Thread` collects what the lines read so far say about the conversation.
         let (path, mut parsed) = (home.join(file), Thread::default());
         let id = files::json_lines(&path).find_map(|line| {
             kind.adapter().apply_transcript_line(&mut parsed, &line);

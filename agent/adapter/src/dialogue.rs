@@ -2,8 +2,7 @@
 //! exchanges lines of JSON instead.
 //!
 //! Each coding agent's protocol is a [`Dialogue`]: a state machine that takes the JSON lines that the coding agent prints, and
-//! returns [`Effect`]s. The module `drive` runs the coding agent and executes the effects. A *turn* is one message from the user
-//! and all the work that follows from it.
+//! returns [`Effect`]s. The module `drive` runs the coding agent and executes the effects.
 
 use serde_json::{Value, json};
 
@@ -115,7 +114,7 @@ pub(crate) struct Part {
     pub(crate) summary: String,
     /// The text that is printed for the user. It is not truncated, because users must see the whole action before they allow it.
     pub(crate) display_text: String,
-    /// The same question for the inbox, the cluster's list of everything that waits for a person.
+    /// The same question for the inbox.
     pub(crate) for_inbox: questions::Question,
 }
 

@@ -1,6 +1,6 @@
-//! Configures git for a session, which is one conversation of a coding agent such as Claude Code. Git gets the user's identity
-//! (name and e-mail address), and the access token for git servers from `$GIT_TOKEN`. The settings are passed in an environment
-//! variable, so that neither a person's own repository nor the machine's configuration changes.
+//! Configures git for a session. Git gets the user's identity (name and e-mail address), and the access token for git servers
+//! from `$GIT_TOKEN`. The settings are passed in an environment variable, so that neither a person's own repository nor the
+//! machine's configuration changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

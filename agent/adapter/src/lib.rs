@@ -5,8 +5,8 @@
 //! The trait `adapter::Adapter` has one implementation for each [`Kind`] of program. The module `run` starts the program. If the
 //! program does not show its own terminal interface, the module `drive` passes messages between it and the user.
 //!
-//! A *session* is one conversation of a coding agent, with its files. Each session gives the program a *private home*: a
-//! directory for settings and transcripts. The functions here take that directory as the parameter `home_dir`.
+//! Each session gives the program a *private home*: a directory for settings and transcripts. The functions here take that
+//! directory as the parameter `home_dir`.
 
 mod acp;
 mod adapter;
@@ -152,8 +152,8 @@ impl Kind {
         self.adapter().properties().command.iter().map(ToString::to_string).collect()
     }
 
-    /// The program's files that belong in a checkpoint (a stored snapshot of the session's files), relative to `home_dir` and
-    /// sorted. Transcripts and memory files are stored separately.
+    /// The program's files that belong in a checkpoint, relative to `home_dir` and sorted. Transcripts and memory files are
+    /// stored separately.
     pub fn files_to_checkpoint(self, home_dir: &Path) -> Vec<PathBuf> {
         let paths = self
             .adapter()

@@ -1,10 +1,8 @@
 //! Reads the transcripts that a coding agent, such as Claude Code, writes during a session. From their lines it derives the
-//! session's title, number of turns, token usage and current activity. The host agent (the daemon on the host) reports these to
-//! the cluster.
+//! session's title, number of turns, token usage and current activity. The host agent reports these to the cluster.
 //!
-//! A *turn* is one message from the user and all the work that follows from it. A *thread* is one conversation. A session gets a
-//! new thread when the user enters `/clear`. A *sub-agent*, a helper that the coding agent starts, can also have a thread of its
-//! own.
+//! A *thread* is one conversation. A session gets a new thread when the user enters `/clear`. A *sub-agent*, a helper that the
+//! coding agent starts, can also have a thread of its own.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -160,7 +158,6 @@ impl Reader {
     /// incomplete or unknown line has no entries.
     pub fn read(&mut self, file: &str, line: &[u8]) -> Vec<TranscriptEntry> {
         let Ok(line) = serde_json::from_slice::<Value>(line) else { return Vec::new() };
-        // The adapter is the code that knows this coding agent's file names and line format.
         let key = self.kind.adapter().conversation_key(file);
         if self.threads.len() >= THREADS_MAX && !self.threads.contains_key(key) {
             self.evict_oldest_thread();

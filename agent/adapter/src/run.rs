@@ -1,10 +1,9 @@
 //! Starts the coding agent of a session (Claude Code, Codex, ...), which this file calls "the program". This code runs in the
-//! process that the cluster has started for the session. It inspects the host, gets the arguments and files from the *adapter*
-//! (the code that is specific to one coding agent), and runs the program.
+//! process that the cluster has started for the session. It inspects the host, gets the arguments and files from the adapter, and
+//! runs the program.
 //!
-//! A session has one of three modes. In terminal mode, the program shows its own screen. In a *task* or a *chat*, this process
-//! exchanges messages with the program and prints them as text. A task ends when its work is done, and a chat waits for the next
-//! message.
+//! A session has one of three modes. In terminal mode, the program shows its own screen. In a task or a chat, this process
+//! exchanges messages with the program and prints them as text.
 
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;

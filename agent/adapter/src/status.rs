@@ -1,6 +1,5 @@
-//! What a coding agent (such as Claude Code) is doing at the moment. The status is stored in a file, so that the host agent (the
-//! daemon on this host) can restart at any time and read the status again. Throughout this module, `home` is the coding agent's
-//! home directory.
+//! What a coding agent (such as Claude Code) is doing at the moment. The status is stored in a file, so that the host agent can
+//! restart at any time and read the status again. Throughout this module, `home` is the coding agent's home directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -31,7 +30,7 @@ pub enum Activity {
     Throttled {
         until_ms: Option<u64>,
     },
-    /// The last turn (the work on one message) ended with an error. The coding agent might still be running.
+    /// The last turn ended with an error. The coding agent might still be running.
     Failed {
         error: String,
     },

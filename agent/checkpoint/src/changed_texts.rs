@@ -1,5 +1,5 @@
-//! Compares two checkpoints (saved copies of a work tree), and returns the old and new text of each changed file. This is meant
-//! for code editors, which compute and display the diff themselves.
+//! Compares two checkpoints, and returns the old and new text of each changed file. This is meant for code editors, which compute
+//! and display the diff themselves.
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -1,6 +1,6 @@
 //! Reads, filters and writes a repository's git configuration. The configuration is copied into local clones, and into
-//! *checkpoints*: saved states of a work tree that can be restored on another machine. Only keys on an allowlist are copied,
-//! because an unknown key might hold a secret or a command that git would run.
+//! checkpoints, which can be restored on another machine. Only keys on an allowlist are copied, because an unknown key might hold
+//! a secret or a command that git would run.
 
 use crate::error::Result;
 use crate::git::{Git, lossy_string, quote_for_git, split_at_nul};

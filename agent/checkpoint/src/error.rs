@@ -1,5 +1,4 @@
-//! The crate's errors, with messages for the user. A checkpoint is a copy of the files of a coding agent's session at one moment.
-//! It is stored and transferred as git pack files (packs).
+//! The crate's errors, with messages for the user. A checkpoint is stored and transferred as git pack files (packs).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Stores the files of a work tree as git blobs and trees while a checkpoint (a saved copy of the work tree) is taken. Files
-//! are stored byte for byte: no git filter or attribute is applied. The objects go into a [`Store`], a private git directory
-//! separate from the user's repository. Object ids (hashes) are cached between checkpoints. Uncommitted content that contains a
-//! secret is left out of the checkpoint.
+//! Stores the files of a work tree as git blobs and trees while a checkpoint is taken. Files are stored byte for byte: no git
+//! filter or attribute is applied. The objects go into a [`Store`], a private git directory separate from the user's
+//! repository. Object ids (hashes) are cached between checkpoints. Uncommitted content that contains a secret is left out of
+//! the checkpoint.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};

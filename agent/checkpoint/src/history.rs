@@ -1,4 +1,4 @@
-//! Chooses and builds shared packs while a checkpoint (a snapshot of a work tree) is taken.
+//! Chooses and builds shared packs while a checkpoint is taken.
 //!
 //! A *shared pack* is a git pack with a repository's committed history. It is stored once, and used by the checkpoints of all
 //! work trees of a project. This module selects the existing shared packs that a work tree can use, and builds a new pack for the

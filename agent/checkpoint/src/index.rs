@@ -1,6 +1,6 @@
-//! Reads a git repository's index (the staging area) for a *checkpoint*, a saved copy of a coding agent's working directory, and
-//! recreates the index when the checkpoint is restored. Only the index's difference from HEAD is saved, because the index file
-//! itself is megabytes of inode numbers and timestamps that are valid only in the clone that wrote them.
+//! Reads a git repository's index (the staging area) for a checkpoint, and recreates the index when the checkpoint is restored.
+//! Only the index's difference from HEAD is saved, because the index file itself is megabytes of inode numbers and timestamps
+//! that are valid only in the clone that wrote them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;

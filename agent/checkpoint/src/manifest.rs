@@ -1,6 +1,5 @@
-//! A checkpoint is a snapshot of the files of a coding agent's session, stored as a git commit. Its manifest is a JSON file in
-//! that commit. The manifest holds everything besides file contents, such as the state of git repositories, permissions and empty
-//! directories.
+//! A checkpoint is stored as a git commit. Its manifest is a JSON file in that commit. The manifest holds everything besides
+//! file contents, such as the state of git repositories, permissions and empty directories.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

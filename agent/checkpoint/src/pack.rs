@@ -1,5 +1,5 @@
-//! Writes the git packs of a checkpoint. A *session* is one conversation of a coding agent, together with its files. A
-//! *checkpoint* saves those files as a git commit, whose folder `tree` holds the session's work tree.
+//! Writes the git packs of a checkpoint. A checkpoint saves a session's files as a git commit, whose folder `tree` holds the
+//! session's work tree.
 //!
 //! There are two kinds of packs. A *shared pack* holds committed history for all sessions of a project. A *session pack* holds
 //! the checkpoint's remaining objects that the cluster has not stored yet, as deltas against stored objects.

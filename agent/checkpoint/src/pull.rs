@@ -1,6 +1,5 @@
-//! Implements `stratavore pull`: turns a checkpoint (the files and git state of a coding-agent session at one moment) into a
-//! branch in the user's own repository, which is named `local` here. The git configuration in the checkpoint is not trusted, and
-//! is never read here.
+//! Implements `stratavore pull`: turns a checkpoint into a branch in the user's own repository, which is named `local` here. The
+//! git configuration in the checkpoint is not trusted, and is never read here.
 //!
 //! A `Vault` holds the checkpoints of one session, and its `Store` is the git object database behind it. A checkpoint can contain
 //! several repositories, such as submodules. Each has a `RepositoryState`, and a `prefix`, which is its path in the session's

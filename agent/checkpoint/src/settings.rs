@@ -1,6 +1,6 @@
-//! Reads the `workspace` section of the file `.stratavore.yaml` at the top of a work tree. A *checkpoint* is a saved copy of the
-//! work tree, and normally leaves out the files that git ignores. The section says which ignored files to include anyway, and how
-//! to recreate the other ignored files after a checkpoint is restored.
+//! Reads the `workspace` section of the file `.stratavore.yaml` at the top of a work tree. A checkpoint normally leaves out the
+//! files that git ignores. The section says which ignored files to include anyway, and how to recreate the other ignored files
+//! after a checkpoint is restored.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,8 +1,7 @@
 //! The state of one git repository without its objects: HEAD, refs, index, configuration, and the files of an unfinished merge or
 //! rebase.
 //!
-//! A *checkpoint* is a snapshot of a directory tree, including the git repositories in it. Taking a checkpoint reads the state of
-//! each repository, and restoring a checkpoint creates new repositories from those states.
+//! Taking a checkpoint reads the state of each repository, and restoring a checkpoint creates new repositories from those states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

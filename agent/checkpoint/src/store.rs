@@ -1,6 +1,6 @@
-//! The *store*: a private git directory that holds the git objects of checkpoints on this machine. A *checkpoint* is a copy of a
-//! coding-agent session's files at one moment, saved as a git commit. Objects are read and walked only through the store, so that
-//! the configuration of the user's repository never applies.
+//! The *store*: a private git directory that holds the git objects of checkpoints on this machine. A checkpoint is saved as a
+//! git commit. Objects are read and walked only through the store, so that the configuration of the user's repository never
+//! applies.
 //!
 //! A session's *vault* is its directory for checkpoints. It contains one store for each object format (SHA-1 or SHA-256).
 

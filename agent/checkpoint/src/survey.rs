@@ -1,6 +1,5 @@
-//! Selects the files of a work tree that go into a checkpoint (a saved copy of the tree), and finds the git repositories in the
-//! tree. This module walks the tree itself, because git does not report empty directories, permissions, or the files of nested
-//! repositories.
+//! Selects the files of a work tree that go into a checkpoint, and finds the git repositories in the tree. This module walks the
+//! tree itself, because git does not report empty directories, permissions, or the files of nested repositories.
 //!
 //! Whether a file is ignored is decided by the innermost repository that contains it. Ignored files are left out, except
 //! *carried* files: those that match a pattern of the `carry` setting in `.stratavore.yaml`, and a coding agent's instructions.

@@ -1,6 +1,6 @@
-//! Takes a checkpoint of a session, which is one conversation of a coding agent such as Claude Code. A checkpoint is one git
-//! commit that records the session's work tree, the state of the git repositories in it, and the coding agent's own files. The
-//! objects are written to a [`Store`], a private git directory. The [`Vault`] is the session's directory for stores and packs.
+//! Takes a checkpoint of a session. A checkpoint is one git commit that records the session's work tree, the state of the git
+//! repositories in it, and the coding agent's own files. The objects are written to a [`Store`], a private git directory. The
+//! [`Vault`] is the session's directory for stores and packs.
 //!
 //! Objects that the cluster has not stored yet are packed for upload. Committed history goes into *shared packs*, which all
 //! sessions of a project use. A [`History`] describes one shared pack. Everything else goes into a *session pack*.

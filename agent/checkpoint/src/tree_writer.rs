@@ -1,5 +1,5 @@
-//! Writes the files of a checkpoint (a saved copy of a working directory) to disk. The paths come from another machine and are
-//! not trusted: every file is written below one root directory, never through a symlink, and never into a `.git` directory.
+//! Writes the files of a checkpoint to disk. The paths come from another machine and are not trusted: every file is written
+//! below one root directory, never through a symlink, and never into a `.git` directory.
 //!
 //! A parameter called `name` is a path relative to that root, as raw bytes.
 

@@ -1,7 +1,6 @@
-//! The *vault* is the directory on this machine that holds the git objects of one session's checkpoints. A *session* is one
-//! conversation of a coding agent, such as Claude Code. A *checkpoint* is the state of the session's files and git repositories
-//! at one moment. It is stored as a git commit, with a *manifest* that holds the metadata, and is transferred as git packs.
-//! This file finds out which packs are missing, imports fetched packs, prunes unneeded objects and compares checkpoints.
+//! The *vault* is the directory on this machine that holds the git objects of one session's checkpoints. A checkpoint is stored
+//! as a git commit, with a *manifest* that holds the metadata, and is transferred as git packs. This file finds out which packs
+//! are missing, imports fetched packs, prunes unneeded objects and compares checkpoints.
 //!
 //! *Shared packs* hold the committed history that all sessions of a project have in common. Instead of importing them, a vault
 //! can *borrow* that history from a local repository, through git's alternates.

@@ -1,9 +1,7 @@
-//! Decides whether the model proxy can send a runner's request to the provider of an AI model now. A runner is a program that the
-//! cluster runs on this host, usually a coding agent.
+//! Decides whether the model proxy can send a runner's request to the provider of an AI model now.
 //!
-//! A request waits while the provider's rate limit lasts. It also waits until a *grant* covers it. A grant is a part of a
-//! spending budget that the host is allowed to use without asking the cluster. The host agent (the daemon on this host) gets the
-//! grants from the cluster, and writes them to the runner's `terms` file, where they are named `allowances`.
+//! A request waits while the provider's rate limit lasts. It also waits until a grant covers it. The host agent gets the grants
+//! from the cluster, and writes them to the runner's `terms` file, where they are named `allowances`.
 //!
 //! An admitted request gets a record, a `Slot`, in the *ledger*: the file that says what each request has cost. Each process of
 //! the proxy writes its own ledger for each runner.

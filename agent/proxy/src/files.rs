@@ -1,8 +1,7 @@
-//! The files through which the host agent and the model proxy communicate. The proxy forwards the requests of *runners* (the
-//! programs that this host runs for the cluster) to a provider of language models. Each runner has a directory with these files:
+//! The files through which the host agent and the model proxy communicate. Each runner has a directory with these files:
 //!
 //! - `route`: where the runner's requests go.
-//! - `terms`: the runner's *grants*. A grant is a part of a budget that the host is allowed to spend without asking the cluster.
+//! - `terms`: the runner's grants.
 //! - `waiting`: the runner's oldest request that is being held back.
 //! - `limits`: the rate limits that the provider has reported.
 //!

@@ -1,6 +1,6 @@
-//! A *ledger* is a file in which the proxy records the requests that it forwards from one *runner* (a program that the cluster
-//! runs) to the provider of a language model. Each proxy process writes its own ledger for the runner. The host agent (the daemon
-//! on this host) sums all ledgers of a runner to report the runner's usage.
+//! A *ledger* is a file in which the proxy records the requests that it forwards from one runner to the provider of a language
+//! model. Each proxy process writes its own ledger for the runner. The host agent sums all ledgers of a runner to report the
+//! runner's usage.
 //!
 //! Each request has a slot of one disk sector. The slot is written with the estimated usage before the request is sent, and is
 //! later overwritten with the real usage. Recording the real usage therefore needs no new disk space, and a crash leaves either

@@ -1,9 +1,8 @@
-//! The model proxy, a process on each host. *Runners*, the programs that the cluster runs there, send their requests for language
-//! models through it. The proxy holds the API keys and counts what each runner spends. It delays a request while a budget is used
-//! up or the model provider's rate limit is reached. See docs/budgets.md.
+//! The model proxy, a process on each host. Runners send their requests for language models through it. The proxy holds the API
+//! keys and counts what each runner spends. It delays a request while a budget is used up or the model provider's rate limit is
+//! reached. See docs/budgets.md.
 //!
-//! The proxy and the host agent (the daemon on each host) communicate only through the files below, so each survives a crash of
-//! the other. A *grant* is a part of a budget that the host is allowed to spend without asking the cluster.
+//! The proxy and the host agent communicate only through the files below, so each survives a crash of the other.
 //!
 //! ```text
 //! FILE             WRITTEN BY   PURPOSE

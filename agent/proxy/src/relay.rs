@@ -1,5 +1,4 @@
-//! Relays one model request from a coding agent to the model provider, and returns the response unchanged. The coding agent runs
-//! in a *runner*, a program that the cluster has started on this host.
+//! Relays one model request from a coding agent to the model provider, and returns the response unchanged.
 //!
 //! The request first waits until rate limits and budgets admit it. It is then recorded in the *ledger*, the file that lists what
 //! each request has cost. While the provider's rate limit lasts, a closed *gate* keeps back all requests for that provider

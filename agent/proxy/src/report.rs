@@ -1,10 +1,9 @@
-//! Reports a runner's use of language models to the cluster. A *runner* is a program that the cluster runs, usually a coding
-//! agent. Its model requests go through the *proxy*, a separate process that records them in files called *ledgers*.
+//! Reports a runner's use of language models to the cluster. The runner's model requests go through the proxy, which records
+//! them in files called *ledgers*.
 //!
-//! This code runs in the host agent (the daemon on each host). It builds a usage report from the ledgers, and saves the cluster's
-//! reply in the runner's *terms* file, which the proxy reads. The terms contain the runner's *grants* (`allowances` in the
-//! protobuf messages): the parts of a budget that the host is allowed to spend without asking the cluster. All functions do
-//! blocking I/O.
+//! This code runs in the host agent. It builds a usage report from the ledgers, and saves the cluster's reply in the runner's
+//! *terms* file, which the proxy reads. The terms contain the runner's grants (`allowances` in the protobuf messages). All
+//! functions do blocking I/O.
 //!
 //! The proxy holds back a request that the grants do not cover, or that a rate limit forbids. It describes the oldest such
 //! *waiting* request in a file. While an admitted request is in flight, the most that it can cost is *reserved* in the ledger.
@@ -20,8 +19,7 @@ use crate::price::{Service, Tariff};
 use crate::usage::Tokens;
 use crate::{Clocks, Dir, Route, unix_ms};
 
-/// The name of the ledger in which the host agent records usage that it has estimated from transcripts (a coding agent's own
-/// records of a conversation).
+/// The name of the ledger in which the host agent records usage that it has estimated from transcripts.
 const TRANSCRIPT_LEDGER: &str = "transcript";
 /// A grant's expiry time differs a little with each reply. A smaller change than this is ignored, to avoid rewriting the terms
 /// file.
@@ -137,7 +135,6 @@ impl Reporter {
         };
         let report = UsageReport {
             session: self.route.session.clone(),
-            // Identifies this start of the runner.
             epoch: Some(self.route.epoch),
             project: self.route.project.clone(),
             account: self.route.account.clone(),

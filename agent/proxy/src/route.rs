@@ -1,7 +1,5 @@
-//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. A runner is a program that the
-//! cluster runs, usually a coding agent such as Claude Code. The model proxy is the process on the runner's host that forwards
-//! its requests to a provider of AI models. The host agent (the daemon on that host) creates the route, and changes the runner's
-//! environment to point at the proxy.
+//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. The host agent creates the route,
+//! and changes the runner's environment to point at the proxy.
 //!
 //! A *login* is a credential for a provider: an API key or the token of a subscription. The runner gets each API key in encrypted
 //! form, and sends it with its requests. The proxy decrypts it with the cipher key in the route. This has three benefits. A

@@ -1,7 +1,6 @@
-//! The server of the model proxy, which forwards requests from *runners* (the programs that the cluster runs on this host) to
-//! model providers. The server accepts connections, and holds the state that requests share: each runner's *route* (its providers
-//! and provider accounts), the HTTP clients, and the *gates*, which hold requests back while a provider's rate
-//! limit is in force.
+//! The server of the model proxy, which forwards requests from runners to model providers. The server accepts connections, and
+//! holds the state that requests share: each runner's *route* (its providers and provider accounts), the HTTP clients, and the
+//! *gates*, which hold requests back while a provider's rate limit is in force.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

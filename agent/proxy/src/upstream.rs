@@ -1,7 +1,7 @@
 //! The model proxy's connection to the provider of an AI model: the HTTP client, and the rewriting of headers.
 //!
-//! The proxy forwards the requests of runners (the programs that the cluster runs), and counts the model tokens that they use.
-//! Runners hold only encrypted API keys, which this module replaces with the real keys.
+//! The proxy forwards the requests of runners, and counts the model tokens that they use. Runners hold only encrypted API keys,
+//! which this module replaces with the real keys.
 
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION};
 use http::{HeaderMap, HeaderValue};

@@ -1,5 +1,4 @@
-//! Starts and supervises the model proxy. *Runners*, the programs that the cluster runs on this host, send their requests for
-//! language models through this proxy. It is started by the *host agent*, the daemon `stratavore-agent`.
+//! Starts and supervises the model proxy, as part of the host agent.
 //!
 //! The proxy consists of two processes: the server, and its small parent, the watchdog. The watchdog keeps the listening socket
 //! open while the server crashes or is replaced. Otherwise another process could take the port and receive the credentials in the

@@ -1,5 +1,5 @@
 //! Answers the queries that programs send to their terminal, which here is this crate's terminal emulator. Any number of people
-//! can *attach* their real terminals to the emulator. The emulator itself answers every query that it can. Otherwise a program
+//! can attach their real terminals to the emulator. The emulator itself answers every query that it can. Otherwise a program
 //! would hang at startup while nobody is attached, and would get several answers while several people are. The remaining queries
 //! are relayed to the real terminal of the one attached person who controls the keyboard.
 //!

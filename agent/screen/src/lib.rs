@@ -1,6 +1,6 @@
 //! A terminal emulator whose whole state can be replayed on another terminal: text with all its attributes, scrollback, cursor
-//! and modes. Each runner (a program that the cluster runs) has one emulator, in the process that owns the runner's terminal.
-//! That process is called the shim. `stratavore attach` keeps another emulator, which mirrors the user's terminal.
+//! and modes. Each runner has one emulator, in its shim. `stratavore attach` keeps another emulator, which mirrors the user's
+//! terminal.
 //!
 //! A program's output passes through these modules. The output can contain *queries*: escape sequences that ask the terminal
 //! something, such as where the cursor is. `answer` replies to them.

@@ -1,4 +1,4 @@
-//! Lets the host agent (the daemon on this host) recover after it has reused a connection number.
+//! Lets the host agent recover after it has reused a connection number.
 //!
 //! The agent numbers its connections to the cluster in ascending order. The cluster refuses a connection if it has already seen a
 //! higher number from this host (rule P14 in docs/protocol.md). That happens after the agent's data directory is restored from a
@@ -8,8 +8,8 @@
 use stratavore_proto::v1;
 
 /// If the connection was refused because its number was too low, returns the highest number that the cluster has seen. Otherwise
-/// returns 0. `Refused` has no field for this number, so it is parsed from the end of the message text. Nodes (the cluster's
-/// servers) have put it there since the first release of Stratavore.
+/// returns 0. `Refused` has no field for this number, so it is parsed from the end of the message text. Nodes have put it there
+/// since the first release of Stratavore.
 #[must_use]
 pub fn highest_used_connection(refused: &v1::Refused) -> u64 {
     let last_word = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");

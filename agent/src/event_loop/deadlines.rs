@@ -1,6 +1,5 @@
-//! Delivers deadlines from the host agent (the daemon on each host) to shims. A *runner* is a program that the cluster runs. Its
-//! *shim* is the process that owns the runner's terminal and outlives the agent. The shim kills the runner at the deadline. The
-//! agent keeps moving the deadline later for as long as it has contact with the cluster.
+//! Delivers deadlines from the host agent to shims. The shim kills the runner at the deadline. The agent keeps moving the
+//! deadline later for as long as it has contact with the cluster.
 //!
 //! The runner's *policy* says what it does when contact is lost: keep running (`keep`, no deadline), or stop about `hold_ms`
 //! after the last contact. The policy applies only once the cluster knows that the runner is running. Until then, the deadline is

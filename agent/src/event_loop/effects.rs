@@ -1,9 +1,8 @@
-//! Executes the effects of the host agent, the daemon on a host. The host agent has two parts. The *core* makes decisions without
-//! I/O and returns them as *effects*, and the event loop does the I/O. Disk writes are queued and later done in a batch. Each
-//! request to a shim is sent by a separate task.
+//! Executes the effects of the host agent. The host agent has two parts. The *core* makes decisions without I/O and returns them
+//! as *effects*, and the event loop does the I/O. Disk writes are queued and later done in a batch. Each request to a shim is
+//! sent by a separate task.
 //!
-//! A *runner* is a program that the cluster runs on this host. A *shim* is the process that owns one runner's terminal; it
-//! survives a restart of the host agent. The *link* is the host agent's connection to a node.
+//! The *link* is the host agent's connection to a node.
 
 use std::sync::Arc;
 

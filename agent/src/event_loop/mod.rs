@@ -1,13 +1,11 @@
-//! The event loop is one task in the host agent, the daemon on this host. It owns the *core*, which is the agent's I/O-free
-//! decision logic in `crate::supervisor`. The event loop feeds inputs to the core and executes the effects that the core returns, but
-//! makes no decisions itself.
+//! The event loop is one task in the host agent. It owns the *core*, which is the agent's I/O-free decision logic in
+//! `crate::supervisor`. The event loop feeds inputs to the core and executes the effects that the core returns, but makes no
+//! decisions itself.
 //!
-//! A *runner* is a program that the cluster runs on this host. One task per runner talks to the runner's *shim*, the process that
-//! owns the runner's terminal. The [`Ledger`] writes the agent's files in batches on a blocking thread.
+//! One task per runner talks to the runner's shim. The [`Ledger`] writes the agent's files in batches on a blocking thread.
 //!
-//! The *link* is the connection to a *node*, one of the cluster's servers. The agent opens it with a *hello* message, and the
-//! node accepts it with a *welcome*. The event loop sees the link as a bounded channel, and sends reports about the runners only when
-//! that channel has capacity.
+//! The *link* is the connection to a node. The agent opens it with a *hello* message, and the node accepts it with a *welcome*.
+//! The event loop sees the link as a bounded channel, and sends reports about the runners only when that channel has capacity.
 
 pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
@@ -72,12 +70,11 @@ pub(crate) enum Input {
     Hello(oneshot::Sender<v1::Hello>),
     /// Check whether the agent is allowed to use the node that sent this welcome.
     CheckWelcome(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
-    /// Build a request to renew the host's *lease*, the time for which the cluster counts the host as present. Before switching
-    /// to a new link, the agent sends the request on the new link, to check that the node at its other end can renew the lease.
+    /// Build a request to renew the host's lease. Before switching to a new link, the agent sends the request on the new link, to
+    /// check that the node at its other end can renew the lease.
     ///
-    /// A lease belongs to a *host epoch*, which lasts until the host reboots or the cluster declares the host's runners dead. The
-    /// first field is the host epoch from the new link's welcome. The reply is `None` unless the current lease belongs to that
-    /// epoch.
+    /// A lease belongs to a host epoch. The first field is the host epoch from the new link's welcome. The reply is `None` unless
+    /// the current lease belongs to that epoch.
     Renewal(Option<v1::Epoch>, oneshot::Sender<Option<v1::Renewal>>),
     LinkUp {
         serial: u64,

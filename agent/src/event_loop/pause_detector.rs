@@ -1,10 +1,9 @@
 //! Detects that this host, a virtual machine, was paused. The pause becomes visible only afterwards, when the wall clock is
 //! corrected: the wall clock then jumps forward, while the time since boot does not.
 //!
-//! *Runners* are the programs that the cluster runs on this host. The host regularly renews a *lease* with one of the cluster's
-//! servers, the *nodes*. If the renewals stop, the host kills its runners at a deadline, so that the cluster can start
-//! replacements on other hosts. But the clock that measures the deadline stops during a pause. After a pause, a runner can
-//! therefore still be alive although it has been replaced (rule P12 in docs/protocol.md).
+//! The host regularly renews a lease with a node. If the renewals stop, the host kills its runners at a deadline, so that the
+//! cluster can start replacements on other hosts. But the clock that measures the deadline stops during a pause. After a pause,
+//! a runner can therefore still be alive although it has been replaced (rule P12 in docs/protocol.md).
 //!
 //! When the wall clock jumps forward, this module freezes the runners that might have been replaced. They stay frozen until a
 //! node answers a new lease renewal, or until they are killed at their deadline. They are not killed at once, because the jump
@@ -28,8 +27,8 @@ use crate::runner::Launcher;
 /// every lease lasts longer than this.
 const JUMP_MS_MIN: i64 = 5000;
 
-/// The name of a file in the data directory that exists while runners are frozen. After a restart, the host agent (this daemon)
-/// learns from the file that there are runners to thaw.
+/// The name of a file in the data directory that exists while runners are frozen. After a restart, the host agent learns from
+/// the file that there are runners to thaw.
 const MARKER_FILE: &str = "held-still";
 
 /// Whether runners are frozen, and since when.
@@ -131,8 +130,7 @@ impl PauseDetector {
 /// Freezes or thaws the runners. Runners with the disconnect policy `keep` are skipped: they are allowed to continue without
 /// contact with the cluster, and are never replaced.
 fn set_all_frozen(launcher: &Launcher, registry: &Registry, frozen: bool) {
-    // A shim is the small process that supervises one runner. `shim.lease()` holds that runner's deadline and disconnect policy.
-    // It is `None` if the shim does not support deadlines.
+    // `shim.lease()` holds the runner's deadline and disconnect policy. It is `None` if the shim does not support deadlines.
     for (key, shim) in registry.shim_clients() {
         if shim.lease().is_none_or(|lease| lease.keep) {
             continue;

@@ -1,7 +1,5 @@
-//! The host agent's tasks that talk to one runner's shim. A *runner* is a program that the cluster runs. Its *shim* is the
-//! process that owns the runner's terminal and outlives the host agent. The tasks start the shim or reconnect to it, relay its
-//! reports to the supervisor, pass stop requests to it, and let it exit. The [`Registry`] holds the connections to all reachable
-//! shims.
+//! The host agent's tasks that talk to one runner's shim. The tasks start the shim or reconnect to it, relay its reports to the
+//! supervisor, pass stop requests to it, and let it exit. The [`Registry`] holds the connections to all reachable shims.
 //!
 //! The *supervisor* is the part of the host agent that decides which runners to start and stop. The *exit record* is the file in
 //! a runner's directory that says how the runner ended.
@@ -114,11 +112,9 @@ pub(super) async fn start(
     };
     let spec = StartSpec {
         runner: key.runner_id().to_owned(),
-        // The epoch identifies this start of the runner.
         epoch: key.epoch().into(),
         start: request,
         kill_grace,
-        // The fence is the means by which all of the runner's processes can be killed, such as a cgroup.
         fence: FencePreference::Auto,
         lease,
         uid,

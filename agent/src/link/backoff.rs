@@ -1,6 +1,5 @@
-//! Computes how long the host agent (the daemon on a host) waits before it tries again to connect to a node of the cluster. The
-//! waits follow a capped exponential backoff with jitter, so that when a node dies, the hosts that were connected to it do not
-//! all reconnect at once.
+//! Computes how long the host agent waits before it tries again to connect to a node of the cluster. The waits follow a capped
+//! exponential backoff with jitter, so that when a node dies, the hosts that were connected to it do not all reconnect at once.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! Keeps this host's TLS credentials current. The host renews its certificate over its existing connection to a node (a server of
-//! the cluster), and keeps its private key. It also switches to a new certificate authority (CA) when the cluster replaces the
-//! CA.
+//! Keeps this host's TLS credentials current. The host renews its certificate over its existing connection to a node, and keeps
+//! its private key. It also switches to a new certificate authority (CA) when the cluster replaces the CA.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Decides in which order the host agent (the daemon on each host) tries to connect to the cluster's servers, the *nodes*. A
-//! [`Gateway`] holds a node's id and address.
+//! Decides in which order the host agent tries to connect to the nodes. A [`Gateway`] holds a node's id and address.
 
 use crate::membership::Gateway;
 

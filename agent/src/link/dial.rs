@@ -1,11 +1,9 @@
-//! Establishes a *link*, a QUIC connection from this host agent (the daemon on each host) to a node of the cluster. That node is
-//! the agent's *gateway*. After the TLS handshake the agent sends a *hello* message, and the node accepts it with a *welcome*.
-//! The agent numbers its hellos with a rising *connection number*. Once the cluster has accepted a hello, it refuses the host's
-//! connections with lower numbers.
+//! Establishes a *link*, a QUIC connection from this host agent to a node of the cluster. After the TLS handshake the agent sends
+//! a *hello* message, and the node accepts it with a *welcome*. The agent numbers its hellos with a rising *connection number*.
+//! Once the cluster has accepted a hello, it refuses the host's connections with lower numbers.
 //!
-//! The cluster's *incarnation* is a number that rises when the cluster is restored from a backup, or is forced to recover from a
-//! lost quorum. Nodes of the old incarnation might still be running then. A host *follows* (obeys) one incarnation, and switches
-//! to a later one only when no node of the followed incarnation has answered for a while.
+//! After a restore or a forced recovery, nodes of the old incarnation might still be running. A host *follows* (obeys) one
+//! incarnation, and switches to a later one only when no node of the followed incarnation has answered for a while.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -137,8 +135,8 @@ pub(super) struct Dialer {
     pub(super) followed: FollowedIncarnation,
     /// Whether to use UDP generic segmentation offload.
     pub(super) gso: bool,
-    /// The input queue of the event loop, the task that supervises the runners (the programs that run on this host). The event loop
-    /// composes the hello and checks the welcome.
+    /// The input queue of the event loop, the task that supervises the runners. The event loop composes the hello and checks the
+    /// welcome.
     pub(super) event_loop_inputs: mpsc::Sender<Input>,
 }
 

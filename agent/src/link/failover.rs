@@ -1,7 +1,7 @@
 //! Moves the host agent to another node while its current *link* (connection to a node) stays up (rule P17 in docs/protocol.md).
 //!
-//! A host's *lease* is the time for which the cluster counts the host as present. On every link, the agent periodically sends a
-//! *renewal*, a request to extend the lease. The node answers with a *grant*.
+//! On every link, the agent periodically sends a *renewal*, a request to extend the host's lease. The node answers with a
+//! *grant*.
 //!
 //! In a failover, the agent dials another node, sends its *hello* message, and receives the node's *welcome*. It then tests the
 //! new node by sending it a renewal, and switches only when the grant arrives. If the current node is stopping, the test is
@@ -108,8 +108,8 @@ async fn find_node(
 /// `welcomed.pending_messages`, to be handled after the switch.
 async fn test_with_renewal(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
     let host_epoch = welcomed.welcome.host_epoch;
-    // The event loop, which is the agent's task that supervises the host's commands, builds the renewal. The *host epoch* identifies
-    // the host's latest admission to the cluster, and thus the lease to renew.
+    // The event loop, which is the agent's task that supervises the host's commands, builds the renewal. The host epoch
+    // identifies the lease to renew.
     let renewal =
         query_event_loop(&dialer.event_loop_inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
     // `None` means that the node has just readmitted this host under a new lease, so there is nothing to renew yet. Readmitting

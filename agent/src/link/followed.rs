@@ -1,5 +1,4 @@
-//! Decides when a host is allowed to switch to a later incarnation of its cluster. The cluster's *incarnation* is a number
-//! that each restore or forced recovery raises.
+//! Decides when a host is allowed to switch to a later incarnation of its cluster.
 //!
 //! A host *follows* one incarnation, and stays with it for as long as any node of that incarnation answers (rule P1 in
 //! docs/protocol.md). The mere existence of a later incarnation is no reason to switch. The later one could have been created
@@ -37,7 +36,7 @@ pub(super) struct FollowedIncarnation {
 }
 
 impl FollowedIncarnation {
-    /// Starts the timeout now, so that a host agent (the daemon on the host) does not switch as soon as it has started.
+    /// Starts the timeout now, so that a host agent does not switch as soon as it has started.
     pub(super) fn new() -> Self {
         Self { timeout_start: Arc::new(Mutex::new(Instant::now())) }
     }

@@ -1,8 +1,8 @@
-//! An established *link*: the QUIC connection from this host agent to a node of the cluster. That node is called the *gateway*.
+//! An established *link*: the QUIC connection from this host agent to its gateway.
 //!
 //! One QUIC stream, the *control stream*, carries the messages between the agent and the gateway. One task reads that stream, one
 //! writes it, and one accepts the additional streams that the gateway opens. Most incoming messages go to the event loop, the
-//! agent's task that supervises the *runners* (the programs that the cluster runs on this host).
+//! agent's task that supervises the runners.
 
 use std::sync::Arc;
 use std::time::Duration;

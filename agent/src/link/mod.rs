@@ -1,13 +1,10 @@
 //! Maintains the *link*, the host agent's one connection to a node of the cluster. This module dials, reconnects, fails over to
-//! another node, and renews the host's certificate. *Runners*, the programs that the cluster runs on this host, keep running
-//! while the link is down.
+//! another node, and renews the host's certificate. Runners keep running while the link is down.
 //!
 //! - The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*.
-//! - The host's *lease* is the time for which the cluster counts it as present. The agent renews the lease periodically, and the
-//!   leader answers each renewal with a *grant*.
+//! - The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*.
 //! - A *failover* is a search for another link while the current one stays up.
-//! - Restoring the cluster from a backup, or forcing it to recover from a lost quorum, creates a new *incarnation* of the
-//!   cluster. A host *follows* (obeys) one incarnation for as long as the nodes of that incarnation answer.
+//! - A host *follows* (obeys) one incarnation of the cluster for as long as the nodes of that incarnation answer.
 
 mod backoff;
 mod certificate;

@@ -1,9 +1,7 @@
-//! *Adopts* a runner: determines the runner's state from its directory, and connects to its shim if the shim is running. The host
-//! agent (the daemon that this crate implements) does this for runners that it is not connected to, for example after a restart.
+//! *Adopts* a runner: determines the runner's state from its directory, and connects to its shim if the shim is running. The
+//! host agent does this for runners that it is not connected to, for example after a restart.
 //!
-//! - A *runner* is a program that the cluster runs on this host. An *epoch* is one run of a runner, and has its own directory.
-//! - A *shim* is the process that owns one runner's terminal. It keeps running when the agent exits, and holds a lock on a file
-//!   in the epoch's directory.
+//! - Each epoch has its own directory, and its shim holds a lock on a file there.
 //! - An *observation* is a report of a runner's state. The *exit record* is the file that holds the last observation of an epoch.
 //!
 //! A shim's *home* is the directory in which it writes its files. Normally that is the epoch's directory, which is called `dir`
@@ -201,9 +199,6 @@ impl Launcher {
 
     /// Records the end of an epoch that ran on this host but has no directory, for example because the data directory was
     /// restored from a backup. The epoch's remaining processes are killed first.
-    ///
-    /// # Errors
-    /// Returns any file system error.
     pub async fn record_unknown_end(&self, dir: &Path, key: &RunnerKey) -> io::Result<v1::Observation> {
         fs::create_dir_all(dir)?;
         self.record_dead_shim(dir, &Identity::placeholder(key, self.boot_id())).await
@@ -212,9 +207,6 @@ impl Launcher {
 
 /// Makes sure that `dir` has the exit record of an ended runner. The record might be missing because the shim's home, where
 /// the shim wrote it, is not `dir` (see [`home`]). `ended` is the runner's last observation.
-///
-/// # Errors
-/// Returns any file system error.
 pub fn store_exit_record(dir: &Path, ended: &v1::Observation) -> io::Result<()> {
     let record = EpochStatus { observation: Some(ended.clone()), ..Default::default() };
     let is_stored = home::import_files(dir, Some(&record))?.is_some() || exit::read(dir)?.is_some();
@@ -229,9 +221,6 @@ fn write_exit_record(dir: &Path, observation: &v1::Observation) -> io::Result<()
 }
 
 /// Removes a directory with all its contents. A missing directory is not an error.
-///
-/// # Errors
-/// Returns any file system error.
 pub fn remove_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

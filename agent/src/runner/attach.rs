@@ -1,8 +1,6 @@
 //! Relays between one viewer and a shim, by translating between the API's attach messages and the frames on the shim's socket.
 //!
-//! A *runner* is a program that the cluster runs. A *shim* is the process that owns one runner's terminal; it outlives the host
-//! agent (this daemon). A *viewer* is a client that is attached to a runner's terminal. If there are several viewers, only one of
-//! them, the *driver*, is allowed to type.
+//! A *viewer* is a client that is attached to a runner's terminal.
 
 use std::path::Path;
 

@@ -1,9 +1,8 @@
-//! The host agent's control connection to one shim. A *runner* is one program that the cluster runs. Its *shim* is the process
-//! that owns the runner's terminal and keeps running when the host agent restarts.
+//! The host agent's control connection to one shim.
 //!
-//! A *viewer* is a user's client that is attached to that terminal, and the *driver* is the one viewer that is allowed to type.
-//! The shim's *lease* holds a deadline: the shim kills the runner at that time unless the host agent has sent a later deadline.
-//! An *observation* is the shim's report of the runner's status.
+//! A *viewer* is a user's client that is attached to the runner's terminal. The shim's lease holds a deadline: the shim kills the
+//! runner at that time unless the host agent has sent a later deadline. An *observation* is the shim's report of the runner's
+//! status.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,5 +1,5 @@
-//! Builds the *exit record*, the final status report, of a runner whose shim died without writing that record. A *runner* is a
-//! program that the cluster runs, and its *shim* is the process that owns its terminal. This module does no I/O.
+//! Builds the *exit record*, the final status report, of a runner whose shim died without writing that record. This module does
+//! no I/O.
 
 use stratavore_proto::v1;
 

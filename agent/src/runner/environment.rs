@@ -1,6 +1,5 @@
-//! Builds the environment variables of a *runner*, a program that the host agent runs for the cluster. There are three groups: a
-//! few base variables, the variables that the launch request sets, and the variables that identify the runner. The last group
-//! includes the *epoch*, which is the id of this particular start of the runner.
+//! Builds the environment variables of a runner. There are three groups: a few base variables, the variables that the launch
+//! request sets, and the variables that identify the runner. The last group includes the epoch.
 
 use std::collections::BTreeMap;
 

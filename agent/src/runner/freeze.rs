@@ -1,6 +1,5 @@
-//! Freezes and thaws a *runner*, a program that this host runs for the cluster. The processes of a frozen runner do not run until
-//! the runner is thawed or told to terminate. Freezing uses the runner's cgroup if it has one, and SIGSTOP otherwise. The
-//! runner's *shim*, the process that owns its terminal, keeps running.
+//! Freezes and thaws a runner. The processes of a frozen runner do not run until the runner is thawed or told to terminate.
+//! Freezing uses the runner's cgroup if it has one, and SIGSTOP otherwise. The runner's shim keeps running.
 
 use std::io;
 use std::path::Path;
@@ -16,9 +15,6 @@ use crate::shim::identity::Identity;
 impl Launcher {
     /// Freezes or thaws all of a runner's processes except its shim. `dir` is the runner's directory, in which the shim keeps its
     /// files.
-    ///
-    /// # Errors
-    /// Fails if `dir` cannot be read.
     pub fn set_frozen(&self, dir: &Path, freeze: bool) -> io::Result<()> {
         // The identity file records the shim's pid and the runner's cgroup. If the file is missing or was written before the last
         // reboot, there is nothing to freeze.

@@ -1,6 +1,5 @@
-//! Finds the *home* of a running shim: the directory in which the shim writes its files. A *shim* is the process that owns the
-//! terminal of one *runner*, a program that the cluster runs. The host agent (the daemon on this host) starts the shims, and they
-//! keep running when the agent exits.
+//! Finds the *home* of a running shim: the directory in which the shim writes its files. The host agent starts the shims, and
+//! they keep running when the agent exits.
 //!
 //! Each runner has a directory within the agent's data directory, called `dir` below. Normally `dir` is also the shim's home.
 //!
@@ -57,8 +56,7 @@ pub(super) fn is_used_by_an_agent(home: &Path) -> bool {
     rustix::fs::flock(&lock, FlockOperation::NonBlockingLockShared).is_err()
 }
 
-/// The pid, runner key and home of each running shim of this Unix user. A runner key identifies one start of a runner, and is
-/// also the name of the home.
+/// The pid, runner key and home of each running shim of this Unix user. A runner key is also the name of the home.
 pub(super) fn running_shims() -> Vec<(i32, RunnerKey, PathBuf)> {
     let is_shim = |pid: &i32| {
         Stat::read(*pid)
@@ -73,9 +71,6 @@ pub(super) fn running_shims() -> Vec<(i32, RunnerKey, PathBuf)> {
 }
 
 /// Makes the log in `dir` a symlink to the log that the shim writes in `home`.
-///
-/// # Errors
-/// File system errors.
 pub(super) fn link_log(dir: &Path, home: &Path) -> io::Result<()> {
     let (local_log, home_log) = (log::dir(dir), log::dir(home));
     if !home_log.is_dir() || fs::read_link(&local_log).is_ok_and(|target| target == home_log) {
@@ -93,9 +88,6 @@ pub(super) fn link_log(dir: &Path, home: &Path) -> io::Result<()> {
 /// Copies the output log and the exit record of an ended runner from its shim's home into `dir`, and returns that record. The
 /// exit record says how the runner ended. A caller that already has the record passes it as `known_record`; otherwise the record
 /// is read from the home. Returns `None` if the log in `dir` is not a symlink into a home, or if there is no record.
-///
-/// # Errors
-/// File system errors.
 pub(super) fn import_files(
     dir: &Path,
     known_record: Option<&EpochStatus>,

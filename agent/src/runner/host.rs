@@ -1,16 +1,15 @@
 //! Detects which resource limits this host can enforce, and how it can kill all processes of a runner. This happens when the
-//! *agent*, the host's daemon, starts. A runner is one program that the cluster runs.
+//! agent starts.
 //!
 //! In this file, a *fence* is a kill mechanism: it contains all of a runner's processes so that they can be killed together.
-//! (Elsewhere, the word also means the leader's declaration that runners on an unresponsive host are dead.) There are three
-//! kinds of fence:
+//! (Elsewhere, the word also means the leader's declaration that runners on an unresponsive host are dead.) There are three kinds
+//! of fence:
 //!
 //! - a cgroup v2 for that runner alone, called a *runner cgroup*;
 //! - a PID namespace;
 //! - the `weak` fence, which only tracks the descendants of the command.
 //!
-//! This file also builds the [`FenceSettings`] that each runner's *shim* applies. The shim is the process that owns the runner's
-//! terminal.
+//! This file also builds the [`FenceSettings`] that each runner's shim applies.
 
 use std::fs;
 use std::path::{Path, PathBuf};

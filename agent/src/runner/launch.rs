@@ -1,10 +1,8 @@
-//! Starts shims. A *runner* is a program that this host runs for the cluster, and an *epoch* is one start of a runner. Each epoch
-//! has its own directory and its own *shim*: the process that owns the runner's terminal. A shim outlives the *agent*, the host's
-//! daemon, in which this code runs.
+//! Starts shims. Each epoch has its own directory and its own shim.
 //!
-//! Normally the *zygote*, a small helper process, forks the shim. Without a zygote, the agent spawns its own binary. The agent
-//! never forks itself, because forking a large process is slow. Either way, the agent sends the shim one message, the [`Order`],
-//! and reads one reply, the [`Readiness`].
+//! Normally the zygote forks the shim. Without a zygote, the agent spawns its own binary. The agent never forks itself, because
+//! forking a large process is slow. Either way, the agent sends the shim one message, the [`Order`], and reads one reply, the
+//! [`Readiness`].
 
 use std::fs;
 use std::io;
@@ -45,8 +43,7 @@ pub struct StartSpec {
     pub start: v1::RunnerStart,
     /// The time between SIGTERM and SIGKILL when the runner is stopped.
     pub kill_grace: Duration,
-    /// Which *fence* to use. A fence, such as a cgroup or a PID namespace, encloses the runner's processes so that all of them
-    /// can be killed.
+    /// Which fence to use.
     pub fence: FencePreference,
     /// The runner's permission to run until a deadline, which the agent can extend. When the deadline passes, the shim kills the
     /// runner. The deadline is in force before the command is forked (rule P10 in docs/protocol.md).

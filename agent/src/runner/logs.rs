@@ -1,5 +1,5 @@
-//! Reads the output of a runner (a program that the cluster runs) from its log files, whether or not the runner is still running.
-//! The files are written by the *shim*, the small process that owns the runner's terminal.
+//! Reads the output of a runner from its log files, whether or not the runner is still running. The files are written by the
+//! shim.
 //!
 //! The log is split into files called *segments*, each named by the offset of its first byte in the output. Bytes can be missing,
 //! because old segments are deleted and output is lost while the disk is full. Responses report missing bytes in `dropped_bytes`.

@@ -1,7 +1,5 @@
-//! How the host agent, the daemon on each host, manages its runners. A *runner* is a program that the cluster runs. Each runner
-//! has a *shim*, a process that owns the runner's terminal and keeps running when the agent exits. This module starts shims,
-//! *adopts* (takes over) the shims that an earlier agent process started, sends requests to shims, and reads the runners' output
-//! logs.
+//! How the host agent manages its runners. This module starts shims, *adopts* (takes over) the shims that an earlier agent
+//! process started, sends requests to shims, and reads the runners' output logs.
 //!
 //! Each runner has a directory on disk, which is the source of truth about it. Everything that this module keeps in memory is
 //! also in that directory or in the shim, so nothing is lost when the agent dies.
@@ -27,7 +25,6 @@ pub use client::{Client, ClientError};
 pub use dead_shim::DeadShim;
 pub(crate) use environment::{base_environment, search_path};
 pub(crate) use home::shim_writes_elsewhere;
-// A *fence* is the mechanism, such as a cgroup, by which all processes of a runner are killed together.
 pub use host::{FencePreference, HostCapabilities};
 pub use launch::{Launcher, StartError, StartSpec};
 pub use logs::read_logs;

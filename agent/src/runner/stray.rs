@@ -1,5 +1,4 @@
-//! Finds running shims of which the host agent (the daemon on this host) has no record. A *shim* is the process that owns the
-//! terminal of one *runner* (a program that the cluster runs), and outlives the agent.
+//! Finds running shims of which the host agent has no record.
 //!
 //! The agent's record of a shim is the *identity file* in the runner's directory under `runners_dir`. That file holds the shim's
 //! pid, socket and child process. The file can be missing after the agent's data directory was restored from a backup. This module
@@ -24,7 +23,7 @@ impl Launcher {
     /// cannot be written, the shim is left running.
     pub fn recover_stray_shims(&self, runners_dir: &Path) {
         for (pid, key, home) in home::running_shims() {
-            // `key` identifies one start of a runner, and is the name of the runner's directory.
+            // `key` is the name of the runner's directory.
             let dir = runners_dir.join(key.to_string());
             // The agent already has a record of the shim in two cases: `dir` is the shim's home and holds any identity file, or
             // `dir` holds an identity file with the shim's pid.

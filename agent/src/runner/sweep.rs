@@ -1,10 +1,8 @@
-//! Finds and kills the remaining processes of a runner whose shim is dead. A *runner* is a program that the cluster runs, and its
-//! *shim* is the process that owns its terminal. A [`Leaf`] is the runner's own cgroup, if it has one. A process is identified by
-//! its pid together with its start time in clock ticks since boot.
+//! Finds and kills the remaining processes of a runner whose shim is dead. A [`Leaf`] is the runner's own cgroup, if it has one.
+//! A process is identified by its pid together with its start time in clock ticks since boot.
 //!
 //! An [`Identity`] is what the shim has recorded on disk. Its field `start_ticks` is the shim's start time. `child` and
-//! `child_ticks` are the pid and start time of the *command*, the runner's program that the shim has started. A runner can be
-//! started several times. Each start is identified by an *epoch*, the pair of `incarnation` and `index`.
+//! `child_ticks` are the pid and start time of the *command*, the runner's program that the shim has started.
 
 use std::fs;
 use std::time::Duration;

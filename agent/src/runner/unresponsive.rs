@@ -1,5 +1,4 @@
-//! Handles a shim that is running but unreachable. A *runner* is a program that the cluster runs. Its *shim* is the process
-//! that owns the runner's terminal, and that keeps running when the host agent (this daemon) restarts.
+//! Handles a shim that is running but unreachable.
 //!
 //! A shim is unreachable if it was suspended, if it speaks another release's protocol, or if its sockets were removed. The
 //! runner then keeps running and is reported as running. To stop such a runner, the host agent sends a signal to the shim.
@@ -22,7 +21,6 @@ const RUNNING_REVISION: u64 = 2;
 pub(super) fn build_running_report(identity: &Identity) -> v1::Observation {
     v1::Observation {
         runner: identity.runner.clone(),
-        // The epoch identifies this start of the runner.
         epoch: Some(v1::Epoch { incarnation: identity.incarnation, index: identity.index }),
         rev: RUNNING_REVISION,
         state: v1::RunnerState::Running.into(),
@@ -39,9 +37,6 @@ impl Launcher {
     /// shim stop the runner gracefully. With `force` it sends SIGKILL, and the runner's processes die with the shim. Returns
     /// false if no shim is running. To find out afterwards how the runner ended, call [`Launcher::adopt`], which inspects the
     /// directory.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be read.
     pub fn signal_shim(&self, dir: &Path, force: bool) -> io::Result<bool> {
         // A shim that was started before the last reboot cannot be running.
         let identity = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id());

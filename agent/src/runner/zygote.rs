@@ -1,8 +1,6 @@
 //! Starts the zygote when it is first needed, and again after it has died. The zygote's own code is in `shim::zygote`.
 //!
-//! The *agent* here is the host agent, Stratavore's daemon on a host. It runs commands for the cluster, which are called
-//! *runners*. Each runner has a *shim*, a process that owns the runner's terminal and keeps running if the agent exits. The
-//! *zygote* is a small process that forks shims, which is faster than executing the agent's binary for each shim.
+//! The zygote forks shims, which is faster than executing the agent's binary for each shim.
 
 use std::fs::DirBuilder;
 use std::io;

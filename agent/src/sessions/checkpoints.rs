@@ -1,15 +1,12 @@
-//! Takes, stores and restores the checkpoints of a session. A *session* is one conversation of a coding agent, with its files
-//! (the *work tree*). A *turn* is one message and all that the coding agent does in response. A *checkpoint* is a snapshot of the
-//! work tree.
+//! Takes, stores and restores the checkpoints of a session.
 //!
 //! A checkpoint's content is in *packs* (files of git objects), which are created by a local repository, the *vault*. The host
-//! agent (this daemon) uploads them to the *store*, where the cluster's nodes keep sessions. A [`GatewayClient`] makes the calls
-//! to the nodes. A `shared` pack holds the repository's commit history, and belongs to all sessions of the project.
+//! agent uploads them to the store. A [`GatewayClient`] makes the calls to the nodes. A `shared` pack holds the repository's
+//! commit history, and belongs to all sessions of the project.
 //!
-//! A *run* is one start of a session, and is identified by its *epoch*. Each run has a *journal*, an append-only log of
-//! the conversation, in which a [`CheckpointRecord`] records a checkpoint. The order of writes ensures that nothing refers to
-//! missing data: first the packs, then the record that names them, then the session's summary in the cluster's replicated state
-//! (rule S6 in docs/protocol.md).
+//! A *run* is one start of a session, and is identified by its epoch. Each run has a journal, in which a [`CheckpointRecord`]
+//! records a checkpoint. The order of writes ensures that nothing refers to missing data: first the packs, then the record that
+//! names them, then the session's summary in the cluster's replicated state (rule S6 in docs/protocol.md).
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -274,7 +271,7 @@ impl SessionRun {
             .take_and_upload(&self.gateway, (&self.session_dir, self.store_location()), checkpoint_source)
             .await?;
         // A changed work tree always needs a new journal record. An unchanged work tree needs one only to make the checkpoint
-        // permanent for this turn, or to mark a rewind (a reset of the work tree to an earlier turn).
+        // permanent for this turn, or to mark a rewind.
         let is_already_recorded = |record: &CheckpointRecord| {
             reason == CheckpointReason::Work
                 || (record.why != CheckpointReason::Work

@@ -1,9 +1,6 @@
 //! Two entry points of `stratavore-agent` that each run in a process of their own. One starts a *coding agent*, such as Claude
 //! Code. The other wraps a command that a user runs with `stratavore exec`.
 //!
-//! A *session* is one conversation of a coding agent, with its files. A *runner* is a program that the cluster runs on a host.
-//! The *host agent* is the daemon on that host.
-//!
 //! A session's runner starts before the session's files are on the host. The host agent fetches the files, and writes a *plan*
 //! file that says how to start the coding agent. The runner polls the plan, and starts the coding agent when the plan is marked
 //! ready. Meanwhile the runner prints the progress messages that the host agent appends to a `.said` file next to the plan.
@@ -41,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The exit code that shells use for a command that does not exist.
 const NOT_FOUND: u8 = 127;
 
-/// The command line for the runner of a session. `epoch` identifies this start of the session.
+/// The command line for the runner of a session.
 pub(super) fn runner_command_line(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
     let plan_path = session_dir.published_plan_path(epoch);
     vec![CURRENT_EXE.into(), SESSION.into(), plan_path.to_string_lossy().into()]
@@ -231,7 +228,7 @@ impl StatusWriter {
         }
     }
 
-    /// Reports how many files have been saved to or restored from a checkpoint (a stored snapshot of the session's files).
+    /// Reports how many files have been saved to or restored from a checkpoint.
     pub(super) fn report_checkpoint_step(&self, step: ProgressReport) {
         self.report_progress(step.what, Unit::Files, step.done, step.total);
     }

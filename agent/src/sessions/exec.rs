@@ -1,7 +1,7 @@
 //! Builds the process for `stratavore exec`, which runs a user's command in the work tree of a coding-agent session. This file
 //! chooses the process's Unix account and environment.
 //!
-//! The process can be made to send its model requests through the host's *model proxy*, so that it needs no real API keys. Its
+//! The process can be made to send its model requests through the host's model proxy, so that it needs no real API keys. Its
 //! environment then holds substitute keys. The proxy's settings for that process are called its *route*.
 
 use std::fs::File;

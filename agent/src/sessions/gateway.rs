@@ -1,5 +1,4 @@
-//! Calls the gateway on behalf of coding-agent sessions. The *gateway* is the cluster node to which this host agent (the daemon
-//! that runs sessions on a host) is connected at the moment. This module also defines the error type of all session operations.
+//! Calls the gateway on behalf of coding-agent sessions. This module also defines the error type of all session operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +24,7 @@ pub(crate) enum Error {
     Transient(String),
     #[error("the session was deleted")]
     Deleted,
-    /// The runner, which is the cluster's job that runs the session, has ended.
+    /// The runner has ended.
     #[error("the runner has ended")]
     RunnerEnded,
     #[error("{0}")]
@@ -33,7 +32,7 @@ pub(crate) enum Error {
     /// An error of the store, in which the nodes keep the data of sessions.
     #[error(transparent)]
     Store(#[from] RemoteError),
-    /// An error with a checkpoint, which is a saved copy of the session's files.
+    /// An error with a checkpoint.
     #[error(transparent)]
     Checkpoint(#[from] stratavore_checkpoint::Error),
     #[error("the session's files on the host cannot be used: {0}")]
@@ -48,15 +47,14 @@ impl From<Error> for std::io::Error {
     }
 }
 
-/// Makes calls on behalf of one session and epoch (one start of the session). For calls that concern the whole host, `session`
-/// is the empty string.
+/// Makes calls on behalf of one session and epoch. For calls that concern the whole host, `session` is the empty string.
 #[derive(Debug, Clone)]
 pub(super) struct GatewayClient {
     /// The connection to the gateway, if there is one.
     connection_watch: watch::Receiver<Option<quinn::Connection>>,
     pub(super) session: String,
-    /// Identifies the start by two numbers, packed into one: the cluster's incarnation (a counter that each restore or forced
-    /// recovery raises), and the index of the Raft log entry that assigned the runner to this host.
+    /// Identifies the start by two numbers, packed into one: the cluster's incarnation, and the index of the Raft log entry
+    /// that assigned the runner to this host.
     epoch: u64,
     /// Cancelling it makes all calls fail with [`Error::RunnerEnded`].
     pub(super) cancellation: CancellationToken,

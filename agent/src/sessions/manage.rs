@@ -26,8 +26,7 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
     let lock = sessions.lock_of(&session_dir.session);
     let runner = plan.runner.clone();
     if plan.start.kind != Kind::Command {
-        // If memory runs short, the run with the lowest rank is *parked* first: it is stopped, and the cluster resumes the session
-        // later. Plain commands get no rank.
+        // If memory runs short, the run with the lowest rank is parked first. Plain commands get no rank.
         let rank = ParkingRank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
         lock_ignoring_poison(&sessions.parking_ranks).insert(runner.clone(), rank);
     }

@@ -1,7 +1,7 @@
 //! Shares a coding agent's memory files (notes that last across conversations) among the sessions of one person in one project.
 //!
-//! The cluster's *store*, a file storage on its Raft nodes, holds the memory as a set of changes. A session starts with all of
-//! those changes applied, and uploads its own. If two sessions change the same file, their changes are merged line by line.
+//! The cluster's store holds the memory as a set of changes. A session starts with all of those changes applied, and uploads
+//! its own. If two sessions change the same file, their changes are merged line by line.
 //!
 //! The host that runs a session keeps a *record file* for it. That file holds the memory as of the last download or upload, so
 //! that the host can find later changes.

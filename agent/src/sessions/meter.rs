@@ -1,13 +1,11 @@
 //! Reports to the cluster what the sessions of this host have spent on model requests, and fetches how much the sessions are
 //! allowed to spend.
 //!
-//! A session's coding agent runs in a *runner*, a process that the cluster has started. Its model requests go through the host's
-//! model proxy, a separate process. The proxy has a directory for each runner, called the runner's *route*. If the route is
-//! *metered*, the proxy counts the runner's usage there.
+//! A coding agent's model requests go through the host's model proxy. The proxy has a directory for each runner, called the
+//! runner's *route*. If the route is *metered*, the proxy counts the runner's usage there.
 //!
 //! This module sends those counts to a node. The node answers with prices and grants, which this module writes to files that the
-//! proxy reads. A *grant* is a part of a budget that the proxy can spend without asking. See rules S9 and S10 in
-//! docs/protocol.md.
+//! proxy reads. See rules S9 and S10 in docs/protocol.md.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,10 +1,8 @@
-//! Runs the sessions of coding agents, such as Claude Code, on this host. This code is part of the host agent, the daemon that
-//! supervises the host's *runners* (the programs that the cluster runs).
+//! Runs the sessions of coding agents, such as Claude Code, on this host.
 //!
-//! A *session run* is one start of a session on this host, and is identified by its *epoch*. For each run, the host
-//! agent downloads the session's files and takes checkpoints (snapshots) of the work tree. It also copies the coding agent's
-//! transcripts into a journal, an append-only log. It uploads the checkpoints and the journal to the *store*, the file storage on
-//! the cluster's nodes.
+//! A *session run* is one start of a session on this host, and is identified by its epoch. For each run, the host agent
+//! downloads the session's files and takes checkpoints of the work tree. It also copies the coding agent's transcripts into a
+//! journal. It uploads the checkpoints and the journal to the store.
 //!
 //! The code that supervises runners knows nothing of sessions. A session's runner therefore starts at once, with the command
 //! [`entrypoint::session`], which waits for the session's files and then starts the coding agent. Even while it waits, the
@@ -80,7 +78,7 @@ pub(crate) struct Sessions {
     /// Holds the connections to the per-runner helper processes, and the host agent's data directory.
     pub(crate) registry: Arc<Registry>,
     config: AgentSection,
-    /// The Unix accounts for isolated runners, which do not run as the host agent's user.
+    /// The Unix accounts for isolated runners.
     accounts: Accounts,
     /// The current connection to a node.
     node_connection: watch::Sender<Option<quinn::Connection>>,
@@ -107,8 +105,7 @@ pub(crate) struct Sessions {
     exec_secrets: Mutex<BTreeMap<String, std::collections::BTreeSet<String>>>,
     /// Each unfinished session run has a block of ports. This maps the run's runner to the first port of the block.
     ports: Mutex<BTreeMap<String, u16>>,
-    /// The rank of each unfinished session run, by runner. If memory runs short, the run with the lowest rank is *parked* first:
-    /// it is stopped, and the cluster resumes the session later.
+    /// The rank of each unfinished session run, by runner. If memory runs short, the run with the lowest rank is parked first.
     parking_ranks: Mutex<BTreeMap<String, pressure::ParkingRank>>,
     /// The permits for [`Self::run_tree_job`].
     tree_jobs: Semaphore,
@@ -231,8 +228,8 @@ impl Sessions {
         account: Option<&Account>,
     ) -> Result<(), Error> {
         let session_dir = SessionDir::new(self.registry.data_dir(), &spec.id)?.for_account(account);
-        // An epoch has two parts: a Raft log index, and the cluster's incarnation (a counter that each restore or forced
-        // recovery raises). The store needs both parts packed into one number.
+        // An epoch has two parts: a Raft log index, and the cluster's incarnation. The store needs both parts packed into one
+        // number.
         let epoch = names::pack_epoch(key.epoch().into());
         let (port, is_new_run) = self.reserve_ports(key, &spec.id)?;
         let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
@@ -326,7 +323,7 @@ impl Sessions {
         Arc::clone(locks.entry(name.to_owned()).or_default())
     }
 
-    /// Returns a client through which one session run calls the *gateway*, the node that this host is connected to.
+    /// Returns a client through which one session run calls the gateway.
     fn gateway(&self, session: &str, epoch: u64) -> GatewayClient {
         GatewayClient::new(self.node_connection.subscribe(), session, epoch)
     }

@@ -1,6 +1,6 @@
-//! Sends notes about this host's sessions to the cluster. A *session* is one conversation of a coding agent. A *note* carries the
-//! current summary of one session, such as its activity, title and token counts. The cluster keeps the summaries in its
-//! replicated state. Queued notes are sent in batches, so that each batch becomes only one entry in the Raft log.
+//! Sends notes about this host's sessions to the cluster. A *note* carries the current summary of one session, such as its
+//! activity, title and token counts. The cluster keeps the summaries in its replicated state. Queued notes are sent in batches,
+//! so that each batch becomes only one entry in the Raft log.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ pub(super) struct NoteQueue {
 
 impl NoteQueue {
     /// Queues a note, and returns when the cluster has committed or permanently refused it. `epoch` identifies the run of the
-    /// session that the summary describes; a session gets a new epoch each time it is started.
+    /// session that the summary describes.
     pub(super) async fn submit(&self, session: &str, epoch: u64, mut summary: SessionSummary) {
         for text in
             [&mut summary.detail, &mut summary.problem, &mut summary.title, &mut summary.last_sentence]
@@ -64,10 +64,10 @@ impl NoteQueue {
     }
 }
 
-/// Sends the queued notes, for as long as the host agent (this daemon) runs.
+/// Sends the queued notes, for as long as the host agent runs.
 pub(super) async fn send_queued_notes(sessions: Arc<Sessions>) {
-    // The gateway is the cluster node to which the host agent is connected. The arguments are a session id and an epoch. They are
-    // empty and 0 here, because these calls are not made for one particular session.
+    // The arguments are a session id and an epoch. They are empty and 0 here, because these calls are not made for one particular
+    // session.
     let gateway = sessions.gateway("", 0);
     loop {
         // `pending_summaries` is the `NoteQueue`. The senders in `_wake_on_drop` are dropped at the end of this iteration, so

@@ -1,17 +1,15 @@
-//! The operations that the host agent (this daemon) performs on files that a runner can change. A *runner* is a program that this
-//! host runs for the cluster, and each operation is called a *job*. All functions here block.
+//! The operations that the host agent performs on files that a runner can change. Each operation is called a *job*. All
+//! functions here block.
 //!
 //! A runner can be isolated under a separate Unix account. Such a runner could plant a symlink to make the host agent touch files
 //! that the runner must not access. So a [`worker`](super::worker) process performs its jobs, under the runner's account. For any
 //! other runner, the host agent performs the jobs itself.
 //!
 //! Some jobs concern the coding agent, such as Claude Code, that the runner runs. In those jobs, `kind` says which coding agent
-//! it is, and `dir` is the directory with the coding agent's own files. A *session* is the coding agent's conversation together
-//! with its work tree.
+//! it is, and `dir` is the directory with the coding agent's own files.
 //!
-//! Other jobs concern *checkpoints*, the snapshots of a session's work tree. A *vault* is the local repository that holds the
-//! checkpoints' git objects. A *pack* is a file of such objects, which is uploaded to the cluster's nodes or downloaded from
-//! them.
+//! Other jobs concern checkpoints. A *vault* is the local repository that holds the checkpoints' git objects. A *pack* is a file
+//! of such objects, which is uploaded to the cluster's nodes or downloaded from them.
 
 use std::fs::{self, File};
 use std::io;

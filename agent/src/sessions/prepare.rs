@@ -1,16 +1,13 @@
 //! Prepares one run of a session, by bringing the conversation, the user's settings and the work tree to this host.
 //!
-//! A *session* is one conversation of a coding agent, such as Claude Code, together with its files. A *turn* is one message to
-//! the coding agent and all the work that it does in response. The coding agent runs as a *runner*, a program that the cluster
-//! supervises. Each start of the runner is a *run* of the session, and is identified by a number, its *epoch*. A session outlives
-//! its runners: if its runner has ended, resuming the session creates a new one.
+//! Each start of a session's runner is a *run* of the session, and is identified by its epoch. A session outlives its runners: if
+//! its runner has ended, resuming the session creates a new one.
 //!
-//! The conversation comes from the *journals* (append-only logs) of earlier runs, and the tree from a *checkpoint* (a snapshot of
-//! the files). The cluster's nodes keep both in their *store*. The preparation fills in the run's *plan*, a file that says how to
-//! start the coding agent.
+//! The conversation comes from the journals of earlier runs, and the tree from a checkpoint. The cluster's nodes keep both in
+//! their store. The preparation fills in the run's *plan*, a file that says how to start the coding agent.
 //!
-//! The host agent (this daemon) can be killed in the middle of a preparation. It then repeats the whole preparation when it
-//! restarts, so each step must be safe to repeat.
+//! The host agent can be killed in the middle of a preparation. It then repeats the whole preparation when it restarts, so each
+//! step must be safe to repeat.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,8 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
     session_dir: &'a SessionDir,
-    /// Makes this run's calls to the gateway, the node that this host is connected to. `gateway.status_writer` writes to the
-    /// runner's terminal.
+    /// Makes this run's calls to the gateway. `gateway.status_writer` writes to the runner's terminal.
     gateway: &'a GatewayClient,
     plan: RunPlan,
     /// The records to append to the new journal.

@@ -1,9 +1,7 @@
-//! Handles memory pressure on this host. A *runner* is a program that the cluster runs on a host. A *session* is a conversation
-//! of a coding agent, such as Claude Code, that runs in a runner.
+//! Handles memory pressure on this host.
 //!
-//! When memory is low, the host agent (this daemon) tells the cluster, which then starts no new runners here. When memory is
-//! critically low, the host agent *parks* sessions: it stops their runners, and the cluster resumes the sessions later or on
-//! another host.
+//! When memory is low, the host agent tells the cluster, which then starts no new runners here. When memory is critically low,
+//! the host agent *parks* sessions: it stops their runners, and the cluster resumes the sessions later or on another host.
 //!
 //! Parking works without a connection to the cluster. The runner's exit is reported like any other exit, and the exit reason
 //! tells the cluster to resume the session.
@@ -96,8 +94,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: MemoryGauge) {
     }
 }
 
-/// The sessions whose processes are running, in parking order. Each `Client` is the connection to the runner's *shim*, the
-/// process that supervises the runner.
+/// The sessions whose processes are running, in parking order. Each `Client` is the connection to the runner's shim.
 fn running_sessions(sessions: &Sessions) -> Vec<(ParkingRank, RunnerKey, Client)> {
     let is_running = |client: &Client| {
         !matches!(client.observation().state(), RunnerState::Terminated | RunnerState::Failed)
@@ -181,8 +178,7 @@ fn update_oom_scores(
 /// Tells the cluster about each change in `pressure`. The report that there is pressure is repeated for as long as the pressure
 /// lasts. The report that the pressure has ended is repeated until the cluster answers.
 async fn report_pressure(sessions: Arc<Sessions>, mut pressure: watch::Receiver<bool>) {
-    // `gateway` is a client for the cluster node that this host is connected to. Its calls normally name a session and an epoch
-    // (one start of that session), but these calls concern the whole host.
+    // The calls of `gateway` normally name a session and an epoch, but these calls concern the whole host.
     let (no_session, no_epoch) = ("", 0);
     let gateway = sessions.gateway(no_session, no_epoch);
     while pressure.changed().await.is_ok() {

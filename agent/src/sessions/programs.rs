@@ -1,6 +1,6 @@
-//! Finds out which coding agents (such as Claude Code) and other tools are installed on this host, and in which versions. The
-//! host agent reports each of them to the cluster as a *feature*, which is a string such as `program:claude=2.1.353`. The cluster
-//! uses the features to choose a host that has the programs that a command needs.
+//! Finds out which coding agents (such as Claude Code) and other tools are installed on this host, and in which versions. The host
+//! agent reports each of them to the cluster as a feature, such as `program:claude=2.1.353`. The cluster uses the features to
+//! choose a host that has the programs that a command needs.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

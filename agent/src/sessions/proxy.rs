@@ -1,12 +1,10 @@
-//! Points *runners* (the programs that the cluster runs) at the model proxy. The proxy is a process on this host that forwards
-//! the runners' requests to a model provider. It counts the usage, and hides the real API keys from the runners. This file also
+//! Points runners at the model proxy. The proxy counts the usage, and hides the real API keys from the runners. This file also
 //! tells the proxy when a runner has ended.
 //!
 //! Each runner gets a *route*, which is a directory with the proxy's settings for that runner. A route is *metered* if its usage
 //! is counted, and *proxied* if its requests pass through the proxy.
 //!
-//! A *login* is an environment variable with credentials for a provider. A *pool* is a set of logins for one provider. Each
-//! session (one conversation with a coding agent) uses one login from the pool.
+//! A *login* is an environment variable with credentials for a provider. Each session uses one login from a pool.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -53,8 +51,8 @@ pub fn main() -> ExitCode {
 }
 
 /// Whether the proxy must refuse the requests of a runner. A runner's *deadline*, if it has one, limits how long it may run
-/// without contact with the cluster. The proxy refuses a runner that has ended or is past its deadline (rule S8 in docs/protocol.md).
-/// This function reads the files of the runner's *shim* (its supervising process), so it works while the host agent is down.
+/// without contact with the cluster. The proxy refuses a runner that has ended or is past its deadline (rule S8 in
+/// docs/protocol.md). This function reads the files of the runner's shim, so it works while the host agent is down.
 fn must_refuse(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC_ROUTE_PREFIX) {
         return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
@@ -112,7 +110,7 @@ pub(super) struct Client {
     pub(super) kind: Kind,
     /// The session's id, which also decides which login of a pool is used.
     pub(super) session: String,
-    /// The runner's epoch, packed into a number. An epoch identifies one start of a runner.
+    /// The runner's epoch, packed into a number.
     pub(super) epoch: u64,
     pub(super) project: String,
     /// Who is charged, if it is no session.

@@ -1,12 +1,12 @@
-//! Connects the questions of coding agents, such as Claude Code, with the cluster's inbox, which lists everything that waits for
-//! a person. For each running session, this module sends new questions to the cluster and brings the answers back. When a
-//! question has ended, the module sends the cluster a *receipt*. The receipt says whether the inbox's answer took effect, a
-//! person answered at the terminal, or the question was withdrawn (rule S7 in docs/protocol.md).
+//! Connects the questions of coding agents, such as Claude Code, with the cluster's inbox. For each running session, this module
+//! sends new questions to the cluster and brings the answers back. When a question has ended, the module sends the cluster a
+//! *receipt*. The receipt says whether the inbox's answer took effect, a person answered at the terminal, or the question was
+//! withdrawn (rule S7 in docs/protocol.md).
 //!
-//! This module runs in the host agent, the daemon on each host. It exchanges questions, answers and receipts with a coding agent
-//! through files in the coding agent's home directory. A *wakeup* is a datagram that announces a change to those files. All
-//! essential state is in the files and in the cluster, so a restarted host agent simply sends everything again. A question is
-//! identified by a *key* in the files, and by an *id* in the cluster.
+//! This module runs in the host agent. It exchanges questions, answers and receipts with a coding agent through files in the
+//! coding agent's home directory. A *wakeup* is a datagram that announces a change to those files. All essential state is in the
+//! files and in the cluster, so a restarted host agent simply sends everything again. A question is identified by a *key* in the
+//! files, and by an *id* in the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -73,8 +73,7 @@ impl Inbox {
 /// Receives the answers to this host's questions for as long as the host agent runs. One call to the node waits for all questions
 /// together, because a host is allowed only a few open calls at a time.
 pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
-    // `sessions.gateway(session, epoch)` returns a client for calls to the node that this host is connected to. `session` and
-    // `epoch` identify a *run*: one start of a session. The calls below concern no single session, so "" and 0 are passed.
+    // The calls below concern no single session, so "" and 0 are passed as the session and the epoch.
     let (inbox, gateway, mut connection) =
         (&sessions.inbox, sessions.gateway("", 0), sessions.node_connection.subscribe());
     loop {

@@ -1,7 +1,6 @@
-//! Lets a *runner* (a program that the cluster runs on this host) call the cluster's API without credentials of its own.
-//! `stratavore mcp` uses this when it is started inside a runner. The host agent, which is this daemon, accepts the runner's
-//! gRPC calls on a local socket, checks which runner is calling, and forwards the calls to a node together with the runner's
-//! id. The node decides what that runner is allowed to request.
+//! Lets a runner call the cluster's API without credentials of its own. `stratavore mcp` uses this when it is started inside a
+//! runner. The host agent accepts the runner's gRPC calls on a local socket, checks which runner is calling, and forwards the
+//! calls to a node together with the runner's id. The node decides what that runner is allowed to request.
 //!
 //! A runner identifies itself with a *proof*, a secret value that the host agent puts in the runner's environment. The runner
 //! sends its id and the proof as the first line of each connection.
@@ -211,8 +210,8 @@ async fn forward_call(
     let call =
         RunnerCall { runner: runner.runner_id().into(), epoch: Some(runner.epoch().into()), path, request };
     let _permit = sessions.authenticator.call_permits.acquire().await;
-    // `gateway` returns a client for the node that this host is connected to. Such a client normally calls on behalf of one start
-    // of a session. This call names its runner itself and needs no session, so the client gets placeholder values.
+    // The client from `gateway` normally calls on behalf of one start of a session. This call names its runner itself and needs
+    // no session, so the client gets placeholder values.
     let (no_session, no_session_epoch) = ("", 0);
     match sessions.gateway(no_session, no_session_epoch).call_once(Call::Runner(call)).await {
         Ok(answer) => answer.runner.unwrap_or_default(),

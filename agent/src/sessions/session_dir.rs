@@ -1,10 +1,7 @@
 //! A session's directory on a host. For each run of the session, the directory holds a *plan*: what the run needs to start.
 //!
-//! A *session* is one conversation with a coding agent, such as Claude Code. A *run* is one start of the session, and is
-//! identified by its *epoch*. A *runner* is the program that the cluster launches to carry out a run. A run's
-//! *journal* is an append-only log of the conversation and of the *checkpoints*, which are snapshots of the work tree. The
-//! *host agent* (this daemon) uploads journals and checkpoints to the *session store*, the replicated storage on the cluster's
-//! nodes.
+//! A *run* is one start of the session, and is identified by its epoch. The host agent uploads journals and checkpoints to the
+//! session store.
 //!
 //! The directory `sessions/ID/` has this layout. The files of the runs are in `stays/` (a run is one stay on a host).
 //!
@@ -51,8 +48,8 @@ pub(super) struct SessionDir {
 pub(super) struct RunPlan {
     /// The runner's id and this run's epoch, as [`RunnerKey`] prints them: `ID-INCARNATION.INDEX`.
     pub(super) runner: String,
-    /// This run's epoch, packed into one number. The high bits are the cluster's incarnation (a counter that each restore or forced
-    /// recovery raises). The low bits are the index of the Raft log entry that placed the runner.
+    /// This run's epoch, packed into one number. The high bits are the cluster's incarnation. The low bits are the index of the
+    /// Raft log entry that placed the runner.
     pub(super) epoch: u64,
     pub(super) project: String,
     /// The project's directory.

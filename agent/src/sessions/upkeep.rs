@@ -1,11 +1,9 @@
-//! A background task of the host agent (the daemon on each host). It maintains the files of *resting* sessions, which are
-//! conversations with a coding agent that no longer run on this host. The cluster's nodes keep a copy of each session in the
-//! *store*. The task uploads what the store lacks, removes deleted sessions, and evicts old sessions from this host to free disk
-//! space. It also reports changes in which coding agents are installed.
+//! A background task of the host agent. It maintains the files of resting sessions. The task uploads what the session store
+//! lacks, removes deleted sessions, and evicts old sessions from this host to free disk space. It also reports changes in which
+//! coding agents are installed.
 //!
-//! A *run* is one start of a session, and is identified by a number, its *epoch*. Each run leaves a *plan* (a file with the run's
-//! settings and progress), a *journal* (the log of the conversation) and *checkpoints* (snapshots of the session's *work tree*,
-//! the directory in which the coding agent works).
+//! A *run* is one start of a session, and is identified by its epoch. Each run leaves a *plan* (a file with the run's settings
+//! and progress), a journal and checkpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,12 +39,10 @@ const IDS_PER_CALL_MAX: usize = 10_000;
 
 /// Runs until the host agent exits.
 ///
-/// A *feature* is a word that names an ability of this host, such as an installed coding agent. This task keeps the
-/// cluster's list of the host's features up to date. Each new connection to a node resets that list to `initial_features`, which
-/// were found at startup, so the task then reports the current features again if they differ.
+/// This task keeps the cluster's list of the host's features up to date. Each new connection to a node resets that list to
+/// `initial_features`, which were found at startup, so the task then reports the current features again if they differ.
 pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) {
-    // The gateway is the node that this host is connected to. The loop below asks it nothing about a particular run, so the
-    // client gets an empty session id and epoch 0.
+    // The loop below asks the gateway nothing about a particular run, so the client gets an empty session id and epoch 0.
     let (gateway, mut connection) = (sessions.gateway("", 0), sessions.node_connection.subscribe());
     let (mut reported_features, mut last_eviction_at, mut sessions_to_compare) =
         (initial_features.clone(), Instant::now(), Vec::new());
@@ -123,7 +119,7 @@ impl Sessions {
             (SessionDir::new(self.registry.data_dir(), session)?, self.registry.data_dir().clone());
         // `run_tree_job` runs a blocking operation on a whole directory tree, and limits how many of those run at once.
         self.run_tree_job(move || {
-            // A runner is the program that the cluster has started for a run. Its directory holds the terminal output.
+            // The runner's directory holds the terminal output.
             for runner_key in session_dir.read_plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
                 session_dir::force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
             }

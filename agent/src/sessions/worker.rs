@@ -1,7 +1,6 @@
-//! A *worker* is a process through which the host agent accesses the files of an isolated runner. A runner is a program that this
-//! host runs for the cluster, and it is *isolated* if it runs under a different Unix account than the agent. The worker runs
-//! under the runner's account. A runner therefore gains no access by planting symlinks, git configuration or hooks for the worker
-//! to follow.
+//! A *worker* is a process through which the host agent accesses the files of an isolated runner. The worker runs under the
+//! runner's account. A runner therefore gains no access by planting symlinks, git configuration or hooks for the worker to
+//! follow.
 //!
 //! The agent sends the worker a *job* (the name of a file operation, and its arguments) as one line of JSON on a socket. The
 //! outcome comes back as one line too, optionally with an open file.

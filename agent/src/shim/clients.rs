@@ -1,10 +1,7 @@
-//! Manages the connections to a shim's socket: accepts them, sends the runner's output to them, and drops the closed ones. A
-//! *runner* is a program that the cluster runs. Its *shim* is the process that owns the runner's terminal, and keeps running
-//! when the host agent (the daemon on each host) restarts.
+//! Manages the connections to a shim's socket: accepts them, sends the runner's output to them, and drops the closed ones.
 //!
-//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that is allowed to
-//! type. A *watcher* is a client that has subscribed to the runner's status. A *snapshot* redraws a viewer's whole screen.
-//! `self.log` stores the runner's output on disk.
+//! A *viewer* is a client that is attached to the runner's terminal. A *watcher* is a client that has subscribed to the
+//! runner's status. A *snapshot* redraws a viewer's whole screen. `self.log` stores the runner's output on disk.
 
 use super::listeners::Listeners;
 use super::serve::{IDLE_CLEANUP_MS, Shim};

@@ -1,12 +1,11 @@
 //! The logic of a runner's deadline (rules P5, P10, P11 in docs/protocol.md). This module reads no clock and sets no timer; the
 //! caller does both.
 //!
-//! A *runner* is a program that this host runs for the cluster. It must be dead by its deadline, because after that the cluster
-//! might start it on another host. The host agent (the host's daemon) keeps postponing the deadline while it is in contact with
-//! the cluster.
+//! A runner must be dead by its deadline, because after that the cluster might start it on another host. The host agent keeps
+//! postponing the deadline while it is in contact with the cluster.
 //!
-//! The runner's *shim*, the process that owns its terminal, asks this module which deadlines to accept, when to begin the *stop
-//! sequence* (SIGINT, then SIGTERM), and when to send SIGKILL.
+//! The runner's shim asks this module which deadlines to accept, when to begin the *stop sequence* (SIGINT, then SIGTERM), and
+//! when to send SIGKILL.
 
 use super::wire;
 

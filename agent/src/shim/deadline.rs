@@ -1,9 +1,8 @@
-//! Enforces the deadline of a *runner* (a program that the cluster runs). The runner must be dead by its deadline, because the
-//! cluster is then free to start it elsewhere (rules P5, P10, P11 in docs/protocol.md). The deadline is part of the runner's
-//! *lease*, its permission to run, which the host agent keeps extending.
+//! Enforces the deadline of a runner. The runner must be dead by its deadline, because the cluster is then free to start it
+//! elsewhere (rules P5, P10, P11 in docs/protocol.md). The deadline is part of the runner's *lease*, its permission to run,
+//! which the host agent keeps extending.
 //!
-//! This code runs in the *shim*, the process that owns one runner's terminal. The shim outlives the agent, so the deadline is
-//! enforced even if the agent dies.
+//! This code runs in the shim. The shim outlives the agent, so the deadline is enforced even if the agent dies.
 //!
 //! The shim begins to stop the runner early enough for a graceful exit, and sends SIGKILL one second before the deadline. At the
 //! deadline, a kernel timer kills the shim itself, even if the shim is suspended. The shim's death in turn kills every process in

@@ -1,8 +1,8 @@
 //! Describes how a process exited: its `wait` status and resource usage.
 //!
-//! A *runner* is one program that the cluster runs on a host, and a *shim* is the process that supervises it. If the runner has a
-//! PID namespace, pid 1 in that namespace is a small *init* process that Stratavore provides, and the command is the init's
-//! child. Only the init can then `wait` for the command, so the init sends a [`ProcessExit`] to the shim over a pipe.
+//! If a runner has a PID namespace, pid 1 in that namespace is a small *init* process that Stratavore provides, and the command
+//! is the init's child. Only the init can then `wait` for the command, so the init sends a [`ProcessExit`] to the shim over a
+//! pipe.
 
 use rustix::process::Pid;
 

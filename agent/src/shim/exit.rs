@@ -1,9 +1,8 @@
-//! The *exit record*: a file that says how a runner (a program that the cluster runs) ended. It is in the runner's directory and
-//! takes one disk block. That block is allocated before the command starts, so that the result can be written even if the disk is
-//! full.
+//! The *exit record*: a file that says how a runner ended. It is in the runner's directory and takes one disk block. That block
+//! is allocated before the command starts, so that the result can be written even if the disk is full.
 //!
-//! The format is `magic | u32 length | u32 checksum | protobuf message`. The message is the runner's final [`EpochStatus`]; an
-//! *epoch* is one run of a runner. The file is written in place and then synced.
+//! The format is `magic | u32 length | u32 checksum | protobuf message`. The message is the runner's final [`EpochStatus`]. The
+//! file is written in place and then synced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -72,9 +71,6 @@ impl ExitFile {
     }
 
     /// Makes what was written durable.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }

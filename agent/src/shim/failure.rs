@@ -1,5 +1,4 @@
-//! If a forked child fails to start a runner, it sends its parent a report over a pipe. This module defines the report. A *runner*
-//! is a program that this host runs for the cluster.
+//! If a forked child fails to start a runner, it sends its parent a report over a pipe. This module defines the report.
 
 /// The length of a report: the step and the errno, four bytes each.
 const REPORT_BYTES: usize = 8;

@@ -1,5 +1,4 @@
-//! Reduces the memory use of an idle *shim*. A shim is the process that owns the terminal of one command that the cluster runs. A
-//! host can have thousands of shims.
+//! Reduces the memory use of an idle shim. A host can have thousands of shims.
 
 use super::fork::release_pages;
 

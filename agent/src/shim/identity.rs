@@ -1,8 +1,6 @@
 //! `shim.json`, the file in a runner's directory that identifies the runner's processes.
 //!
-//! A *runner* is a program that the cluster runs on this host. Its *shim* is the process that owns its terminal. The *agent*
-//! is the cluster's daemon on this host. A shim keeps running when the agent exits. The shim writes the file before the command is
-//! executed, so the agent can always find a running command.
+//! The shim writes the file before the command is executed, so the agent can always find a running command.
 
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
@@ -46,9 +44,9 @@ pub struct Identity {
     pub protocol: u32,
     /// The runner's id.
     pub runner: String,
-    /// A number that rises whenever the cluster is restored or recovered.
+    /// The cluster's incarnation.
     pub incarnation: u64,
-    /// An index in the Raft log. Together with `incarnation` it forms the *epoch*, which identifies this start of the runner.
+    /// An index in the Raft log. Together with `incarnation` it forms the epoch.
     pub index: u64,
     /// The shim's process id.
     pub pid: i32,
@@ -101,9 +99,6 @@ impl Identity {
     }
 
     /// Writes the file.
-    ///
-    /// # Errors
-    /// File system errors.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let mut file = open(dir)?;
         if file.metadata()?.len() > 0 {
@@ -128,9 +123,6 @@ impl Identity {
 
 /// Creates `shim.json` and allocates its disk space in advance, so that [`Identity::write`] succeeds even if the disk fills up while
 /// the runner is starting. The file is left empty. An empty file means that the runner's command has not been executed.
-///
-/// # Errors
-/// File system errors.
 pub fn preallocate_file(dir: &Path) -> io::Result<()> {
     let file = open(dir)?;
     if file.metadata()?.blocks() > 0 {

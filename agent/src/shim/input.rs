@@ -1,6 +1,5 @@
-//! Passes the input of users and scripts to the program of a *runner*, a program that the cluster runs. This file is part of the
-//! *shim*, the process that owns one runner's terminal. A *viewer* is a client that is attached to that terminal, and the
-//! *driver* is the one viewer that is allowed to type.
+//! Passes the input of users and scripts to the program of a runner. This file is part of the shim. A *viewer* is a client that
+//! is attached to the runner's terminal.
 //!
 //! Input can be *counted*: the client chooses an input id, and the shim counts the bytes that the program got under that id. The
 //! client can then resend after a lost connection, and no byte is typed twice.
@@ -147,7 +146,6 @@ impl Shim {
         if self.has_runner_ended {
             return Err(("runner_ended", "the command has ended".into()));
         }
-        // To *park* a coding-agent session is to stop its runner so that the session can be resumed later.
         if self.state.is_being_parked() {
             return Err(("input_closed", "the session is being parked".into()));
         }

@@ -1,5 +1,4 @@
-//! The listening sockets of a *shim*. A shim is the process that owns the terminal of one *runner*, a program that the cluster
-//! runs. The host agent (the daemon on this host) connects to these sockets to talk to the shim.
+//! The listening sockets of a shim. The host agent connects to these sockets to talk to the shim.
 //!
 //! The *primary* socket is in the host agent's socket directory, and is created before the command starts. The system might empty
 //! that directory when the user logs out, so there is also a *fallback* socket in the runner's directory. Creating the fallback
@@ -26,9 +25,6 @@ pub(crate) fn fallback_socket(runner_dir: &Path) -> PathBuf {
 
 /// Returns a path to the same file that is short enough for a socket address. A long path is shortened by referring to
 /// its directory through /proc/self/fd. The open directory is then returned too, and must stay open while the path is used.
-///
-/// # Errors
-/// When the directory cannot be opened.
 pub(crate) fn short_socket_path(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     match (path.parent(), path.file_name()) {
         (Some(dir), Some(name)) if path.as_os_str().len() >= SOCKET_PATH_MAX => {
@@ -72,9 +68,6 @@ impl Listeners {
 
     /// Listens at `path`, replacing any socket that is already there. Such a socket is stale: only the shim that holds the lock
     /// on the runner's directory listens for that runner, and this shim holds the lock.
-    ///
-    /// # Errors
-    /// File system errors.
     fn add(&mut self, path: &Path) -> io::Result<()> {
         let (path, _dir) = short_socket_path(path)?;
         drop(std::fs::remove_file(&path));

@@ -1,14 +1,13 @@
-//! The *shim*: the process that supervises one *runner*, a program that the cluster runs on this host. The shim owns the runner's
-//! terminal, output log, emulated screen and process tree. It outlives the host agent, the daemon that starts it.
+//! The *shim*: the process that supervises one runner. The shim owns the runner's terminal, output log, emulated screen and
+//! process tree. It outlives the host agent.
 //!
 //! The shim is the same binary as the host agent, but has no async runtime: one thread runs one `poll` loop. It reads an
 //! [`Order`], which says what to start, from stdin and answers with a [`Readiness`] on stdout. From then on it is reachable only
 //! through a Unix socket. The runner's directory holds all the shim's state: `shim.lock` (locked while the shim lives),
 //! `shim.json` (the shim's [`Identity`]), `exit` (the record of how the runner ended) and `log/` (the runner's output).
 //!
-//! Shims are usually forked by the *zygote*, a small helper process of the host agent. A *fence* is the cgroup or PID namespace
-//! that contains the runner's processes, so that all of them can be killed. With a cgroup, the shim's parent process keeps
-//! running as a *guardian*, which kills the processes in the cgroup when the shim dies.
+//! Shims are usually forked by the zygote. If the fence is a cgroup, the shim's parent process keeps running as a *guardian*,
+//! which kills the processes in the cgroup when the shim dies.
 //!
 //! A runner's *deadline* is the time by which it must be dead, because the cluster might then start it on another host. The host
 //! agent keeps postponing the deadline while it has contact with the cluster.
@@ -369,8 +368,6 @@ fn remove_socket(order: &Order) {
 /// PID namespace.
 fn build_identity(order: &Order, child: i32, fence_kind: fence::Kind) -> Identity {
     let pid = rustix::process::getpid().as_raw_pid();
-    // The epoch identifies this start of the runner. It consists of an incarnation (a counter that each restore or forced
-    // recovery of the cluster raises) and a Raft log index.
     let epoch = order.epoch.unwrap_or_default();
     let start_ticks = |pid| Stat::read(pid).map_or(0, |stat| stat.start_ticks);
     Identity {

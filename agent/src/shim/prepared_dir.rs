@@ -1,7 +1,6 @@
-//! Prepares a directory for a runner (one program that the cluster runs) in advance, so that the runner starts sooner. Before the
-//! command starts, several files must exist for its *shim*, the process that owns the runner's terminal. This module creates
-//! them, empty. Creating a file can block for milliseconds on the file system's journal, whereas opening an existing file does
-//! not.
+//! Prepares a directory for a runner in advance, so that the runner starts sooner. Before the command starts, several files must
+//! exist for its shim. This module creates them, empty. Creating a file can block for milliseconds on the file system's journal,
+//! whereas opening an existing file does not.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -12,8 +11,7 @@ use super::exit::ExitFile;
 use super::identity;
 use super::log::{self, writer::LogWriter};
 
-/// Creates the directory and its files. The shim and the host agent (the daemon that starts shims) treat the result as unused,
-/// just like an empty directory.
+/// Creates the directory and its files. The shim and the host agent treat the result as unused, just like an empty directory.
 ///
 /// # Errors
 /// Fails on a file system error. The files that were already created are not removed.

@@ -1,10 +1,8 @@
-//! Starts a program, and reads and writes its terminal or pipes. This file is part of the *shim*, a small process that owns one
-//! program's terminal and outlives the host agent (the daemon on this host).
+//! Starts a program, and reads and writes its terminal or pipes. This file is part of the shim.
 //!
-//! An [`Order`] is the host agent's request to start the program. The *fence* keeps the program's processes together, so that all
-//! can be killed. The fence is either a cgroup (called the *leaf*) or a PID namespace. In such a namespace, pid 1 is a Stratavore
-//! process, the *init*, and the program is its child. If neither a cgroup nor a namespace is available, the fence is called
-//! *weak*.
+//! An [`Order`] is the host agent's request to start the program. The fence is either a cgroup (called the *leaf*) or a PID
+//! namespace. In such a namespace, pid 1 is a Stratavore process, the *init*, and the program is its child. If neither a cgroup
+//! nor a namespace is available, the fence is called *weak*.
 
 use std::collections::VecDeque;
 use std::ffi::CString;

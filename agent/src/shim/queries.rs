@@ -2,10 +2,10 @@
 //! terminal for something like the cursor position or a colour. The answer is written to the program's input. This module has no
 //! clock and does no I/O.
 //!
-//! Clients can attach to the program's terminal, and the one that is allowed to type is the *driver*. The built-in terminal
-//! emulator answers some queries immediately. Others are relayed to the driver's real terminal, and are answered a round trip
-//! later. Answers must still arrive in query order, because a program typically ends a series of queries with one that every
-//! terminal supports. Once this last query is answered, the program treats all its unanswered queries as unsupported.
+//! The built-in terminal emulator answers some queries immediately. Others are relayed to the driver's real terminal, and are
+//! answered a round trip later. Answers must still arrive in query order, because a program typically ends a series of queries
+//! with one that every terminal supports. Once this last query is answered, the program treats all its unanswered queries as
+//! unsupported.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,8 @@
-//! Handles the requests that arrive on a shim's socket. A *runner* is a program that the cluster runs. Its *shim* is the
-//! process that owns the runner's terminal, and keeps running when the host agent (the daemon on each host) restarts.
+//! Handles the requests that arrive on a shim's socket.
 //!
-//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that is allowed to
-//! type. A *snapshot* redraws a viewer's whole screen; a *raw* viewer gets only the runner's output bytes, never a snapshot.
-//! `self.log` stores that output on disk. An `index` is the position of a connection in `self.clients`.
+//! A *viewer* is a client that is attached to the runner's terminal. A *snapshot* redraws a viewer's whole screen; a *raw*
+//! viewer gets only the runner's output bytes, never a snapshot. `self.log` stores that output on disk. An `index` is the
+//! position of a connection in `self.clients`.
 //!
 //! A viewer can send an *input id*, which stays the same when it reconnects. The shim counts the bytes of input that it has
 //! accepted under each id, so that resent input is not typed twice.
@@ -129,7 +128,6 @@ impl Shim {
             }
         }
         let ready = v1::AttachReady {
-            // The epoch identifies this start of the runner.
             epoch: self.state.record().observation.as_ref().and_then(|observation| observation.epoch),
             driver: is_driver,
             size: self.screen.as_ref().map(|screen| wire::size_to_proto(screen.size())),

@@ -1,14 +1,11 @@
-//! The event loop of a *shim*. A *runner* is one program that the cluster runs, and its shim is the process that owns its
-//! terminal. The shim outlives restarts of the *host agent*, which is this machine's daemon. The loop has one thread and one
-//! `poll` call, and allocates almost nothing while idle. After the runner has ended, the shim stays until the host agent
-//! *dismisses* it (tells it to exit).
+//! The event loop of a shim. The loop has one thread and one `poll` call, and allocates almost nothing while idle. After its
+//! runner has ended, the shim stays until the host agent *dismisses* it (tells it to exit).
 //!
 //! A *client* is a connection to the shim's socket. A client that is attached to the terminal is a *viewer*, and a client that
 //! has subscribed to the runner's status is a *watcher*.
 //!
-//! The *fence* is the means by which all of the runner's processes can be found and killed. It is either a cgroup, called the
-//! *leaf*, or a PID namespace. Pid 1 of such a namespace is the *init process*, which the shim starts. The *stop sequence* sends
-//! SIGINT, SIGTERM and SIGKILL in turn.
+//! The fence is either a cgroup, called the *leaf*, or a PID namespace. Pid 1 of such a namespace is the *init process*, which
+//! the shim starts. The *stop sequence* sends SIGINT, SIGTERM and SIGKILL in turn.
 
 use std::io;
 use std::os::fd::OwnedFd;

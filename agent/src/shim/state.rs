@@ -1,9 +1,8 @@
-//! Builds the status report of a *runner*, a program that the cluster runs on this host. The report is a `v1::Observation`. It
-//! holds the runner's state, its exit status, and a revision number, `rev`, that rises with each change of state.
+//! Builds the status report of a runner. The report is a `v1::Observation`. It holds the runner's state, its exit status, and a
+//! revision number, `rev`, that rises with each change of state.
 //!
-//! This file is part of the *shim*, the process that owns one runner's terminal. The shim keeps running when the host agent
-//! (Stratavore's daemon on this host) restarts. Revisions are counted in the shim so that they survive such a restart (rule P15
-//! in docs/protocol.md). This module reads no clock: times are passed in.
+//! This file is part of the shim. The shim keeps running when the host agent restarts. Revisions are counted in the shim so
+//! that they survive such a restart (rule P15 in docs/protocol.md). This module reads no clock: times are passed in.
 
 use stratavore_proto::v1;
 
@@ -31,7 +30,7 @@ pub struct Outcome {
 }
 
 impl RunnerReport {
-    /// The first report, in state `starting`. A runner can be started several times; `epoch` identifies this start.
+    /// The first report, in state `starting`.
     pub fn starting(runner: String, epoch: Option<v1::Epoch>, boot_id: String) -> Self {
         let observation = v1::Observation {
             runner,
@@ -76,8 +75,8 @@ impl RunnerReport {
         self.stop_reason.is_some()
     }
 
-    /// Whether the runner is being *parked*: stopped in order to resume its coding-agent session later. Such a runner must accept
-    /// no more input. A session that is stopped because the host is short of memory also counts as parked.
+    /// Whether the runner is being parked. Such a runner must accept no more input. A session that is stopped because the host
+    /// is short of memory also counts as parked.
     pub fn is_being_parked(&self) -> bool {
         matches!(self.stop_reason.as_deref(), Some("parked" | "memory_pressure"))
     }

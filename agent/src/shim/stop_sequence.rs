@@ -1,6 +1,5 @@
-//! The sequence of signals that stops a runner (a program that the cluster runs, with all its child processes): SIGINT, SIGTERM
-//! and SIGKILL, with a grace period after each of the first two. The sequence ends when no process of the runner's process tree
-//! remains, or at a timeout.
+//! The sequence of signals that stops a runner: SIGINT, SIGTERM and SIGKILL, with a grace period after each of the first two.
+//! The sequence ends when no process of the runner's process tree remains, or at a timeout.
 //!
 //! This is a state machine without I/O: the caller sends the signals and passes in the time. Times are milliseconds on a clock
 //! that keeps counting while the machine is suspended.

@@ -1,5 +1,4 @@
-//! One client's connection to the socket of a *shim*, the process that owns one runner's terminal. A *runner* is a program that
-//! the cluster runs. A client that is attached to the terminal is a *viewer*.
+//! One client's connection to the socket of a shim. A client that is attached to the runner's terminal is a *viewer*.
 //!
 //! A slow viewer never stalls the runner: when the viewer's queue is full, new output is not queued for it. The viewer later
 //! continues from a *snapshot*, a redraw of the whole screen. If the runner has pipes instead of a terminal, or the viewer is

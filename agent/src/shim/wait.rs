@@ -1,7 +1,6 @@
 //! The `poll` call in a shim's event loop: which descriptors it waits for, and for how long.
 //!
-//! A *runner* is one program that the cluster runs. A *shim* is the process that owns a runner's terminal. The shim's *clients*
-//! are the processes that connect to the shim's sockets.
+//! The shim's *clients* are the processes that connect to the shim's sockets.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -82,8 +81,8 @@ impl Shim {
 
     /// How long `poll` may wait.
     fn timeout(&self) -> Option<Timespec> {
-        // After the runner has ended, the host agent (the daemon on this host) *dismisses* the shim: it tells the shim to exit.
-        // The shim then waits only a limited time for clients to read the remaining output.
+        // After the runner has ended, the host agent *dismisses* the shim: it tells the shim to exit. The shim then waits only
+        // a limited time for clients to read the remaining output.
         let linger_deadline = self.dismissed.then_some(self.linger_until);
         // The times, in ms since boot, at which the event loop has something to do.
         let wake_times = [

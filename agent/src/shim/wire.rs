@@ -1,14 +1,11 @@
-//! The protocol between a shim and the host agent. The *agent* is the daemon on each host. A *shim* is the process that owns the
-//! terminal of one *runner*, a program that the cluster runs. The agent sends the start request ([`Order`]) to the shim's stdin.
-//! The shim starts the runner's process, called the *command* here. After that, agent and shim exchange frames on a Unix socket.
+//! The protocol between a shim and the host agent. The agent sends the start request ([`Order`]) to the shim's stdin. The shim
+//! starts the runner's process, called the *command* here. After that, agent and shim exchange frames on a Unix socket.
 //!
 //! A shim keeps running while the agent is upgraded, so this protocol has its own version number and grows by addition only. A
 //! frame is `u32 length (little endian, kind included) | u8 kind | body`. The body of an input or output frame is raw bytes; the
 //! rarer frames carry protobuf messages.
 //!
-//! An *epoch* is one run of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the
-//! one viewer that is allowed to type. The *fence* is a cgroup or PID namespace that holds all of a runner's processes, so that
-//! they can be killed together.
+//! A *viewer* is a client that is attached to the runner's terminal.
 
 use prost::Message;
 use stratavore_proto::v1;

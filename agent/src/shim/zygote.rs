@@ -1,5 +1,4 @@
-//! The *zygote*: a small, single-threaded process that forks a shim for each runner. A *runner* is a program that the cluster
-//! runs, and its *shim* is the process that owns its terminal. The host agent (Stratavore's daemon) starts the zygote once.
+//! The *zygote*: a small, single-threaded process that forks a shim for each runner. The host agent starts the zygote once.
 //!
 //! The agent can also *spawn* a shim, by executing the `stratavore-agent` binary again. A spawned shim spends most of its startup
 //! on exec, dynamic linking and relocations. A forked shim skips these steps.
@@ -169,7 +168,7 @@ impl CommandLineMemory {
     }
 
     /// Overwrites the command line with `stratavore-shim shim RUNNER-EPOCH`, so that people and tools can find the shim. A
-    /// spawned shim has the same command line. The epoch is a pair of numbers that identifies this start of the runner.
+    /// spawned shim has the same command line.
     pub(super) fn overwrite(self, order: &Order) {
         let epoch = order.epoch.unwrap_or_default();
         let mut text =

@@ -1,5 +1,5 @@
-//! Serves one *viewer*, a client that is attached to the terminal of a *runner* (a program that the cluster runs). The viewer's
-//! input goes to the runner's *shim*, the process that owns the terminal. The terminal's output goes back to the viewer.
+//! Serves one *viewer*, a client that is attached to the terminal of a runner. The viewer's input goes to the runner's shim.
+//! The terminal's output goes back to the viewer.
 
 use quinn::RecvStream;
 use stratavore_proto::frame::FrameReader;
@@ -22,7 +22,6 @@ pub(super) async fn serve(
     reader: FrameReader<RecvStream>,
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
-    // The epoch identifies one start of the runner.
     let runner_key = parse_runner_key(&attach_stream.runner, attach_stream.epoch.as_ref())?;
     let open_request = attach_stream.open.unwrap_or_default();
     // Setting the priority fails only if the stream is already closed. The error can be ignored, because the first write will

@@ -1,9 +1,8 @@
-//! Serves the viewers of a runner that has already ended. A *runner* is a program that the cluster runs, and a *viewer* is a
-//! client that attaches to the runner's terminal. The viewer gets the recorded output and then the exit status, as if it had been
-//! attached from the start. This matters for a command that ends before anyone can attach.
+//! Serves the viewers of a runner that has already ended. A *viewer* is a client that attaches to the runner's terminal. The
+//! viewer gets the recorded output and then the exit status, as if it had been attached from the start. This matters for a
+//! command that ends before anyone can attach.
 //!
-//! The exit status comes from the *exit record*, a file that says how the runner ended. It is normally written by the *shim*, the
-//! process that owned the runner's terminal.
+//! The exit status comes from the *exit record*, a file that says how the runner ended. It is normally written by the shim.
 
 use std::time::Duration;
 
@@ -26,8 +25,7 @@ const TAIL_LINES: u64 = 1000;
 const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(20);
 const EXIT_RECORD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Serves a newly attached viewer, beginning at byte `offset` of the output. `key` holds the runner's id and an *epoch*, the
-/// Raft log position that identifies one start of the runner.
+/// Serves a newly attached viewer, beginning at byte `offset` of the output.
 pub(super) async fn serve(
     key: &RunnerKey,
     offset: Option<u64>,

@@ -1,7 +1,6 @@
-//! Serves the QUIC streams that the gateway opens to this host on behalf of users. The *gateway* is the node that this host is
-//! connected to. It opens one stream for each request, and one for each *viewer*: a client that is attached to a runner's
-//! terminal. A *runner* is one program that the cluster runs. Most requests are passed on to the runner's *shim*, the process
-//! that owns that terminal.
+//! Serves the QUIC streams that the gateway opens to this host on behalf of users. The gateway opens one stream for each
+//! request, and one for each *viewer*: a client that is attached to a runner's terminal. Most requests are passed on to the
+//! runner's shim.
 //!
 //! The streams are independent of each other and of the control stream, which carries the host agent's own messages. A stream
 //! with a slow receiver delays no other stream: QUIC's flow control applies to each stream, and the shim limits how much output
@@ -123,7 +122,7 @@ async fn serve_logs(
     registry: &Registry,
 ) -> Result<(), StreamFailure> {
     let key = parse_runner_key(&logs.runner, logs.epoch.as_ref())?;
-    // An *epoch* is one start of a runner. Each epoch has a directory, which holds its output log.
+    // Each epoch has a directory, which holds its output log.
     let dir = registry.data_dir().epoch_dir(&key);
     if !dir.is_dir() {
         return Err(StreamFailure::not_found(&key));
@@ -204,8 +203,7 @@ async fn serve_input(
     writer.write(Reply::Input(v1::SendInputResponse { taken, ..Default::default() })).await
 }
 
-/// Parses a runner id and an epoch into a [`RunnerKey`]. A runner can be started several times, and the *epoch* says which start
-/// is meant.
+/// Parses a runner id and an epoch into a [`RunnerKey`].
 fn parse_runner_key(runner: &str, epoch: Option<&v1::Epoch>) -> Result<RunnerKey, StreamFailure> {
     RunnerKey::from_wire(runner, epoch)
         .map_err(|error| StreamFailure::refused("not_found", &error.to_string()))

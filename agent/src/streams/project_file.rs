@@ -1,5 +1,5 @@
 //! Reads `.stratavore.yaml` from a directory of this host. The file holds a project's settings, such as its quotas. A cluster
-//! node asks the host agent for the file when a user launches a runner (a program that the cluster runs) in that directory.
+//! node asks the host agent for the file when a user launches a runner in that directory.
 
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -19,8 +19,8 @@ pub(super) async fn serve(
     writer: &mut Writer,
     sessions: &Sessions,
 ) -> Result<(), StreamFailure> {
-    // The private directories are the host agent's data directory and the one set by `agent.accounts_dir`. An *isolated* runner
-    // runs under its owner's own Unix account. `accounts_dir` holds the home directories and session files of those accounts.
+    // The private directories are the host agent's data directory and the one set by `agent.accounts_dir`. The latter holds the
+    // home directories and session files of isolated runners.
     let private_dirs = sessions.private_dirs();
     let reply =
         tokio::task::spawn_blocking(move || read_project_file(request.directory.as_ref(), &private_dirs))

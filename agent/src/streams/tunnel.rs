@@ -1,7 +1,6 @@
-//! The host agent's side of a *tunnel*. A *session* is one conversation of a coding agent, with its working files. A tunnel is a
-//! QUIC stream through which a user works on a session alongside the coding agent. The user can run a command in the session's
-//! directory, connect to a port on the session's host, take a *checkpoint* (a saved state of the files), or *rewind* the files to
-//! an earlier checkpoint.
+//! The host agent's side of a *tunnel*. A tunnel is a QUIC stream through which a user works on a session alongside the coding
+//! agent. The user can run a command in the session's directory, connect to a port on the session's host, take a checkpoint, or
+//! rewind the files to an earlier checkpoint.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -83,8 +82,7 @@ pub(super) async fn serve(
     let runs_command = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
         Some(Purpose::Checkpoint(_)) => session_run.checkpoint_now().await?,
-        // Restores the files as they were at the end of `turn`. A turn is one message to the coding agent, and the work that it
-        // causes.
+        // Restores the files as they were at the end of `turn`.
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
             drop(dir_guard);

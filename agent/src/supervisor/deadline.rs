@@ -1,17 +1,15 @@
-//! Computes each runner's *deadline*: the time at which it must be dead unless the host hears from the Raft leader again. A
-//! *runner* is a program that the cluster runs.
+//! Computes each runner's *deadline*: the time at which it must be dead unless the host hears from the Raft leader again.
 //!
-//! The host agent (the daemon on each host) periodically renews the host's *lease*, the time for which the cluster counts the
-//! host as present. The leader answers each renewal with a *grant*, and deadlines are counted from the newest grant. Without
-//! contact with the leader, a runner with the policy `stop` is stopped after a time called its *hold*, and one with the policy
-//! `keep` keeps running. The runner's *shim*, the process that owns its terminal, enforces the deadline.
+//! The host agent periodically renews the host's lease. The leader answers each renewal with a *grant*, and deadlines are counted
+//! from the newest grant. Without contact with the leader, a runner with the policy `stop` is stopped after its hold, and one
+//! with the policy `keep` keeps running. The runner's shim enforces the deadline.
 //!
 //! Grants normally only *raise* deadlines (move them later). In two cases, a grant allows more than the normal hold: cluster
 //! maintenance extends all holds, and the runners in a single-host cluster have no deadlines at all. When the
 //! maintenance ends, or a second host joins, the leader sends a *bounding grant*. Such a grant *lowers* the deadlines to what the
 //! normal hold allows.
 //!
-//! Grants are valid for one *host epoch*, which lasts from the host's admission until the leader declares the host's runners dead.
+//! Grants are valid for one host epoch.
 //!
 //! [`Core`] is the state of the *supervisor*, the part of the agent that decides what to start and stop. The functions here do no
 //! I/O: they add effects to `out`, and their caller executes those.
@@ -263,8 +261,8 @@ fn granted_deadline(entry: &RunnerEntry, grant: &AcceptedGrant) -> Option<Deadli
         return None;
     }
     let policy = entry.deadline_state.policy?;
-    // Two more kinds of runner count as `keep`. One is an *orphaned* runner: the cluster was restored from a backup and does not
-    // know the runner (rule P14). The other is a runner whose processes might outlive its shim (rule P11).
+    // Two more kinds of runner count as `keep`. One is an orphaned runner (rule P14). The other is a runner whose processes might
+    // outlive its shim (rule P11).
     let keep = policy.keep || entry.orphaned || entry.report.fence == FENCE_WEAK;
     Some(
         grant.deadline(

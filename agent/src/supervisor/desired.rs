@@ -1,18 +1,16 @@
-//! Applies the cluster's desired state to the runners on this host. A *runner* is a program that the cluster runs. This code is
-//! part of the *supervisor*, which starts and stops runners inside the host agent, the daemon on each host.
+//! Applies the cluster's desired state to the runners on this host. This code is part of the *supervisor*, which starts and
+//! stops runners inside the host agent.
 //!
 //! A *desired set* is a list, sent by a cluster node, of the runners on this host. Each item is an *order*: `Run`, `Stop`, or
 //! `Gone` (the cluster no longer has the runner on this host). A *full* set lists all runners of the host, and any other set
 //! lists only changes.
 //!
-//! Each set carries the *index* of the state that it was built from. An index is a pair: the cluster's *incarnation* (a number
-//! that each restore from a backup raises) and a position in the Raft log. An *epoch* is one start of a runner. It is identified
-//! by the index at which the cluster assigned the runner to a host. A [`RunnerKey`] is a runner's id plus an epoch.
+//! Each set carries the *index* of the state that it was built from. An index is a pair: the cluster's incarnation and a
+//! position in the Raft log. An epoch is identified by the index at which the cluster assigned the runner to a host.
 //!
 //! Before it starts a runner, the agent records a *start intent*: it creates the runner's directory, and syncs the set's index
-//! to disk. Then it spawns the *shim*, the process that owns the runner's terminal. A start also needs a *lease*, the cluster's
-//! time-limited permission for this host to run runners. An epoch is *settled* once it has ended and the cluster has acknowledged
-//! the end.
+//! to disk. Then it spawns the shim. A start also needs a lease. An epoch is *settled* once it has ended and the cluster has
+//! acknowledged the end.
 //!
 //! `Core` is the supervisor's state. The functions here do no I/O: they change the core and append the work to be done to `out`.
 //! `core.runners` has an entry for each epoch on this host that is not settled. `core.seen` is the highest index of any set so
@@ -183,8 +181,7 @@ fn on_order_for_known_epoch(
     out: &mut Effects,
 ) {
     let Some(entry) = core.runners.get_mut(key) else { return };
-    // An *orphaned* epoch is one that the cluster does not know. An order to run or stop the epoch shows that the cluster knows
-    // it.
+    // An order to run or stop the epoch shows that the cluster knows it, so it is not orphaned.
     if want != DesiredState::Gone {
         entry.orphaned = false;
     }
@@ -208,9 +205,8 @@ fn on_order_for_known_epoch(
             entry.phase = Phase::RecordingIntent;
             intents.push(key.clone());
         }
-        // A start request becomes invalid when the cluster *fences* this host, that is, gives up on it after a long silence. When
-        // the host returns, the cluster repeats the order with a new request (rule P10). So the new request replaces any earlier
-        // one.
+        // A start request becomes invalid when the cluster fences this host. When the host returns, the cluster repeats the
+        // order with a new request (rule P10). So the new request replaces any earlier one.
         entry.start_request = Some(Box::new(start));
         return;
     }

@@ -1,9 +1,6 @@
 //! The messages between the two halves of the host agent. The *core* makes decisions without doing I/O, and returns them as
 //! effects. The event loop executes the effects, and reports the results back as events.
 //!
-//! - A *runner* is a program that the cluster runs on this host.
-//! - An *epoch* is one start of a runner. A [`RunnerKey`] names a runner and one of its epochs.
-//! - A *shim* is the process that owns one runner's terminal and outlives the agent.
 //! - A *start intent* is the directory of an epoch. The agent creates it before spawning the shim, to record that it means to
 //!   start the runner.
 //! - The *link* is the agent's connection to a node of the cluster. On it, the agent regularly renews the host's *lease* to show

@@ -1,11 +1,8 @@
-//! What the supervisor keeps in memory about one epoch: its phase, its desired state and its latest report. A *runner* is a
-//! program that the cluster runs, and an *epoch* is one start of it. The *supervisor* is the part of the host agent (the daemon
-//! on each host) that decides what to start and stop.
+//! What the supervisor keeps in memory about one epoch: its phase, its desired state and its latest report. The *supervisor* is
+//! the part of the host agent that decides what to start and stop.
 //!
-//! A *shim* is the process that owns one runner's terminal and outlives the host agent. Before the host agent spawns a shim, it
-//! creates a directory for the epoch, called the *start intent*. The *exit record* is the file there that says how the runner
-//! ended. A *report* tells the cluster the runner's state. A *lease* is the cluster's permission for the host to keep its runners
-//! running for a limited time.
+//! Before the host agent spawns a shim, it creates a directory for the epoch, called the *start intent*. The *exit record* is
+//! the file there that says how the runner ended. A *report* tells the cluster the runner's state.
 
 use stratavore_proto::v1;
 

@@ -1,13 +1,11 @@
 //! Tests of how the supervisor handles a fence (rule P3 in docs/protocol.md) and a failover to another node (rule P17). The
-//! *supervisor* is the part of the host agent that starts and stops *runners*, the programs that the cluster runs on the host.
+//! *supervisor* is the part of the host agent that starts and stops runners.
 //!
-//! A host counts as present while it keeps renewing a lease with the cluster. A *host epoch* is one unbroken period of such
-//! renewals. After a long silence of the host, the leader ends the host epoch with a *fence*: a declaration that certain runners
-//! are dead. The fence *covers* those runners. A *hello* is the host agent's first message on a connection to a node.
+//! After a long silence of the host, the leader ends the host epoch with a fence. A *hello* is the host agent's first message on
+//! a connection to a node.
 //!
 //! `World` simulates the host and the cluster. Its `core` is the supervisor, and each `step` carries out one effect that the
-//! supervisor has asked for. A `RunnerKey` identifies one start of a runner, by the runner's id and a number called its epoch
-//! (unrelated to the host epoch).
+//! supervisor has asked for. The epoch in a `RunnerKey` is unrelated to the host epoch.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;

@@ -1,10 +1,9 @@
-//! Stops one runner (a program that this host runs for the cluster), or *halts* the host. In a halt, all runners are stopped and
-//! then the host agent (Stratavore's daemon on this host) exits. A halt is caused by `stratavore-agent stop --runners`, a
-//! shutdown of the machine, or the host's removal from the cluster (rule P18 in docs/protocol.md).
+//! Stops one runner, or *halts* the host. In a halt, all runners are stopped and then the host agent exits. A halt is caused by
+//! `stratavore-agent stop --runners`, a shutdown of the machine, or the host's removal from the cluster (rule P18 in
+//! docs/protocol.md).
 //!
-//! A *shim* is the process that owns one runner's terminal and outlives the agent. [`Core`] is the state of the supervisor, the
-//! part of the agent that manages the runners. The functions here do no I/O: they push effects to `out`, and the caller executes
-//! them.
+//! [`Core`] is the state of the supervisor, the part of the agent that manages the runners. The functions here do no I/O: they push
+//! effects to `out`, and the caller executes them.
 
 use stratavore_proto::v1;
 

@@ -1,18 +1,16 @@
 //! Renews the host's *lease*, by which the host agent shows the cluster that the host is alive (rules P5, P13 in
 //! docs/protocol.md). Also schedules the other periodic messages on the *link*, the agent's connection to a node.
 //!
-//! *Runners* are the programs that the cluster runs on this host. If the renewals stop, the Raft leader eventually declares the
-//! runners dead, and might start them elsewhere. A runner therefore has a *deadline*, at which it is killed unless the lease is
-//! renewed. The leader's answer to a renewal is a *grant*, from which the `deadline` module computes new deadlines.
+//! If the renewals stop, the Raft leader eventually declares the host's runners dead, and might start them elsewhere. A runner
+//! therefore has a *deadline*, at which it is killed unless the lease is renewed. The leader's answer to a renewal is a *grant*,
+//! from which the `deadline` module computes new deadlines.
 //!
-//! A grant is valid if it echoes a renewal that this process sent, on any link, under the current boot id and *host epoch*. A
-//! host epoch lasts from the time at which the cluster accepts the host until the leader declares the host's runners dead.
+//! A grant is valid if it echoes a renewal that this process sent, on any link, under the current boot id and host epoch.
 //!
-//! A runner's *hold* is the time for which it may keep running without a new grant. A *normal* deadline allows the runner just
-//! its hold. Some grants *extend* the deadlines: they add time on top of the hold. During cluster maintenance, the extension is a
-//! fixed time. If this is the cluster's only host, the extension has no limit. A *bounding grant* ends an extension, and is
-//! identified by a *phase number*. Once all runners have normal deadlines again, the agent confirms this to the leader by putting
-//! the phase number in its renewals.
+//! A *normal* deadline allows a runner just its hold. Some grants *extend* the deadlines: they add time on top of the hold.
+//! During cluster maintenance, the extension is a fixed time. If this is the cluster's only host, the extension has no limit. A
+//! *bounding grant* ends an extension, and is identified by a *phase number*. Once all runners have normal deadlines again, the
+//! agent confirms this to the leader by putting the phase number in its renewals.
 //!
 //! A grant can allow an *idle* host, one without runners, to *pause*: to send nothing for a while. A request to start a runner
 //! ends the pause.

@@ -1,21 +1,19 @@
 //! Test harness for leases. It simulates the Raft leader, a host with its own clock, and the messages in flight between them.
 //!
-//! A *runner* is a program that the cluster runs on the host, and its *shim* is the process that owns its terminal. The host's
-//! *lease* is the time for which the host counts as present. The host agent (the daemon on the host) renews the lease
-//! periodically, and the leader answers each renewal with a *grant*. From each grant the host agent's *supervisor* ([`Core`], the
-//! code under test) derives a deadline for every runner. A shim kills its runner at that deadline.
+//! The host agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. From each grant the
+//! host agent's *supervisor* ([`Core`], the code under test) derives a deadline for every runner. A shim kills its runner at that
+//! deadline.
 //!
 //! A runner's [`DisconnectPolicy`] says what happens without contact with the leader: a `keep` runner keeps running, and any
-//! other runner is stopped after a time called its *hold*. After the hold the leader is allowed to *fence* the runner: to declare
-//! it dead and start it elsewhere.
+//! other runner is stopped after its hold. After the hold the leader is allowed to fence the runner.
 //!
 //! There are two special kinds of grant. The only host of a cluster gets *unbounded* grants, which set no deadlines. During
 //! maintenance, hosts get *extended* grants, which extend every hold. When grants return to normal, a shim might still lack a
 //! deadline, or still have an extended one. The leader then announces a numbered *bounding phase*, which lasts until the host
 //! confirms that every shim has a deadline of the normal length.
 //!
-//! An `Epoch` is a Raft log index together with the cluster's *incarnation*, a restore counter that is always 1 here. A
-//! `RunnerKey` is a runner's id and the `Epoch` at which the runner was placed on the host.
+//! The cluster's incarnation is always 1 here. A `RunnerKey` is a runner's id and the `Epoch` at which the runner was placed on
+//! the host.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,10 @@
-//! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). A host's *lease* is the time for which the Raft leader
-//! counts the host as present. A *runner* is a program that the cluster runs on the host. The tests check that a runner is really
-//! dead whenever the leader is allowed to *fence* it (declare it dead and start it elsewhere). The tests delay, reorder, repeat
-//! and lose messages, crash the *host agent* (the daemon on the host), and let the host's clock run up to 1 % faster or slower than
-//! the leader's.
+//! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). The tests check that a runner is really dead whenever the
+//! leader is allowed to fence it. The tests delay, reorder, repeat and lose messages, crash the host agent, and let the host's
+//! clock run up to 1 % faster or slower than the leader's.
 //!
 //! The host agent renews the lease periodically, and the leader answers each renewal with a *grant*. From each grant the host
-//! agent derives a deadline for every runner. At that deadline, the runner is killed by its *shim*, the process that owns its
-//! terminal. Without contact with the leader, a `stop` runner is killed after a time called its *hold*, and a `keep` runner keeps
-//! running.
+//! agent derives a deadline for every runner. At that deadline, the runner is killed by its shim. Without contact with the
+//! leader, a `stop` runner is killed after its hold, and a `keep` runner keeps running.
 //!
 //! There are two special kinds of grant. During announced maintenance of the cluster, grants are *extended*: they extend all
 //! holds. If the cluster has only one host, grants are *unbounded*: they set no deadlines.
@@ -301,8 +298,7 @@ fn p10_until_its_first_report_is_acknowledged_a_runner_lives_for_one_lease_only(
     }
 }
 
-/// A *host epoch* identifies one admission of the host to the cluster. An `Epoch` is a pair: an `index` in the Raft log, and the
-/// cluster's `incarnation`, a restore counter that is always 1 here.
+/// The cluster's incarnation is always 1 here.
 #[test]
 fn p10_a_start_request_for_another_host_epoch_is_not_executed() {
     let mut harness = Harness::new(EXACT_CLOCK, UNBOUNDED);

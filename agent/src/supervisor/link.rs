@@ -1,16 +1,11 @@
-//! Handles the *link*, which is the host agent's connection to a node. That node is called the *gateway*. This module builds the
-//! agent's first message (the *hello*), checks the node's answer (the *welcome*), and dispatches every later message from the
-//! node. The functions update `Core`, the agent's state, and append the actions to carry out to `out`.
+//! Handles the *link*, which is the host agent's connection to its gateway. This module builds the agent's first message (the
+//! *hello*), checks the node's answer (the *welcome*), and dispatches every later message from the node. The functions update
+//! `Core`, the agent's state, and append the actions to carry out to `out`.
 //!
-//! - A *runner* is one program that the cluster runs. The agent sends the cluster a *report* (`v1::Observation`) of each runner's
-//!   state. Each new version of a report has a higher *revision* (`rev`). A runner's *epoch* identifies one start of the runner.
-//! - A host's *lease* is the time for which the cluster counts the host as present. The agent keeps renewing the lease over the
-//!   link. `core.lease` tracks both the lease and whether the link is up.
+//! - The agent sends the cluster a *report* (`v1::Observation`) of each runner's state. Each new version of a report has a higher
+//!   *revision* (`rev`).
+//! - The agent keeps renewing the host's lease over the link. `core.lease` tracks both the lease and whether the link is up.
 //! - A runner can have a *deadline*, at which the host kills it. Each renewal of the lease postpones the deadline.
-//! - If a host is silent for too long, the leader *fences* it: the leader declares some of the host's runners dead. The fence is
-//!   said to *cover* those runners.
-//! - A *host epoch* lasts from the cluster's admission of a host until the host is fenced or reboots.
-//! - The cluster's *incarnation* is a number that increases with each restore from a backup and each forced recovery.
 
 use prost::Message as _;
 use stratavore_proto::v1;

@@ -1,5 +1,5 @@
-//! The *core* of the host agent, the daemon that runs the cluster's programs (*runners*) on this machine. The core decides which
-//! runners to start and stop. It does no I/O, but produces [`Effect`]s that describe the I/O to be done.
+//! The *core* of the host agent. The core decides which runners to start and stop. It does no I/O, but produces [`Effect`]s that
+//! describe the I/O to be done.
 //!
 //! The event loop (`crate::event_loop`) does the I/O. It calls [`on_message`], [`on_runner`], [`on_link`], [`on_tick`],
 //! [`on_disk_status`] and [`on_halt`], and executes the effects that they append to `out`.
@@ -8,14 +8,12 @@
 //! [`Core::take_queued_reports`] whenever the *link*, the connection to a node, has capacity. Only the latest report about each
 //! runner is kept, so reports cannot pile up.
 //!
-//! An *epoch* is one start of a runner. It is identified by the *position* of the Raft entry that assigned the runner to this
-//! host. A position is a pair: the cluster's *incarnation* (a number that each restore from a backup raises) and a log index. A
-//! [`RunnerKey`] is a runner's id together with an epoch. Every request to start or stop a runner, and every report, carries such
-//! a key and is safe to repeat.
+//! An epoch is identified by the position of the Raft entry that assigned the runner to this host. Every request to start or
+//! stop a runner, and every report, carries a [`RunnerKey`] and is safe to repeat.
 //!
-//! A *shim* is the process that owns a runner's terminal. Before the agent spawns a shim, it writes a *start intent* to disk, a
-//! record that it is about to start that epoch. An epoch that has ended is never started again (rule P2 in docs/protocol.md). The
-//! agent reports the end until the cluster acknowledges it; from then on the epoch is *settled*.
+//! Before the agent spawns a shim, it writes a *start intent* to disk, a record that it is about to start that epoch. An epoch
+//! that has ended is never started again (rule P2 in docs/protocol.md). The agent reports the end until the cluster acknowledges
+//! it; from then on the epoch is *settled*.
 //!
 //! Nodes send lists of the runners that should run here, the *desired* runners. Each list states the position at which it was
 //! made. A runner that is missing from a full list is stopped, unless the list is older than the runner's assignment (rule P14).
@@ -139,8 +137,7 @@ pub struct Core {
     starting_count: usize,
     /// If a list of desired runners spans several frames, this holds the part that has arrived so far.
     partial_desired_list: Option<desired::PartialSet>,
-    /// The state of the link and of this host's *lease*. The agent renews the lease regularly to show the cluster that the host
-    /// is alive.
+    /// The state of the link and of this host's lease.
     lease: Lease,
     disk_full: bool,
     /// When postponed starts are next tried, in ns of CLOCK_BOOTTIME.

@@ -1,10 +1,8 @@
-//! Property tests of the supervisor, the part of the host agent that decides when to start and stop runners. The *host agent* is
-//! the daemon on each host, and a *runner* is a program that it runs for the cluster. The tests apply random launches, stops,
-//! crashes, power cuts, lagging nodes and full disks. `World` simulates the host and the cluster.
+//! Property tests of the supervisor, the part of the host agent that decides when to start and stop runners. The tests apply
+//! random launches, stops, crashes, power cuts, lagging nodes and full disks. `World` simulates the host and the cluster.
 //!
 //! A *desired set* is a list that a node sends to the host. Each item is an *order* to run or stop a runner. A *full* set lists
-//! all of the host's runners. An *epoch* is one start of a runner, and a `RunnerKey` identifies it. Before the agent starts an
-//! epoch, it creates an empty directory for it, called the *intent*.
+//! all of the host's runners. Before the agent starts an epoch, it creates an empty directory for it, called the *intent*.
 
 use proptest::prelude::*;
 use stratavore_proto::v1;

@@ -1,11 +1,10 @@
-//! Part of the host agent's *supervisor*, which decides when to start and stop *runners* (the programs that the cluster runs on
-//! this host). This file updates the supervisor's state ([`Core`]) when the I/O layer reports an event about a runner, and when
-//! the cluster acknowledges a report.
+//! Part of the host agent's *supervisor*, which decides when to start and stop runners. This file updates the supervisor's
+//! state ([`Core`]) when the I/O layer reports an event about a runner, and when the cluster acknowledges a report.
 //!
 //! To start a runner, the host agent first records a *start intent* by creating the runner's directory on disk. It then spawns
-//! the *shim*, the process that owns the runner's terminal. A *report* (`v1::Observation`) tells the cluster a runner's state,
-//! and has a revision number, `rev`. A runner is *dirty* while its newest report has not been sent. It is *settled* once the
-//! cluster has acknowledged that the runner has ended.
+//! the shim. A *report* (`v1::Observation`) tells the cluster a runner's state, and has a revision number, `rev`. A runner is
+//! *dirty* while its newest report has not been sent. It is *settled* once the cluster has acknowledged that the runner has
+//! ended.
 //!
 //! This file does no I/O. Its functions add [`Effect`]s to `out`, which the I/O layer then carries out.
 

@@ -2,9 +2,9 @@
 //! cluster: `step` carries out one of the supervisor's effects, and `exchange_reports` has the cluster receive and acknowledge
 //! its reports. A prefix such as `p8` in a test's name is a rule in docs/protocol.md.
 //!
-//! A *set* (`Desired`) is a node's list of the runners that should run or stop on this host, and each item is an *order*. A *full* set
-//! lists all of the host's runners. An *epoch* is one run of a runner. A *hello* is the agent's first message on a connection, and a
-//! *grant* is the answer to a lease renewal. The cluster's *incarnation* is a number that each restore raises.
+//! A *set* (`Desired`) is a node's list of the runners that should run or stop on this host, and each item is an *order*. A *full*
+//! set lists all of the host's runners. A *hello* is the agent's first message on a connection, and a *grant* is the answer to a
+//! lease renewal.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;

@@ -1,20 +1,18 @@
-//! An in-memory host and cluster for the tests of the supervisor ([`Core`]). The supervisor is the part of the host agent (the
-//! daemon on a host) that decides which runners to start and stop. A *runner* is a program that the cluster runs. This file
-//! simulates the runners' directories, a node of the cluster, crashes of the host agent and power cuts.
+//! An in-memory host and cluster for the tests of the supervisor ([`Core`]). The supervisor is the part of the host agent that
+//! decides which runners to start and stop. This file simulates the runners' directories, a node of the cluster, crashes of the
+//! host agent and power cuts.
 //!
-//! A *Raft position* is a pair: the cluster's *incarnation* (a number that each restore or forced recovery raises) and an index
-//! in the Raft log. An *epoch* is one run of a runner, and is identified by the Raft position at which the runner was placed on
-//! the host.
+//! A *Raft position* is a pair: the cluster's incarnation and an index in the Raft log. An epoch is identified by the Raft
+//! position at which the runner was placed on the host.
 //!
-//! An *intent* is an epoch's empty directory, which the agent creates before it starts the runner. A [`RunnerKey`] names one
-//! epoch of one runner. A *report* (`v1::Observation`) gives an epoch's state; a report with a higher `rev` is newer.
+//! An *intent* is an epoch's empty directory, which the agent creates before it starts the runner. A *report*
+//! (`v1::Observation`) gives an epoch's state; a report with a higher `rev` is newer.
 //!
 //! A *desired set* is a node's list of the runners that should run or stop on this host; each item is an *order*. The host's
 //! *seen index* is the highest Raft position among the desired sets that it has applied.
 //!
 //! The agent opens each connection with a *hello* message, and the node accepts the connection with a *welcome*. The agent then
-//! sends periodic *renewals* to keep its lease (the time for which the cluster counts the host as present). Each is answered with
-//! a *grant*.
+//! sends periodic *renewals* to keep its lease. Each is answered with a *grant*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -353,7 +351,7 @@ impl World {
                     on_runner(core, &key, RunnerEvent::EndedUnstarted(report), out)
                 });
             }
-            // The shim is the process that owns a runner. It is dismissed once the cluster has acknowledged the end.
+            // The shim is dismissed once the cluster has acknowledged the end.
             Effect::DismissShim { key } => {
                 if let Some(Dir::Ended { acknowledged, .. }) = self.dirs.get_mut(&key) {
                     *acknowledged = true;

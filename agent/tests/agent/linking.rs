@@ -1,6 +1,5 @@
-//! Tests the agent's connection (link) to a node, here a fake one called the gateway: which nodes the agent accepts, when it reconnects,
-//! and whether its runners survive. A host epoch lasts until the cluster "fences" the host, that is, gives it up as silent. An incarnation
-//! is a number that each restore of the cluster from a backup raises. The prefix `p1_` names a rule in docs/protocol.md.
+//! Tests the agent's connection (link) to a node, here a fake one called the gateway: which nodes the agent accepts, when it
+//! reconnects, and whether its runners survive. The prefix `p1_` names a rule in docs/protocol.md.
 
 use stratavore_certs::tls::KeyStatus;
 use stratavore_certs::{Identity, PublicKey, Validity};

@@ -1,5 +1,5 @@
-//! Tests the agent when its machine changes around it: a data directory restored from a backup, a command from another login, a shutdown,
-//! and read-only or full disks. Each runner is supervised by its own process, the shim, which outlives the agent.
+//! Tests the agent when its machine changes around it: a data directory restored from a backup, a command from another login, a
+//! shutdown, and read-only or full disks.
 
 use std::process::Command;
 

@@ -1,6 +1,5 @@
-//! Tests how the real agent starts, stops and reports runners. A fake node (the gateway) sends it orders, each with a Raft log index, and
-//! acknowledges its reports. Each runner is supervised by its own process, the shim, which outlives the agent. A viewer is a client that is
-//! attached to a runner's output.
+//! Tests how the real agent starts, stops and reports runners. A fake node (the gateway) sends it orders, each with a Raft log
+//! index, and acknowledges its reports. A viewer is a client that is attached to a runner's output.
 
 use rustix::process::Signal;
 use stratavore_proto::frame::FrameReader;

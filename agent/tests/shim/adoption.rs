@@ -1,5 +1,5 @@
-//! Tests adoption. Each runner is supervised by its own process, the shim, which outlives the agent. A restarted agent "adopts" a
-//! runner by reading the runner's directory and reconnecting to its shim, or by finding out how it ended.
+//! Tests adoption. A restarted agent "adopts" a runner by reading the runner's directory and reconnecting to its shim, or by
+//! finding out how it ended.
 
 use std::io::{Read, Write};
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Tests how the shim, the process that supervises one runner, starts a command and reports its end: output streams, exit codes,
-//! signals and failed starts. A viewer is a client attached to the runner, and an epoch is one start of a runner.
+//! Tests how the shim starts a command and reports its end: output streams, exit codes, signals and failed starts. A viewer is a
+//! client attached to the runner.
 
 use stratavore_agent::runner::{Adoption, StartError, read_logs};
 use stratavore_proto::v1::attach_request::Message as RequestMessage;

@@ -1,5 +1,4 @@
-//! Tests the shim, the process that supervises one runner, on a full disk. It may drop recorded output, but the runner must keep
-//! running and its exit must be recorded.
+//! Tests the shim on a full disk. It may drop recorded output, but the runner must keep running and its exit must be recorded.
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
-//! Black-box tests of the shim, the process that supervises one runner and owns its terminal. Every test starts the real binary
-//! and observes it from another process.
+//! Black-box tests of the shim. Every test starts the real binary and observes it from another process.
 #![allow(clippy::unwrap_used, reason = "clippy's exemption for tests does not see their helpers")]
 
 mod adoption;

@@ -1,6 +1,5 @@
-//! Fixtures for testing the shim, the process that supervises one runner and owns its terminal: a directory for one runner, a
-//! viewer (a client attached to the terminal), and functions that wait for conditions. A runner's fence is the mechanism that
-//! kills its whole process tree.
+//! Fixtures for testing the shim: a directory for one runner, a viewer (a client attached to the terminal), and functions
+//! that wait for conditions.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};

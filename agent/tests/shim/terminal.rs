@@ -1,5 +1,5 @@
-//! Tests the terminal that the shim, a runner's supervising process, provides: its size, its replies to queries, and that a
-//! viewer (an attached client) gets the same screen whenever it attaches. The driver is the one viewer that may type.
+//! Tests the terminal that the shim provides: its size, its replies to queries, and that a viewer (an attached client) gets
+//! the same screen whenever it attaches.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::attach_request::Message as RequestMessage;

@@ -1,8 +1,7 @@
 //! Tests that typed text arrives exactly once despite failures, and that a program that does not read applies backpressure to the
 //! sender.
 //!
-//! The shim is the process that owns a runner's terminal. A viewer is a client attached to it, and the driver is the one viewer
-//! that may type. `taken` is the number of input bytes that the shim has confirmed.
+//! A viewer is a client attached to a runner's terminal. `taken` is the number of input bytes that the shim has confirmed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,6 +1,5 @@
-//! Tests the zygote, a helper process of the agent that forks a shim (a runner's supervising process) for each start. Shims must
-//! keep running without it. A "fenced" runner is one whose processes are killed when its shim dies; the shim's parent, the
-//! guardian, sees to that.
+//! Tests the zygote. Shims must keep running without it. A "fenced" runner is one whose processes are killed when its shim dies;
+//! the shim's parent, the guardian, sees to that.
 
 use std::time::Instant;
 

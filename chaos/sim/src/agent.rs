@@ -1,8 +1,7 @@
 //! Simulates the agent process around the product's decision logic (`Core`), like `agent/src/event_loop` does in
-//! the product: it executes the core's effects and feeds their results back, and makes no decisions. A shim
-//! is the small process that supervises one runner and outlives the agent. The agent keeps a directory on
-//! disk for each runner, and after a restart it uses these to reconnect to (adopt) the shims. A mutant is a
-//! bug that the simulation injects on purpose.
+//! the product: it executes the core's effects and feeds their results back, and makes no decisions. The agent
+//! keeps a directory on disk for each runner, and after a restart it uses these to reconnect to (adopt) the
+//! shims. A mutant is a bug that the simulation injects on purpose.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,6 +1,4 @@
-//! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds. A
-//! hold is how long a restartable runner may live without contact with the cluster. To fence a silent host is
-//! to declare its restartable runners dead, so that they can start elsewhere.
+//! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds.
 
 use stratavore_model::Command;
 use stratavore_model::command::DrainHost;

@@ -68,10 +68,6 @@ pub(super) fn range(text: &str) -> Result<(u64, u64), String> {
 }
 
 /// Runs the command and returns whether every check passed.
-///
-/// # Errors
-///
-/// When a trace cannot be read or written.
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     if let Some(path) = &arguments.replay {
         let trace = Trace::read(path)?;

@@ -1,8 +1,7 @@
 //! Simulates how an agent connects to a node, and to a second node while it keeps the first connection (rule
 //! P17 in docs/protocol.md). The agent sends a hello and the node answers with a welcome; until the agent
 //! switches to a new connection (a link), that link is on trial. Dial order and timing do not affect safety,
-//! so they are simulated here instead of using the agent's socket code. The incarnation is a number that each
-//! restore of the cluster raises.
+//! so they are simulated here instead of using the agent's socket code.
 
 use stratavore_agent::sans_io::proves_quorum;
 use stratavore_agent::supervisor::{FailoverCause, LinkEvent};

@@ -1,7 +1,6 @@
 //! Faults that make an agent's data directory stale: it is restored from a backup, or copied with the whole
 //! machine. A runner that neither the cluster nor the directory knows of can be started twice, so both faults
-//! happen only when no start is in flight. A shim is the small process that supervises one runner and
-//! outlives the agent.
+//! happen only when no start is in flight.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::RunnerEvent;

@@ -1,6 +1,4 @@
-//! Fault injection: one table of fault kinds, with what each does when it begins and when it ends. A hold is
-//! how long a restartable runner may live without contact with the cluster. To fence a silent host is to
-//! declare its restartable runners dead, so that they can start elsewhere.
+//! Fault injection: one table of fault kinds, with what each does when it begins and when it ends.
 
 use super::clock::{Ns, SECOND, format_time};
 use super::network::Endpoint;

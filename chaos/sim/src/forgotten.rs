@@ -1,6 +1,6 @@
-//! Simulates forgotten hosts: those that joined after the backup that the cluster was restored from (rule P30
-//! in docs/protocol.md). No node admits them. They keep dialling and keep their runners, the cluster waits
-//! for them before it restarts runners, and eventually an operator lets them join again.
+//! Simulates forgotten hosts (rule P30 in docs/protocol.md). No node admits them. They keep dialling and keep
+//! their runners, the cluster waits for them before it restarts runners, and eventually an operator lets them
+//! join again.
 
 use stratavore_model::command::{Joiner, RecordForgottenHost, RedeemToken};
 use stratavore_model::query::{Admission, check_admission};

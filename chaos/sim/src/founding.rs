@@ -1,5 +1,5 @@
 //! Sets up a simulation: a cluster with its nodes and hosts, joined as in production. Also upgrades nodes and
-//! restores the cluster from a backup. The incarnation is a number that each restore of the cluster raises.
+//! restores the cluster from a backup.
 
 use std::rc::Rc;
 

@@ -1,8 +1,7 @@
 //! Simulates what a node does while it believes it is the leader: it answers lease renewals, fences silent
-//! hosts and places runners. To fence a silent host is to declare its restartable runners dead, so that they
-//! can start elsewhere. As in the real node, the lease loop waits for each of its proposals, and confirms
-//! with a majority (a round) that it still leads before it answers renewals. A mutant is a bug that the
-//! simulation injects on purpose.
+//! hosts and places runners. As in the real node, the lease loop waits for each of its proposals, and
+//! confirms with a majority (a round) that it still leads before it answers renewals. A mutant is a bug that
+//! the simulation injects on purpose.
 
 use std::collections::VecDeque;
 

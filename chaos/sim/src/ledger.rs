@@ -1,6 +1,6 @@
 //! Simulates the agent's ledger, which writes one directory for each runner to disk, in the order that the
 //! agent's decision logic asks for. The ledger also stores `seen`, the highest log index whose start orders
-//! all have a directory. A shim is the small process that supervises one runner and outlives the agent.
+//! all have a directory.
 
 use std::collections::VecDeque;
 

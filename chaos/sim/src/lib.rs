@@ -12,8 +12,7 @@
 //! [`stratavore_agent::supervisor`] and [`stratavore_agent::sans_io`]. Simulated here: raft, the network, disks, clocks, processes,
 //! people. In the first phase no invariant may break; then all faults heal and the cluster has to recover.
 //!
-//! A shim is the small process that supervises one runner and outlives the agent. A world is the simulated
-//! cluster of one random seed, an act is a simulated person's action, and a mutant is a bug that the
+//! A world is the simulated cluster of one random seed, an act is a simulated person's action, and a mutant is a bug that the
 //! simulation injects on purpose.
 
 mod acts;

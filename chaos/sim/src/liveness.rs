@@ -1,7 +1,7 @@
 //! Checks that the cluster recovers when all faults have ended (rule I16 in docs/protocol.md). It has a
-//! leader within 5 s and ready hosts within 25 s (after many failed attempts, an agent waits up to 8 s
-//! before it reconnects). Once every wait that the protocol requires is over, exactly the wanted runners are
-//! running. A hold is how long a restartable runner may live without contact with the cluster.
+//! leader within 5 s and ready hosts within 25 s (after many failed attempts, an agent waits up to 8 s before
+//! it reconnects). Once every wait that the protocol requires is over, exactly the wanted runners are
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet};
 

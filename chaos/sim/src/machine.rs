@@ -1,6 +1,4 @@
-//! A simulated host machine: power, clock, disk, and which parts of an agent and its shims survive which
-//! failures. A shim is the small process that supervises one runner and outlives the agent. An epoch is one
-//! start of a runner.
+//! A simulated host machine: power, clock, disk, and which parts of an agent and its shims survive which failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,4 @@
-//! Simulates machines that shut down cleanly, and machines that keep rebooting. A shim is the small process
-//! that supervises one runner and outlives the agent. A hold is how long a restartable runner may live
-//! without contact with the cluster.
+//! Simulates machines that shut down cleanly, and machines that keep rebooting.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::{HaltCause, on_halt};

@@ -1,7 +1,6 @@
-//! Simulates a shim and the process tree of its runner. A shim is the small process that supervises one
-//! runner and outlives the agent. It kills the runner at a deadline unless the host's lease is renewed.
-//! Decisions come from the product's own code: `Countdown`, `StopSequence` and `ShimState`. A mutant is a bug
-//! that the simulation injects on purpose.
+//! Simulates a shim and the process tree of its runner. The shim kills the runner at a deadline unless the
+//! host's lease is renewed. Decisions come from the product's own code: `Countdown`, `StopSequence` and
+//! `ShimState`. A mutant is a bug that the simulation injects on purpose.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::sans_io::{Countdown, Outcome, ProcessExit, ShimState, StopAction, StopSequence};

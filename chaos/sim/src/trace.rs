@@ -62,9 +62,6 @@ impl Trace {
     }
 
     /// Writes a file.
-    ///
-    /// # Errors
-    /// When the file system returns an error.
     pub fn write(&self, path: &Path) -> Result<(), TraceError> {
         let only: Vec<&str> = self.case.only.iter().map(|kind| kind.name()).collect();
         let value = json!({

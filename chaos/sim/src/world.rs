@@ -2,8 +2,7 @@
 //! events.
 //!
 //! Events for a paused process wait until it resumes; events for a process that has died are dropped. All
-//! product decisions are made by the product's own sans-I/O logic. A shim is the small process that
-//! supervises one runner and outlives the agent.
+//! product decisions are made by the product's own sans-I/O logic.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

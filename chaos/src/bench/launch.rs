@@ -140,8 +140,7 @@ pub fn through_the_api() -> Vec<Figure> {
     .collect()
 }
 
-/// Reads from the agent's log how long each shim (the process that owns a runner's terminal) took to start its command
-/// and answer on its socket.
+/// Reads from the agent's log how long each shim took to start its command and answer on its socket.
 fn shims_ready(logs: &Path) -> Vec<Figure> {
     const FIELD: &str = "ready_us";
     let mut samples = Samples::default();
@@ -206,9 +205,6 @@ pub(super) async fn submit(channel: &Channel, total: u32, batch: u32) {
 }
 
 /// Creates the project that [`submit`] launches in.
-///
-/// # Errors
-/// The server refuses the request.
 pub(super) async fn project(channel: &Channel, path: &str) -> Result<(), tonic::Status> {
     let request = v1::CreateProjectRequest {
         request_id: uuid::Uuid::now_v7().to_string(),

@@ -1,5 +1,4 @@
-//! Measures the memory of an idle node, an idle agent and idle runners. Each runner has a shim, the small process that
-//! owns its terminal.
+//! Measures the memory of an idle node, an idle agent and idle runners.
 
 use std::time::Duration;
 

@@ -29,8 +29,7 @@ const BOUND: Duration = Duration::from_secs(500);
 /// Which work is timed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Timed {
-    /// The runners are queued while all hosts are cordoned (closed to new runners). Only placement and the reports that
-    /// they run are timed.
+    /// The runners are queued while all hosts are cordoned. Only placement and the reports that they run are timed.
     Placement,
     /// The launch, the placement and the report of the exit are all timed.
     WholeLife,

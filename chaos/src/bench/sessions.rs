@@ -1,5 +1,5 @@
-//! Benchmarks agent sessions: transcript storage, moves between hosts, checkpoints (snapshots of a session's files) and
-//! search. Most figures are timed through the CLI, so they include its start-up and TLS handshake.
+//! Benchmarks agent sessions: transcript storage, moves between hosts, checkpoints and search. Most figures are timed
+//! through the CLI, so they include its start-up and TLS handshake.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

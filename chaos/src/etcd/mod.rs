@@ -163,9 +163,6 @@ impl EtcdCluster {
 
     /// Opens a connection to a member.
     ///
-    /// # Errors
-    /// The connection fails.
-    ///
     /// # Panics
     /// Never: the certificate that the cluster generated is valid.
     pub async fn connect(&self, at: usize) -> Result<Channel, tonic::transport::Error> {

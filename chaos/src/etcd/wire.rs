@@ -113,26 +113,17 @@ impl EtcdClient {
     }
 
     /// Writes one key.
-    ///
-    /// # Errors
-    /// The server's status.
     pub async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), Status> {
         let _: PutResponse = self.call("/etcdserverpb.KV/Put", PutRequest { key, value }).await?;
         Ok(())
     }
 
     /// Reads one key, linearizably.
-    ///
-    /// # Errors
-    /// The server's status.
     pub async fn get(&mut self, key: Vec<u8>) -> Result<RangeResponse, Status> {
         self.call("/etcdserverpb.KV/Range", RangeRequest { key, ..Default::default() }).await
     }
 
     /// Lists all keys that begin with `prefix`, without values. The read is linearizable.
-    ///
-    /// # Errors
-    /// The server's status.
     pub async fn keys(&mut self, prefix: &str) -> Result<Vec<Vec<u8>>, Status> {
         let mut range_end = prefix.as_bytes().to_vec();
         if let Some(last) = range_end.last_mut() {
@@ -144,18 +135,12 @@ impl EtcdClient {
     }
 
     /// Returns the ids of the responding member and of the member it considers the leader (0 = none).
-    ///
-    /// # Errors
-    /// The server's status.
     pub async fn status(&mut self) -> Result<(u64, u64), Status> {
         let status: StatusResponse = self.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
         Ok((status.header.unwrap_or_default().member_id, status.leader))
     }
 
     /// Transfers leadership to `target`. This client must be connected to the leader.
-    ///
-    /// # Errors
-    /// The server's status.
     pub async fn move_leader(&mut self, target: u64) -> Result<(), Status> {
         let _: MoveLeaderResponse =
             self.call("/etcdserverpb.Maintenance/MoveLeader", MoveLeaderRequest { target }).await?;

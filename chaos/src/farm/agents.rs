@@ -135,7 +135,7 @@ impl LocalFarm {
         self.network.as_ref().expect("a networked farm").heal(&self.agents[at].name);
     }
 
-    /// Returns the index of the host's gateway, which is the node that its agent is connected to.
+    /// Returns the index of the host's gateway.
     ///
     /// # Panics
     /// When none is shown within a minute.

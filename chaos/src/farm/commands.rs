@@ -1,5 +1,4 @@
-//! Runs the `stratavore` CLI against a [`LocalFarm`], the cluster that a test runs on this machine. A context is a saved
-//! login to a cluster.
+//! Runs the `stratavore` CLI against a [`LocalFarm`].
 
 use std::path::Path;
 use std::process::Command;

@@ -220,7 +220,7 @@ impl LocalFarm {
         found
     }
 
-    /// Lists this farm's shims (the processes that own runners' terminals) and their guardian parent processes.
+    /// Lists this farm's shims and their guardian parent processes.
     #[must_use]
     pub fn shims(&self) -> Vec<processes::Seen> {
         self.processes().into_iter().filter(processes::Seen::is_shim).collect()

@@ -1,5 +1,5 @@
 //! Tests that a restartable runner starts again when an outage, a shutdown or a drain ended it, rather than its command
-//! or a user. The hold is how long such a runner may live without contact with the cluster.
+//! or a user.
 
 use std::fs;
 use std::time::Duration;

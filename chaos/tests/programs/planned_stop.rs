@@ -1,6 +1,6 @@
-//! Tests a planned stop of the last nodes (rule P13 in docs/protocol.md). Some runners have a hold, a limit on how long
-//! they may live without contact with the cluster. The stop switches on maintenance mode, which extends those holds, and
-//! the first stable quorum switches it off. If no runner would end, the stop does not wait.
+//! Tests a planned stop of the last nodes (rule P13 in docs/protocol.md). The stop switches on maintenance mode, which
+//! extends the runners' holds, and the first stable quorum switches it off. If no runner would end, the stop does not
+//! wait.
 
 use std::time::{Duration, Instant};
 

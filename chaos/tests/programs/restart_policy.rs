@@ -25,7 +25,7 @@ fn notes(farm: &LocalFarm) -> PathBuf {
     farm.path("starts")
 }
 
-/// Returns the epochs (start numbers) of all starts so far, and checks that they strictly increase.
+/// Returns the epochs of all starts so far, and checks that they strictly increase.
 fn starts(notes: &Path) -> Vec<u64> {
     let text = fs::read_to_string(notes).unwrap_or_default();
     assert!(!text.contains("DOUBLE"), "two starts at once: {text}");

@@ -1,5 +1,5 @@
-//! Tests a gateway (the node that an agent is connected to) that is cut off from the other nodes but not from its
-//! agents. The agents move to another node (rule P17 in docs/protocol.md), and no runner dies, is lost or starts twice.
+//! Tests a gateway that is cut off from the other nodes but not from its agents. The agents move to another node
+//! (rule P17 in docs/protocol.md), and no runner dies, is lost or starts twice.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use stratavore_chaos::survival;
 
 const HOST: &str = "host-0";
 
-/// The duration of the cut in a long test run. It is less than a hold, which is how long a runner may go without contact.
+/// The duration of the cut in a long test run. It is less than a hold.
 const CUT_FOR: Duration = Duration::from_secs(60);
 
 /// Fast enough to reveal any gap in the output.

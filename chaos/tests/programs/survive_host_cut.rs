@@ -1,8 +1,7 @@
-//! Tests a host that is cut off for longer than its lease plus the hold, the time that a runner with `--on-disconnect
-//! stop` may live without contact. Such runners must be dead by their deadline, even if the agent is killed and a shim
-//! (the process that owns a runner's terminal) is frozen, and only then may they be replaced. A `keep` runner is shown
-//! as lost and recovers when the network returns. To detect two simultaneous instances, each runner holds a file lock,
-//! and the test scans the processes every 50 ms.
+//! Tests a host that is cut off for longer than its lease plus the hold. Runners with `--on-disconnect stop` must be
+//! dead by their deadline, even if the agent is killed and a shim is frozen, and only then may they be replaced. A
+//! `keep` runner is shown as lost and recovers when the network returns. To detect two simultaneous instances, each
+//! runner holds a file lock, and the test scans the processes every 50 ms.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Tests a restore or forced recovery, which creates a new "incarnation" of the cluster, while the original is still
+//! Tests a restore or forced recovery, which creates a new incarnation of the cluster, while the original is still
 //! serving (rule P1 in docs/protocol.md). The original keeps its quorum, hosts and runners, and an unnecessary recovery
 //! is refused.
 

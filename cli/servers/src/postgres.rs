@@ -38,9 +38,6 @@ impl Postgres {
     }
 
     /// Changes the owner of `path` to the `postgres` user if the commands run as that user. Otherwise it does nothing.
-    ///
-    /// # Errors
-    /// Fails when the file system reports an error.
     pub fn chown_to_server_user(&self, path: &Path) -> io::Result<()> {
         self.run_as.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
     }

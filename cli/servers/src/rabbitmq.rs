@@ -61,9 +61,6 @@ impl Rabbitmq {
 
     /// Writes the configuration files of a new broker. `port` is its AMQP port, and `settings` are further lines of its
     /// `rabbitmq.conf`.
-    ///
-    /// # Errors
-    /// Fails when the file system reports an error.
     pub fn write_config_files(directory: &Path, port: u16, settings: &str) -> io::Result<()> {
         // `replace_private` writes a file that only its owner can read.
         replace_private(&directory.join(".erlang.cookie"), Uuid::new_v4().simple().to_string().as_bytes())?;

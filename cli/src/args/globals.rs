@@ -1,5 +1,4 @@
-//! The flags that every command accepts, before or after the command's name. A context is a saved set of node addresses and
-//! certificates for one cluster.
+//! The flags that every command accepts, before or after the command's name.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -8,8 +8,8 @@ use clap::Args;
 /// A cluster has at most five voting nodes, because more would only slow down every Raft commit (rule P21 in docs/protocol.md).
 const NODES_MAX: i64 = 5;
 
-/// The most simulated hosts that `up` starts. Each has a host agent (Stratavore's daemon), which is a separate process with its
-/// own connection. More hosts than this would be useful only for a benchmark.
+/// The most simulated hosts that `up` starts. Each has a host agent, which is a separate process with its own connection. More
+/// hosts than this would be useful only for a benchmark.
 const AGENTS_MAX: i64 = 99;
 
 #[derive(Debug, Clone, Args)]

@@ -1,5 +1,5 @@
-//! The state of a runner (a command that the cluster runs) as a command-line value, for options such as `stratavore runners
-//! --state` and `stratavore wait --for`.
+//! The state of a runner as a command-line value, for options such as `stratavore runners --state` and
+//! `stratavore wait --for`.
 
 use clap::ValueEnum;
 use stratavore_proto::v1;

@@ -84,8 +84,7 @@ pub(crate) fn to_request_time(unix_ms: Option<i64>) -> u64 {
 }
 
 /// A position in the event log, as given to `--since` and similar options. An event id has three parts: the cluster's
-/// incarnation, the Raft log index, and the event's ordinal within that log entry. The incarnation is a number that rises
-/// whenever the cluster is restored from a backup.
+/// incarnation, the Raft log index, and the event's ordinal within that log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EventPosition {
     /// After exactly this event.
@@ -95,7 +94,7 @@ pub(crate) enum EventPosition {
 }
 
 /// Parses `INDEX` or a full event id `INCARNATION.INDEX.ORDINAL`. An id with only two parts is rejected, because that form
-/// identifies one start of a runner (a command that the cluster runs), not an event.
+/// identifies one start of a runner, not an event.
 pub(crate) fn parse_event_position(text: &str) -> Result<EventPosition, String> {
     const HELP: &str = "write an event id like 1.42.0, or a bare index like 42";
     let parse_number = |part: &str| part.parse::<u64>().map_err(|_| HELP.to_owned());

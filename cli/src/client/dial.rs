@@ -1,7 +1,7 @@
 //! Opens a TLS connection to whichever node of the cluster answers first.
 //!
-//! The endpoints (node addresses) are tried in order. If an attempt is still pending after [`STAGGER`], the next one starts in
-//! parallel. If all attempts so far have failed, the next one starts at once. A dead node therefore costs almost no time.
+//! The endpoints are tried in order. If an attempt is still pending after [`STAGGER`], the next one starts in parallel. If all
+//! attempts so far have failed, the next one starts at once. A dead node therefore costs almost no time.
 
 use std::fmt;
 use std::io;

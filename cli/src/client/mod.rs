@@ -90,14 +90,13 @@ impl From<CallError> for Failure {
 /// A connection to the cluster, through any of its nodes.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Where calls go. They normally go directly to the nodes. Inside a command that the cluster runs (a *runner*), they can go
-    /// through the host agent, which is the Stratavore daemon on this machine.
+    /// Where calls go. They normally go directly to the nodes. Inside a runner, they can go through the host agent.
     route: Route,
     /// The current connection, if there is one.
     channel: RefCell<Option<Channel>>,
     /// Why the node rejected the current connection, if it did. With TLS 1.3 the client learns this only after the handshake.
     close_reason: RefCell<CloseReason>,
-    /// The index of the endpoint (node address) that the next connection attempt tries first.
+    /// The index of the endpoint that the next connection attempt tries first.
     first_endpoint: Cell<usize>,
     /// The user's `--timeout`.
     timeout: Option<Duration>,
@@ -223,9 +222,6 @@ impl Client {
     }
 
     /// Makes a single attempt, and connects first if necessary.
-    ///
-    /// # Errors
-    /// Returns how the attempt failed.
     pub(crate) async fn attempt_once<T>(
         &self,
         call: impl AsyncFn(Channel) -> Reply<T>,

@@ -29,9 +29,9 @@ const UNREACHED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a mutation is retried if no attempt has reached a node. This too allows for a restart of a cluster's only node.
 const UNREACHED_MUTATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a call is retried while the host that it needs is disconnected from the cluster. Usually the host agent, the daemon
-/// on that host, is only restarting. The timeout counts from the last failure of any other kind, so that time spent on a leader
-/// election does not use it up.
+/// How long a call is retried while the host that it needs is disconnected from the cluster. Usually the host agent is only
+/// restarting. The timeout counts from the last failure of any other kind, so that time spent on a leader election does not use
+/// it up.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// First pause between attempts; doubled each time.

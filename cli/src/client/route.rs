@@ -1,6 +1,6 @@
 //! The two routes by which calls reach the cluster. Normally the client connects to a node with the user's certificate. If the
-//! client runs inside a *runner* (a program that the cluster has started on a host), it can instead connect to the *host agent*,
-//! Stratavore's daemon on that host. The host agent forwards the calls under the runner's identity.
+//! client runs inside a runner, it can instead connect to the host agent. The host agent forwards the calls under the runner's
+//! identity.
 
 use std::io;
 

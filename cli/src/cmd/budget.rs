@@ -1,6 +1,4 @@
-//! The `budget` command. A budget limits the model tokens or dollars that sessions are allowed to spend in a period. A session
-//! is one conversation of a coding agent, such as Claude Code. A budget's scope says whose spending it counts: everybody's, or
-//! that of one project, user or session.
+//! The `budget` command.
 
 use std::process::ExitCode;
 
@@ -92,7 +90,6 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
         Action::Status => list(app, scope, explain).await?,
         Action::Explain { session } => {
             let scope = session.map_or(scope, |session| format!("session:{session}"));
-            // A grant is the part of a budget that a session has reserved.
             view::spending::print_budgets_and_grants(app.output(), &list(app, scope, explain).await?)?;
             return OK;
         }

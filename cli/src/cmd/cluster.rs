@@ -129,9 +129,6 @@ pub(crate) enum ClockCommand {
 }
 
 /// Runs a subcommand of `cluster`.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
     let outcome = match args.command {
         ClusterCommand::Resources { amounts, request } => {

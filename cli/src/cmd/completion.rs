@@ -27,9 +27,6 @@ pub(crate) struct CompletionArgs {
 }
 
 /// Prints the registration script.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn run(args: &CompletionArgs) -> Result<ExitCode> {
     let name = match args.shell {
         Shell::Bash => "bash",

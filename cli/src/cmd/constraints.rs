@@ -1,6 +1,6 @@
-//! The options of `stratavore launch` that restrict on which hosts a runner (a program that the cluster runs) can be placed, and
-//! the commands that set countable resources. A countable resource, such as GPUs or licences, belongs to one host or to the whole
-//! cluster, and runners reserve units of it.
+//! The options of `stratavore launch` that restrict on which hosts a runner can be placed, and the commands that set countable
+//! resources. A countable resource, such as GPUs or licences, belongs to one host or to the whole cluster, and runners reserve
+//! units of it.
 
 use std::process::ExitCode;
 

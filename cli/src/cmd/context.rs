@@ -1,5 +1,4 @@
-//! The `context` command, which lists, selects and imports contexts. A context is a saved login to a cluster: node addresses,
-//! certificate and key.
+//! The `context` command, which lists, selects and imports contexts.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
-//! The `cp` command, which copies one file into or out of a session's tree. A *session* is one conversation of a coding agent,
-//! and its *tree* is its working directory on the host. The command runs small shell scripts in the session and streams the file
-//! through them. The file is written under a temporary name and then renamed, so it appears whole or not at all.
+//! The `cp` command, which copies one file into or out of a session's tree. The command runs small shell scripts in the session
+//! and streams the file through them. The file is written under a temporary name and then renamed, so it appears whole or not at
+//! all.
 
 use std::fs::Permissions;
 use std::io::Write;

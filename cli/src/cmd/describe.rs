@@ -1,5 +1,5 @@
-//! The `describe` command, which prints the details and recent events of one runner (a program that the cluster runs). Other
-//! commands use [`fetch_runner`] to look up a runner.
+//! The `describe` command, which prints the details and recent events of one runner. Other commands use [`fetch_runner`] to
+//! look up a runner.
 
 use std::process::ExitCode;
 

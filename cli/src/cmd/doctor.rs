@@ -1,7 +1,5 @@
-//! The `doctor` command. It checks this machine, the user's *context* (the saved addresses and credentials for a cluster), each
-//! node address, and the cluster with its hosts. It suggests a next step for every problem.
-//!
-//! The *host agent* is the daemon on each host. It starts *runners*, the programs that the cluster runs there.
+//! The `doctor` command. It checks this machine, the user's context, each node address, and the cluster with its hosts. It
+//! suggests a next step for every problem.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,16 +21,13 @@ use crate::view::json::{self, List};
 use crate::view::style::{BAD, CAUTION, GOOD, QUIET};
 use crate::view::table::{Cell, Table, stdout_width};
 
-/// An endpoint (node address) that does not answer within this time is reported as unresponsive.
+/// An endpoint that does not answer within this time is reported as unresponsive.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A certificate that expires in fewer days than this gets a warning.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
 
 /// Runs every check and prints the results. The exit code is 1 if a check fails.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
@@ -210,7 +205,7 @@ fn check_store(status: &GetStatusResponse) -> Option<Check> {
     (status.nodes.iter().filter(|node| node.voter).count() == 1).then(|| Check::ok("store", one_copy))
 }
 
-/// Checks that the *control plane*, the nodes that run Raft, has a quorum and that all its nodes are reachable.
+/// Checks that the control plane has a quorum and that all its nodes are reachable.
 fn check_control_plane(status: &GetStatusResponse) -> Check {
     let nodes = status.nodes.len();
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
@@ -230,8 +225,7 @@ fn check_control_plane(status: &GetStatusResponse) -> Check {
     Check::ok("control plane", text)
 }
 
-/// Checks a host's state and memory, and warns of each feature that it lacks. A host's *slots* are its capacity; by default each
-/// runner uses one.
+/// Checks a host's state and memory, and warns of each feature that it lacks.
 fn check_host(host: &Host) -> Vec<Check> {
     let name = format!("host {}", host.name);
     match host.state() {

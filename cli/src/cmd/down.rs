@@ -11,7 +11,7 @@ use crate::local::record::LocalClusterRecord;
 use crate::local::{Layout, stop};
 use crate::view;
 
-/// Stops the local cluster. With `--purge` it also deletes the cluster's data and its *context*, the saved login to it.
+/// Stops the local cluster. With `--purge` it also deletes the cluster's data and its context.
 ///
 /// # Errors
 /// Fails when a process cannot be stopped or a file cannot be removed.

@@ -1,5 +1,5 @@
-//! Implements `launch --dry-run`. A launch creates *runners*, the programs that the cluster runs on its hosts. The dry run asks
-//! the cluster where each runner would start, or why it would wait, without launching anything.
+//! Implements `launch --dry-run`. The dry run asks the cluster where each runner would start, or why it would wait, without
+//! launching anything.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

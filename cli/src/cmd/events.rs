@@ -1,8 +1,8 @@
 //! The `events` command, which prints the cluster's events and follows new ones. If the stream of events is lost, the command
 //! resumes after the last event that it printed.
 //!
-//! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that goes up each time the cluster is restored from a
-//! backup. The index is that of the Raft log entry, and the ordinal is the event's position within that entry.
+//! An event id is `INCARNATION.INDEX.ORDINAL`. The index is that of the Raft log entry, and the ordinal is the event's position
+//! within that entry.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -43,9 +43,6 @@ pub(crate) struct EventsArgs {
 }
 
 /// Prints events until interrupted, or, with `--no-follow`, until all existing events are printed.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     let mut resume_after = start_position(app, &args).await?;
     // If `--project` names an unknown project, only warn, because a user might subscribe before creating the project. For a
@@ -85,7 +82,7 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
                 Err(status) => break status,
             }
         };
-        // Reopen the stream after a connection problem, or if the node (the server) is unavailable. Other errors end the command.
+        // Reopen the stream after a connection problem, or if the node is unavailable. Other errors end the command.
         match app.client()?.classify_error(stream_error) {
             AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
                 return Err(Failure::from_status(&status, "subscribe to events"));

@@ -1,5 +1,5 @@
-//! `stratavore exec`, which runs a command or a shell in the working directory of a session (a conversation with a coding
-//! agent). The command runs on the session's host, and its input and output are connected to the user's terminal.
+//! `stratavore exec`, which runs a command or a shell in the working directory of a session. The command runs on the
+//! session's host, and its input and output are connected to the user's terminal.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;

@@ -1,5 +1,5 @@
 //! The `explain` command. It shows why the scheduler put a runner on a particular host, or why the runner is still queued. It
-//! also lists the scheduler's verdict on each host. A *runner* is one program that the cluster runs on a host.
+//! also lists the scheduler's verdict on each host.
 
 use std::process::ExitCode;
 

@@ -54,9 +54,6 @@ pub(crate) struct TestArgs {
 }
 
 /// Runs the `health` command, which prints the health of the components. The exit code is 1 if one of them does not work.
-///
-/// # Errors
-/// Fails when the cluster cannot be asked.
 pub(crate) async fn run(app: &App, args: HealthArgs) -> Result<ExitCode> {
     let reports = check_health(app, args.component).await?;
     view::health::print(app.output(), &reports, args.verbose)?;

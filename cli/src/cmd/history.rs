@@ -1,11 +1,10 @@
 //! The `history` command, which searches past events, and its subcommands `replay`, `rebuild` and `drop`. `audit list` shares the
 //! paging code.
 //!
-//! The cluster keeps events in its event log, and copies them to Postgres and RabbitMQ if those are configured. The events that
-//! still have to be copied are the *backlog*.
+//! The cluster keeps events in its event log, and copies them to Postgres and RabbitMQ if those are configured.
 //!
-//! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that each restore from a backup raises. The index is
-//! that of the Raft log entry, and the ordinal is the event's position within that entry.
+//! An event id is `INCARNATION.INDEX.ORDINAL`. The index is that of the Raft log entry, and the ordinal is the event's position
+//! within that entry.
 
 use std::process::ExitCode;
 use std::time::Duration;

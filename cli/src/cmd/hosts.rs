@@ -1,5 +1,4 @@
-//! The `hosts` command, which lists and manages the hosts. A *host* is a machine on which the cluster runs users' commands, and
-//! each such command is a *runner*. The hosts are managed by the cluster's *nodes*, which replicate their state with Raft.
+//! The `hosts` command, which lists and manages the hosts.
 
 use std::process::ExitCode;
 
@@ -117,9 +116,6 @@ pub(crate) enum HostsCommand {
 }
 
 /// Shows the hosts, or changes one.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
     let changed_host = match args.command {
         None => return list(app, &args.list).await,
@@ -146,7 +142,6 @@ async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
     if hosts.is_empty() && app.output() == Output::Table {
         view::print_message("no hosts yet; next: stratavore token create --role host");
     }
-    // A host is *forgotten* if the cluster was restored from a backup that was taken before the host joined.
     if hosts.iter().any(|host| host.forgotten) && app.output() == Output::Table {
         view::print_message(
             "`forgotten` means that the host joined after the restored backup was taken; its runners keep running; next: run \

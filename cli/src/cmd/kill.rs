@@ -1,6 +1,4 @@
-//! The `kill` command, which stops runners with their whole process trees, and waits until the trees are gone. A *runner* is one
-//! program that the cluster runs on a host. It is *live* until it has ended. It is *lost* while its host is silent, so that the
-//! cluster does not know whether it still runs.
+//! The `kill` command, which stops runners with their whole process trees, and waits until the trees are gone.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -138,8 +136,8 @@ async fn request_kill(
         .await
 }
 
-/// Kills the pending runners (those that have no host yet), so that fewer runners are left for the final kill request. It
-/// lists the pending runners a page at a time, and sends one request for each project on the page.
+/// Kills the pending runners, so that fewer runners are left for the final kill request. It lists the pending runners a page at
+/// a time, and sends one request for each project on the page.
 async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     view::print_message(
         "there are too many runners for one request: killing the pending runners first, in batches",

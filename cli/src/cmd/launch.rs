@@ -1,8 +1,5 @@
-//! The `launch` command. It starts runners, which are commands that the cluster runs on its hosts. In an interactive terminal it
-//! then attaches to the new runner. The functions that build and send the request are also used by other commands that start
-//! runners, such as `resume` and `fork`.
-//!
-//! A runner that runs a coding agent belongs to a session, which is the coding agent's conversation together with its files.
+//! The `launch` command, which starts runners. In an interactive terminal it then attaches to the new runner. The functions that
+//! build and send the request are also used by other commands that start runners, such as `resume` and `fork`.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -205,9 +202,6 @@ pub(crate) fn is_interactive_output(app: &App) -> bool {
 }
 
 /// Builds the launch request from the arguments and sends it.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn build_and_send(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
     send(app, &format!("launch in {}", args.project), args.request_id, &build_request(app, args).await?).await
 }
@@ -270,9 +264,6 @@ pub(super) fn god_reason(app: &App) -> Result<String> {
 
 /// Sends a launch request, and checks that the node has honoured its isolation and placement options. `operation` names the
 /// action in error messages, and `user_request_id` is the value of `--request-id`, if any.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn send(
     app: &App,
     operation: &str,

@@ -1,6 +1,6 @@
-//! Implements `stratavore launch -f FILE`, which launches one runner (a program that the cluster runs) for each entry of a YAML
-//! or JSON list. An entry's keys are turned into options and appended to the command line that the user typed. The result is
-//! parsed by clap like any other command line, and the entry's options override the user's.
+//! Implements `stratavore launch -f FILE`, which launches one runner for each entry of a YAML or JSON list. An entry's keys are
+//! turned into options and appended to the command line that the user typed. The result is parsed by clap like any other command
+//! line, and the entry's options override the user's.
 //!
 //! An entry can also have a `task`, which is the prompt for a coding agent such as Claude Code.
 

@@ -1,5 +1,5 @@
 //! The `login` command. A *join token* is a single-use secret that an administrator creates. The command *redeems* such a token:
-//! it sends the token to the cluster and gets a user certificate. It saves the result as a context (a named login to a cluster).
+//! it sends the token to the cluster and gets a user certificate. It saves the result as a context.
 //!
 //! The command generates the user's private key, and writes it to disk before it sends the token. If the reply is lost, a
 //! repeated login uses the same key. The cluster recognises that key and repeats its reply, although the token is used up.

@@ -1,6 +1,5 @@
-//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. A *runner* is one program that
-//! the cluster runs on a host, and it can be started several times. Each such *start* has its own log. The id of a start is
-//! called an *epoch*.
+//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. Each start of a runner has its
+//! own log.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;

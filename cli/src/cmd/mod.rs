@@ -1,9 +1,5 @@
 //! The list of all commands, and the dispatch to them. Each command has a module with its clap arguments and its `run` function.
 //! The doc comments on the variants of [`Command`] are the help texts.
-//!
-//! In these texts, the farm is the whole cluster: the nodes, which form the control plane, and the hosts. A runner is one program
-//! that the cluster runs on a host, where it takes up one or more slots. A session is a coding agent's conversation together with
-//! its tree (its working files); it is resting while no runner runs it. A turn is one message and the coding agent's work on it.
 
 mod acp;
 mod attach;
@@ -328,16 +324,13 @@ pub(crate) enum Action {
 ///
 /// Large futures are boxed here and in [`dispatch`]. Otherwise every command would use as much stack space as the largest future
 /// needs.
-///
-/// # Errors
-/// Returns the command's failure.
 pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
     crate::view::format::set_for_process(app.globals.output.unwrap_or(crate::args::Format::Table));
     let result = match action {
         Action::Smart(smart) => Box::pin(smart::run(app, *smart)).await,
         Action::Command(command) => dispatch(app, command).await,
     };
-    // The certificate is stored in the context, which is the saved login to the cluster.
+    // The certificate is stored in the context.
     renew::update_context_if_due(app).await;
     result
 }
@@ -428,8 +421,7 @@ pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<(
 }
 
 /// Returns how far the node had applied the Raft log when it answered a read, or `None` if the node's release is too old to
-/// report this position. [`Epoch`] is the protocol's type for a position. It holds a log index and the cluster's incarnation, a
-/// number that each restore or forced recovery raises.
+/// report this position. [`Epoch`] is the protocol's type for a position. It holds a log index and the cluster's incarnation.
 ///
 /// For example, new runners might be placed on a host while the user confirms `stratavore hosts declare-dead`. So that command
 /// sends the position that it has read. The cluster refuses the request if runners were placed on the host after that position.

@@ -1,5 +1,4 @@
-//! The `new` command, which registers a project. A project is a name with a directory, a default command and quotas. The commands
-//! that the cluster runs in a project are its *runners*.
+//! The `new` command, which registers a project.
 //!
 //! `launch --from` and `resume` use [`create_project_if_missing`] from this module.
 

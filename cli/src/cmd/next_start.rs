@@ -1,6 +1,5 @@
-//! Waits to see whether a *runner* (a program that the cluster runs) starts again after it has exited. Its restart policy or a
-//! manual restart can start it again. `attach` and `logs --follow` use this module to continue with the next start. Each start of
-//! a runner is identified by an *epoch*, and later starts have higher epochs.
+//! Waits to see whether a runner starts again after it has exited. Its restart policy or a manual restart can start it again.
+//! `attach` and `logs --follow` use this module to continue with the next start. Later starts have higher epochs.
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
@@ -81,7 +80,6 @@ pub(crate) async fn wait_for_start_after(
 }
 
 fn is_newer(current: Option<&Epoch>, last_shown: Option<&Epoch>) -> bool {
-    // `incarnation` increases each time the cluster is restored, and `index` is a position in the cluster's Raft log.
     let key = |epoch: &Epoch| (epoch.incarnation, epoch.index);
     current.map(key) > last_shown.map(key)
 }
@@ -90,8 +88,6 @@ fn print_wait_message(runner: &Runner) {
     let name = &runner.name;
     // `not_before_unix_ms` is the earliest time of the restart, or 0 if there is no delay.
     let text = match (runner.not_before_unix_ms, runner.reason.as_str()) {
-        // A *parked* runner had to give up its host because of a spending limit, a runner with a higher priority, or a lack of
-        // memory.
         _ if view::runner::is_parked(runner) => {
             format!("{name} is {}; it resumes by itself", view::runner::reason(runner))
         }

@@ -1,6 +1,5 @@
-//! The `notify` command, which manages a person's notification channels. A channel is one destination for messages, such as a
-//! webhook or a Telegram chat. Most messages are about *sessions*, the conversations of coding agents such as Claude Code. When a
-//! coding agent asks a question, the message can have buttons or links for answering it.
+//! The `notify` command, which manages a person's notification channels. Most messages are about sessions. When a coding agent
+//! asks a question, the message can have buttons or links for answering it.
 //!
 //! Credentials are read from a prompt or from stdin, never from arguments, because other users could see the arguments.
 

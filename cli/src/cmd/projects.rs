@@ -1,5 +1,4 @@
-//! The `projects` command, which lists, changes and removes projects. A *project* is a name with a directory, a default command
-//! and quotas. A *runner* is one program that the cluster runs for a project.
+//! The `projects` command, which lists, changes and removes projects.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,5 @@
-//! The `pull` command, which fetches a session's work to this machine without changing any existing file. A session is a coding
-//! agent's conversation and files. The command takes the session's newest checkpoint (a saved state of its files) and turns it
-//! into a Git branch or, outside a repository, a new directory.
+//! The `pull` command, which fetches a session's work to this machine without changing any existing file. The command takes the
+//! session's newest checkpoint and turns it into a Git branch or, outside a repository, a new directory.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

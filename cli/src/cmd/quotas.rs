@@ -1,5 +1,4 @@
-//! The `quotas` command, which shows and sets quotas. A *quota* limits what a project, or the whole cluster, is allowed to use:
-//! the number of *runners* (commands that the cluster runs), CPU cores, memory, or language-model tokens per day.
+//! The `quotas` command, which shows and sets quotas.
 
 use std::process::ExitCode;
 
@@ -71,9 +70,6 @@ fn quota_parser() -> impl TypedValueParser<Value = Quota> {
 }
 
 /// Shows the quotas, or changes one.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
     let changed_project = match args.command {
         None | Some(QuotasCommand::List) => None,
@@ -130,8 +126,7 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
     app.client()?.mutate(&operation, *request_id, call).await.map(drop)
 }
 
-/// Sets the daily token quota. The cluster stores this quota as a *budget*, a limit on spending per period. `scope` says whose
-/// spending counts. An amount of 0 removes the budget.
+/// Sets the daily token quota. The cluster stores this quota as a budget. An amount of 0 removes the budget.
 async fn set_daily_token_quota(
     app: &App,
     operation: &str,

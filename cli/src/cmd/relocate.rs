@@ -1,5 +1,5 @@
-//! The `move` command, which continues a coding agent's session on another host. By default it waits until the current turn (the
-//! coding agent's work on one message) has ended. A session's *runner* is the program that the cluster runs for it.
+//! The `move` command, which continues a coding agent's session on another host. By default it waits until the current turn has
+//! ended.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -1,5 +1,4 @@
-//! Keeps the user's *context* up to date after each command. A context is the saved information for connecting to one cluster,
-//! including the user's certificate and the cluster's certificate authority (CA).
+//! Keeps the user's context up to date after each command.
 //!
 //! The certificate is renewed after two thirds of its lifetime. The CA can change too: a removed node still has the CA's key,
 //! so the cluster switches to a new CA. The context is then updated to trust the new CA (rule P18 in docs/protocol.md).

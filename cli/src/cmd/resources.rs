@@ -1,6 +1,5 @@
 //! The `resources` command. It shows how many slots and how much CPU and memory each project has reserved, next to the total
-//! capacity of the hosts in the state `ready`. A slot is a unit of a host's capacity. Each runner (a program that the cluster
-//! runs) takes one slot by default.
+//! capacity of the hosts in the state `ready`.
 
 use std::process::ExitCode;
 
@@ -12,9 +11,6 @@ use crate::errors::Result;
 use crate::{cluster_reads, view};
 
 /// Prints the reservations and the total capacity.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     // An empty `project_name` selects all projects. `allow_stale` would let a node answer from a state that might be out of date.
     let (project_name, include_removed, allow_stale) = ("", false, false);

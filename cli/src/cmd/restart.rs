@@ -1,5 +1,4 @@
-//! The `restart` command, which starts a runner again under the same id, whether or not it has ended. A runner is one program
-//! that the cluster runs on a host.
+//! The `restart` command, which starts a runner again under the same id, whether or not it has ended.
 
 use std::process::ExitCode;
 
@@ -25,9 +24,6 @@ pub(crate) struct RestartArgs {
 }
 
 /// Requests the restart, and returns when the cluster has committed the request.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: RestartArgs) -> Result<ExitCode> {
     let operation = format!("restart {}", args.runner);
     let answer = app

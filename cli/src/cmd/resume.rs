@@ -1,10 +1,5 @@
-//! The `resume` and `fork` commands. A *session* is the conversation of a coding agent, such as Claude Code, together with its
-//! files. A *runner* is the process that runs a session on a host, and the session outlives it. `resume` launches a new runner
-//! for a session that has none. `fork` launches a new session from a copy of an existing session.
-//!
-//! A session runs in one of three modes: with the coding agent's own terminal screen, as a *chat* in lines of text, or as a
-//! *task* that exits when its work is done. A *turn* is one message to the coding agent, and all its work on that message. A
-//! *checkpoint* is a saved copy of the session's files at one moment.
+//! The `resume` and `fork` commands. `resume` launches a new runner for a session that has none. `fork` launches a new session
+//! from a copy of an existing session.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -89,7 +84,7 @@ pub(crate) async fn run(app: &App, args: ResumeArgs) -> Result<ExitCode> {
 /// is no message to send, this attaches to the session.
 pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Result<ExitCode> {
     // After an import, for example, a session exists only as stored files, and the replicated state has no record of it.
-    // *Adopting* the session creates that record.
+    // Adopting the session creates that record.
     let session = session::get_or_adopt(app, name).await?;
     // `origin` is the source from which a new session is copied, so a resumed session must have none.
     let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(&session) };

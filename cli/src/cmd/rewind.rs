@@ -1,6 +1,5 @@
-//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn. A session is a conversation
-//! with a coding agent, together with the files that the agent works on. A turn is one message and the coding agent's work on it.
-//! Rewinding does not change the conversation.
+//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn. Rewinding does not change
+//! the conversation.
 
 use std::process::ExitCode;
 
@@ -27,9 +26,8 @@ pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
     // The cluster might hold a session's data without having registered the session, for example after an import. Such a session
     // is registered ("adopted") first.
     let session = session::get_or_adopt(app, &args.session).await?;
-    // A checkpoint is a saved state of the session's files. `checkpoint_and_read` asks the session's host for a new checkpoint,
-    // so that the rewind does not lose the current files. The function then reads the session's checkpoints. The transcript
-    // files, which hold the conversation, are not needed here.
+    // `checkpoint_and_read` asks the session's host for a new checkpoint, so that the rewind does not lose the current files. The
+    // function then reads the session's checkpoints. The transcript files, which hold the conversation, are not needed here.
     let with_transcript_files = false;
     // If the requested turn has no checkpoint of its own, `turn` is the next turn that has one.
     let turn = content::checkpoint_and_read(app, &session, with_transcript_files)

@@ -1,9 +1,8 @@
-//! The `runners` command (alias `ps`), which lists runners. A *runner* is one program that the cluster runs on a host. It is
-//! *live* until it has ended.
+//! The `runners` command (alias `ps`), which lists runners.
 //!
 //! After a restore from a backup, hosts can have runners that the cluster no longer knows. The cluster lists them under the
 //! project `orphaned`, and the subcommand `adopt` moves such a runner into a real project. The subcommand `declare-dead` gives
-//! up on a *lost* runner, whose host does not answer.
+//! up on a lost runner.
 
 use std::process::ExitCode;
 
@@ -86,9 +85,6 @@ pub(crate) struct RunnersListArgs {
 }
 
 /// Runs the subcommand if there is one, and otherwise lists the runners.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
     match args.command {
         None => print_runners(app, args.list).await,
@@ -166,9 +162,6 @@ async fn print_runners(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
 
 /// Returns a project's live runners, as candidates whose terminal the user can attach to. Runners that are running or starting
 /// come before the others. Within each of these two groups, the newest runner comes first.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn list_live_runners(app: &App, project: &str) -> Result<Vec<Runner>> {
     let filter = RunnerFilter { project: project.to_owned(), ..Default::default() };
     let stale = false;
@@ -185,9 +178,6 @@ pub(crate) async fn list_live_runners(app: &App, project: &str) -> Result<Vec<Ru
 
 /// Returns all runners that match the filter. With `stale`, the contacted node answers from its own copy of the cluster's
 /// state, and this function prints the Raft index of that copy.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 async fn fetch_runners(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
     let (runners, index) = cluster_reads::fetch_runners(app, &filter, stale).await?;
     if stale {

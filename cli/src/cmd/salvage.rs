@@ -1,6 +1,5 @@
 //! The `salvage` command, which lists and recovers file changes that are stored in the cluster but are not part of any running
-//! session. A *session* is one conversation with a coding agent, together with its files. Each recoverable set of changes is an
-//! *item*, and is stored as a *checkpoint*, a snapshot of the session's files. Items have four sources:
+//! session. Each recoverable set of changes is an *item*, and is stored as a checkpoint. Items have four sources:
 //!
 //! - "resting": the files of a session that is not running.
 //! - "late": changes that a disconnected host made after the session had continued elsewhere.
@@ -72,7 +71,7 @@ struct Item {
     /// When the checkpoint was taken, in RFC 3339 format.
     taken_at: Option<String>,
     /// A hint at the content: the last thing that was said in the conversation. For a rewound item, it is instead the number of
-    /// the last turn before the rewind. A turn is the coding agent's work on one message.
+    /// the last turn before the rewind.
     last: String,
     /// The cluster stores a session as a sequence of records, such as messages and checkpoints. The item consists of the records
     /// up to this position. `None` means all records.

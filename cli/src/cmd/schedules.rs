@@ -1,5 +1,5 @@
 //! The `schedules` command, which lists and removes scheduled launches. This file also has the options `--at` and `--cron` of
-//! `launch`, which create a schedule. A launch starts *runners*, the programs that the cluster runs on its hosts.
+//! `launch`, which create a schedule.
 
 use std::process::ExitCode;
 
@@ -62,9 +62,6 @@ enum SchedulesCommand {
 }
 
 /// Lists the schedules, or removes one.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
     if let Some(SchedulesCommand::Remove { schedule, request_id }) = args.command {
         let call = async |channel, request_id| {

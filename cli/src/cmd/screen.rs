@@ -1,5 +1,4 @@
-//! The `screen` command, which prints the current content of a runner's terminal as text. A runner is a program that the
-//! cluster runs.
+//! The `screen` command, which prints the current content of a runner's terminal as text.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,5 @@
-//! The `secrets` command. A *secret* is an environment variable that belongs to a user or to a project. The cluster sets it for
-//! all of that user's or project's *runners* (the programs that the cluster runs). Values are read from a prompt or from stdin,
-//! never from command-line arguments, which other users could see.
+//! The `secrets` command. Values are read from a prompt or from stdin, never from command-line arguments, which other users
+//! could see.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;

@@ -1,9 +1,9 @@
-//! The `send` command, which types into a runner's terminal without attaching to that terminal. A *runner* is one program that
-//! the cluster runs on a host. For a chat or task, the node stores each line as a message instead.
+//! The `send` command, which types into a runner's terminal without attaching to that terminal. For a chat or task, the node
+//! stores each line as a message instead.
 //!
-//! A retry must not type the text twice. Current nodes and host agents (the daemons on the hosts) prevent that by counting the
-//! bytes that they receive under each request id. Older versions do not count. So before a retry, the command checks whether the
-//! bytes are being counted.
+//! A retry must not type the text twice. Current nodes and host agents prevent that by counting the bytes that they receive
+//! under each request id. Older versions do not count. So before a retry, the command checks whether the bytes are being
+//! counted.
 
 use std::cell::Cell;
 use std::process::ExitCode;

@@ -1,10 +1,6 @@
 //! The options of `launch` that make the launched command a session, and the code that prepares the session.
 //!
-//! A *session* is the conversation of a coding agent, such as Claude Code, together with its files (its *tree*). The cluster
-//! keeps both in its *store*, so that the session can continue on any host. An *adapter* is the code that drives one kind of
-//! coding agent, and a [`Kind`] selects the adapter. [`Kind::Command`] means a plain command without a coding agent.
-//!
-//! Every launch belongs to a *project*: a name with a directory, a default command and other settings.
+//! A [`Kind`] selects the adapter. [`Kind::Command`] means a plain command without a coding agent.
 
 use std::path::{Path, PathBuf};
 
@@ -233,10 +229,10 @@ async fn upload_initial_tree(app: &App, project: &str, local: &Project) -> Resul
     let from = local.uploaded.clone().unwrap_or_default();
     let start_in =
         local.dir.strip_prefix(&from).unwrap_or_else(|_| Path::new("")).to_string_lossy().into_owned();
-    // The upload is stored like a session: it gets its own scope (a namespace in the store) with a journal (a log of records).
-    // The journal holds one checkpoint, which is a snapshot of the files.
+    // The upload is stored like a session: it gets its own scope (a namespace in the store) with a journal. The journal holds
+    // one checkpoint.
     let scope = format!("{}{}", names::UPLOAD_PREFIX, Uuid::now_v7());
-    // A checkpoint records how many turns came before it. A turn is one message and all that the coding agent does about it.
+    // A checkpoint records how many turns came before it.
     let completed_turns = 0;
     let mut checkpoint =
         tree::upload_first_checkpoint(app, Trees { scope: &scope, project }, from, completed_turns).await?;

@@ -1,9 +1,8 @@
 //! Handles `stratavore PROJECT`, the "smart" form of the command line that has no subcommand.
 //!
-//! A *runner* is a program that the cluster runs, and it is *live* until it ends. If the project has a live runner, this form
-//! attaches the user's terminal to that runner. Otherwise it resumes a resting session (a coding agent's stored
-//! conversation that has no runner), or else launches a new runner. If the name is not a project but resembles a subcommand, it
-//! reports a mistyped subcommand.
+//! If the project has a live runner, this form attaches the user's terminal to that runner. Otherwise it resumes a resting
+//! session, or else launches a new runner. If the name is not a project but resembles a subcommand, it reports a mistyped
+//! subcommand.
 
 use std::process::ExitCode;
 
@@ -67,7 +66,6 @@ fn might_be_mistyped_command(failure: &Failure) -> bool {
     failure.reason() == "project_not_found"
         || failure.reason() == "bad_name"
         || matches!(failure.exit_status(), Exit::Unreachable)
-        // A context is the saved configuration for connecting to a cluster.
         || failure.is_no_context()
 }
 
@@ -128,8 +126,8 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
 async fn choose_resting_session(app: &App, project: &str) -> Result<Option<String>> {
     let request = v1::ListSessionsRequest {
         project: project.into(),
-        // `storing` and `failed` sessions can be resumed too. A `storing` session is still being saved after its runner ended. A
-        // `failed` session is filtered out below unless it has at least one turn (a prompt and its answer).
+        // `storing` and `failed` sessions can be resumed too. A `failed` session is filtered out below unless it has at least
+        // one turn.
         states: [SessionState::Resting, SessionState::Storing, SessionState::Failed]
             .map(|state| state.as_str().into())
             .into(),

@@ -1,5 +1,4 @@
-//! The `cluster snapshot FILE` command. It downloads a snapshot (a backup of the cluster's replicated state) from a node, and
-//! writes the snapshot atomically to a local file.
+//! The `cluster snapshot FILE` command. It downloads a snapshot from a node, and writes the snapshot atomically to a local file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;

@@ -43,7 +43,7 @@ pub(crate) async fn run(app: &App, args: StatusCommandArgs) -> Result<ExitCode> 
     let mut metrics = None;
     if args.metrics {
         let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
-        // The bill is the record of spending. It counts whole days, so a range that starts at `now` includes all of today (UTC).
+        // The bill counts whole days, so a range that starts at `now` includes all of today (UTC).
         let request = GetBillRequest { by: vec!["day".into()], since_unix_ms: now, until_unix_ms: None };
         let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;
         let bill = Box::pin(app.client()?.read("read the bill", call)).await?;

@@ -1,5 +1,4 @@
-//! The `token` command, which creates, lists and revokes tokens. A join token lets one node, host or person join the cluster. An
-//! API token lets a program call the REST API.
+//! The `token` command, which creates, lists and revokes tokens.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -66,9 +65,6 @@ pub(crate) enum TokenCommand {
 }
 
 /// Runs a subcommand of `token`.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
         TokenCommand::Create { role: holder_kind, user_role, projects, ttl, labels, request_id } => {

@@ -1,4 +1,4 @@
-//! The `tokens` command, which prints the bill: the model tokens and dollars that coding-agent sessions have spent.
+//! The `tokens` command, which prints the bill.
 
 use std::process::ExitCode;
 

@@ -1,8 +1,8 @@
 //! The `up` command, which starts a cluster on this machine, and creates it first if there is none.
 //!
-//! The cluster's *members* are its nodes and its host agents (the daemons that run users' commands). A supervisor process
-//! restarts members when they die. The `LocalClusterRecord` is the file that lists the members and the supervisor. The `Layout`
-//! holds the paths of the cluster's files, and `Programs` holds the paths of the node and host agent executables.
+//! The cluster's *members* are its nodes and its host agents. A supervisor process restarts members when they die. The
+//! `LocalClusterRecord` is the file that lists the members and the supervisor. The `Layout` holds the paths of the cluster's
+//! files, and `Programs` holds the paths of the node and host agent executables.
 
 use std::process::ExitCode;
 use std::time::Duration;

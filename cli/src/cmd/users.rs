@@ -1,5 +1,4 @@
-//! The `users` command, which manages users, their roles and their devices. A device is a browser in which a user has signed in
-//! to the cluster's web page. A runner is a program that the cluster runs, and a session is one conversation with a coding agent.
+//! The `users` command, which manages users, their roles and their devices.
 
 use std::process::ExitCode;
 
@@ -69,9 +68,6 @@ enum UsersCommand {
 }
 
 /// Runs a subcommand of `users`.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
     match args.command.unwrap_or(UsersCommand::List) {
         UsersCommand::List => {

@@ -1,5 +1,5 @@
-//! The `version` command prints this program's version. If a node (one of the cluster's servers) answers quickly, it also prints
-//! that node's version and the cluster's id.
+//! The `version` command prints this program's version. If a node answers quickly, it also prints that node's version and the
+//! cluster's id.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -31,7 +31,7 @@ struct VersionJson {
 /// Prints the versions.
 ///
 /// # Errors
-/// Fails when stdout is closed; an unreachable node is not an error.
+/// An unreachable node is not an error.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let client_version = env!("CARGO_PKG_VERSION");
     let node_answer = fetch_version_and_cluster_id(app).await.ok();

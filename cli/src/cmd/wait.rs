@@ -1,5 +1,4 @@
-//! `stratavore wait`, which waits until a runner ends or reaches a given state. A *runner* is a program that the cluster runs on
-//! one of its hosts.
+//! `stratavore wait`, which waits until a runner ends or reaches a given state.
 
 use std::process::ExitCode;
 

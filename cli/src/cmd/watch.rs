@@ -1,6 +1,6 @@
-//! The `watch` command, which shows runners (the programs that the cluster runs) as they change. Instead of polling, it reads a
-//! stream from a node of the cluster. The stream begins with an initial list of runners, and continues with their changes. Other
-//! commands that wait for runners read such a stream too, through [`RunnerChanges`].
+//! The `watch` command, which shows runners as they change. Instead of polling, it reads a stream from a node of the cluster. The
+//! stream begins with an initial list of runners, and continues with their changes. Other commands that wait for runners read
+//! such a stream too, through [`RunnerChanges`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -46,9 +46,6 @@ pub(crate) struct WatchArgs {
 }
 
 /// Shows the runners until interrupted.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
     let project = args.project.or(args.only).unwrap_or_default();
     let filter = RunnerFilter { project, ..Default::default() };
@@ -201,9 +198,6 @@ impl<'a> RunnerChanges<'a> {
 
     /// Returns the next change. This method is cancel-safe, except that cancelling it while the stream is being opened discards
     /// that attempt to open it.
-    ///
-    /// # Errors
-    /// Fails when the cluster refuses the request, or when no node replies any more.
     pub(crate) async fn next(&mut self) -> Result<WatchRunnersResponse> {
         loop {
             let stream = match &mut self.stream {

@@ -1,10 +1,9 @@
 //! Parses the command line. The arguments of each command are defined in its own file in `cmd`.
 //!
-//! `stratavore PROJECT …` without a command is the *smart launch*. It attaches the terminal to the project's *runner* (a
-//! program that the cluster runs), or launches a runner if there is none. clap treats the project's name as an external
-//! subcommand, and returns it and all following words unparsed. A second parser, [`SmartCli`], then parses those words with the
-//! options of `stratavore launch`. That parser also knows the global flags, because some of the unparsed words can be global
-//! flags.
+//! `stratavore PROJECT …` without a command is the *smart launch*. It attaches the terminal to the project's runner, or launches
+//! a runner if there is none. clap treats the project's name as an external subcommand, and returns it and all following words
+//! unparsed. A second parser, [`SmartCli`], then parses those words with the options of `stratavore launch`. That parser also
+//! knows the global flags, because some of the unparsed words can be global flags.
 
 #[cfg(test)]
 mod examples;
@@ -71,7 +70,7 @@ fn smart_launch_command() -> clap::Command {
     command
 }
 
-/// The clap definition with shell completion for project names, contexts (saved cluster logins) and paths.
+/// The clap definition with shell completion for project names, contexts and paths.
 pub(crate) fn clap_command_with_completers() -> clap::Command {
     let mut root = complete::with_project_completion(
         clap_command().mut_arg("context", |context| context.add(complete::contexts())),
@@ -114,8 +113,7 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
         .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(unparsed_words))?;
     let trailing_globals = Globals::from_arg_matches(&matches)?;
     let mut smart = SmartArgs::from_arg_matches(&matches)?;
-    // Any launch option implies `--new`, which launches a new runner instead of attaching to an existing one. So does `--god`,
-    // the flag that lets a launch exceed quotas and budgets.
+    // Any launch option implies `--new`, which launches a new runner instead of attaching to an existing one. So does `--god`.
     smart.new |=
         !smart.has_no_launch_options(&matches) || globals.god.is_some() || trailing_globals.god.is_some();
     Ok(Invocation {

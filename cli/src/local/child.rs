@@ -1,6 +1,5 @@
-//! Starts the *members* of the local cluster that `stratavore up` runs on this machine. A member is a Raft node or a host agent
-//! (the daemon that runs the users' commands). Each member gets its own process group, so that Ctrl-C in a terminal does not
-//! reach it.
+//! Starts the *members* of the local cluster that `stratavore up` runs on this machine. A member is a Raft node or a host
+//! agent. Each member gets its own process group, so that Ctrl-C in a terminal does not reach it.
 
 use std::io;
 use std::process::Stdio;

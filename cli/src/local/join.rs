@@ -1,6 +1,6 @@
-//! Joins *members* to the cluster that `stratavore up` starts on this machine. The members are the nodes and the host agents (the
-//! daemons that run commands for the cluster). The first node creates the cluster. Each other member joins with its own join
-//! token, exactly as a remote machine would. The supervisor, a background process of `up`, then starts the member.
+//! Joins *members* to the cluster that `stratavore up` starts on this machine. The members are the nodes and the host agents. The
+//! first node creates the cluster. Each other member joins with its own join token, exactly as a remote machine would. The
+//! supervisor, a background process of `up`, then starts the member.
 
 use tokio::process::Command;
 

@@ -1,6 +1,5 @@
 //! The checks of `stratavore doctor` that concern this machine: whether it has what a node (`stratavored`) or a host agent
-//! (`stratavore-agent`) needs. The host agent starts runners, the programs that the cluster runs. The checks only read system
-//! files and limits.
+//! (`stratavore-agent`) needs. The checks only read system files and limits.
 
 use std::path::Path;
 

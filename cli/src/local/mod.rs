@@ -1,7 +1,6 @@
 //! The local cluster, which `stratavore up` starts on this machine and `stratavore down` stops. It consists of Raft nodes and
-//! host agents. A *host agent* is the daemon that runs commands for the cluster; those commands are called *runners*. Each node
-//! and agent is a separate process, which a supervisor process restarts if it dies. All their files are in one directory, which
-//! [`Layout`] describes.
+//! host agents. Each node and agent is a separate process, which a supervisor process restarts if it dies. All their files are in
+//! one directory, which [`Layout`] describes.
 
 pub(crate) mod child;
 pub(crate) mod foreground;
@@ -98,9 +97,6 @@ impl Layout {
     }
 
     /// Creates the root and log directories, accessible only to this user.
-    ///
-    /// # Errors
-    /// Fails when the file system reports an error.
     pub(crate) fn create_dirs(&self) -> Result<()> {
         use std::os::unix::fs::DirBuilderExt;
         let create_private_dir =

@@ -1,6 +1,5 @@
 //! The file `processes.json`, which describes the local cluster: the cluster that `stratavore up` runs on this machine. The file
-//! lists the cluster's *members* with their ports and processes. A member is a Raft node or a host agent (the daemon that runs
-//! commands for the cluster).
+//! lists the cluster's *members* with their ports and processes. A member is a Raft node or a host agent.
 //!
 //! `stratavore up` creates the file. While the supervisor (the process that restarts dead members) is running, no other process
 //! writes the file. Every write is atomic.
@@ -122,9 +121,6 @@ impl LocalClusterRecord {
     }
 
     /// Replaces the file.
-    ///
-    /// # Errors
-    /// Fails when the file system reports an error.
     pub(crate) fn save(&self, layout: &Layout) -> io::Result<()> {
         let mut text = serde_json::to_string_pretty(self).map_err(io::Error::other)?;
         text.push('\n');

@@ -1,10 +1,10 @@
 //! The steps of `stratavore up`, which runs a whole cluster on this machine: create whatever is missing, start the supervisor,
 //! and wait until the cluster is ready.
 //!
-//! The *members* are the cluster's nodes and its *agents* (host agents, the daemons that run users' commands). The *supervisor*
-//! is the process that starts and restarts the members. The *record* ([`LocalClusterRecord`]) is the file that lists the members.
-//! A member stays in the record even after the cluster has removed it. The *current* members are those that were not removed. The
-//! [`Layout`] gives the paths of all files. A *context* is a saved login to a cluster.
+//! The *members* are the cluster's nodes and its host agents. The *supervisor* is the process that starts and restarts the
+//! members. The *record* ([`LocalClusterRecord`]) is the file that lists the members. A member stays in the record even after
+//! the cluster has removed it. The *current* members are those that were not removed. The [`Layout`] gives the paths of all
+//! files.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

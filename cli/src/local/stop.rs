@@ -1,12 +1,12 @@
 //! The steps of `stratavore down`, which stops the local cluster that `stratavore up` started. It stops, in this order:
 //!
 //! 1. the *supervisor*, the process that would otherwise restart the others;
-//! 2. the *host agents* (the daemons that run commands for the cluster) and those commands, which are called *runners*;
+//! 2. the host agents and their runners;
 //! 3. the Raft nodes.
 //!
 //! This works even if all nodes are dead. A [`LocalClusterRecord`] is the contents of the file that lists the supervisor, the
 //! host agents and the nodes. Each host agent or node in it is a [`Member`]. The [`Layout`] gives the paths within the local
-//! cluster's state directory. `LOCAL` is the name of the local cluster's *context*, the CLI's saved login to it.
+//! cluster's state directory. `LOCAL` is the name of the local cluster's context.
 
 use std::os::unix::fs::FileTypeExt;
 use std::process::Stdio;
@@ -117,9 +117,6 @@ async fn kill_runners_awaiting_restart(globals: &Globals) -> bool {
 
 /// Completes an earlier `stratavore down` that could not reach any node. Asks the nodes to mark two groups of runners as killed,
 /// so that neither starts again: those that are waiting for a restart, and those assigned to this machine's agents.
-///
-/// # Errors
-/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn complete_earlier_shutdown(
     app: &App,
     layout: &Layout,
@@ -181,8 +178,7 @@ async fn stop_agent(globals: &Globals, layout: &Layout, agent: &Member) -> Resul
     runners_result
 }
 
-/// Runs `stratavore-agent stop --runners`. This works even if the agent is dead, because that command finds the shims (the
-/// processes that own the runners' terminals) by itself.
+/// Runs `stratavore-agent stop --runners`. This works even if the agent is dead, because that command finds the shims by itself.
 async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
     let timeout = globals.timeout.unwrap_or(RUNNERS_STOP_TIMEOUT);
     let output = Command::new(Programs::find()?.host_agent)
@@ -264,9 +260,8 @@ fn remove_sockets(layout: &Layout) {
     }
 }
 
-/// Moves the working files and transcripts of sessions (conversations with coding agents such as Claude Code) from the host
-/// agents' directories to a `salvage` directory next to the state directory. The purge deletes the nodes' copies of these files,
-/// so without this step the work would be lost.
+/// Moves the working files and transcripts of sessions from the host agents' directories to a `salvage` directory next to the
+/// state directory. The purge deletes the nodes' copies of these files, so without this step the work would be lost.
 fn salvage_sessions(layout: &Layout) -> std::io::Result<()> {
     let salvage_dir =
         layout.root().with_file_name("salvage").join(jiff::Timestamp::now().as_second().to_string());

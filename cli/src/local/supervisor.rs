@@ -117,9 +117,6 @@ impl Supervisor {
     }
 
     /// Keeps the members running. It returns only with an error.
-    ///
-    /// # Errors
-    /// Fails when the record cannot be written.
     pub(crate) async fn supervise(&mut self) -> Result<ExitCode> {
         let mut wakeups = signal(SignalKind::user_defined1())?;
         self.record.supervisor = Process::current();
@@ -146,9 +143,9 @@ impl Supervisor {
     /// Adopts the members that are running, and schedules an immediate start for each other member that is allowed to start.
     fn adopt_or_schedule(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
-        // `down` stops the *runners*, the programs that the cluster runs for the user. It must tell a node that they were stopped
-        // on purpose, or the cluster would restart them as soon as a host agent connects. If `down` cannot tell any node, it
-        // creates this marker file. Host agents must then not start until the next `up` has told a node and removed the file.
+        // `down` stops the runners. It must tell a node that they were stopped on purpose, or the cluster would restart them as
+        // soon as a host agent connects. If `down` cannot tell any node, it creates this marker file. Host agents must then not
+        // start until the next `up` has told a node and removed the file.
         let has_unreported_stop = self.layout.unreported_stop_marker().exists();
         for member in members {
             let is_supervised =

@@ -1,10 +1,7 @@
-//! Reads a session's conversation and checkpoints from the cluster's session store. A *session* is one conversation with a coding
-//! agent, together with the files that it works on. A *checkpoint* is a snapshot of those files. A *turn* is one message from the
-//! user and all the work that the coding agent does in response.
+//! Reads a session's conversation and checkpoints from the cluster's session store.
 //!
-//! A session can be started several times, for example when it is resumed on another host. Each start begins a new *epoch*. The
-//! store keeps one *journal*, a sequence of records, for each epoch. A [`Point`] is a position in these journals: an epoch and a
-//! byte offset.
+//! The store keeps one journal, a sequence of records, for each epoch. A [`Point`] is a position in these journals: an epoch and
+//! a byte offset.
 
 use std::collections::BTreeMap;
 
@@ -92,9 +89,8 @@ pub(crate) async fn checkpoint_and_read(
     Ok(content)
 }
 
-/// Reads the *late* content, which consists of the records that a disconnected host wrote after the session had already been
-/// resumed elsewhere. These records are kept, but are not part of the conversation (rule S2 in docs/protocol.md). The result has
-/// one item for each epoch with late content.
+/// Reads the late content. Its records are kept, but are not part of the conversation (rule S2 in docs/protocol.md). The result
+/// has one item for each epoch with late content.
 pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let store = Store::new(app, "read the session");
     let ends = conversation::journal_ends(&store, &session.id).await?;

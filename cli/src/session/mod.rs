@@ -1,8 +1,7 @@
-//! Code that the CLI's session commands share. A *session* is one conversation of a coding agent, such as Claude Code, together
-//! with its files. This file reads sessions from the cluster's replicated state. The submodules read a session's stored content,
-//! transfer its files, and connect to its host.
+//! Code that the CLI's session commands share. This file reads sessions from the cluster's replicated state. The submodules
+//! read a session's stored content, transfer its files, and connect to its host.
 //!
-//! The nodes keep the content of sessions in the *session store*, apart from the replicated state. A session has the state
+//! The nodes keep the content of sessions in the session store, apart from the replicated state. A session has the state
 //! `found` if it exists only in that store, for example after an import or a restore.
 
 pub(crate) mod content;

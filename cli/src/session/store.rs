@@ -1,5 +1,4 @@
-//! The client of the session store, where the nodes keep the conversations and files of coding-agent sessions. The client can use
-//! any node, and prints the progress of long transfers to stderr.
+//! The client of the session store. The client can use any node, and prints the progress of long transfers to stderr.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -82,8 +81,8 @@ pub(crate) fn preview_settings(kind: Kind, local: Option<&Project>) -> Result<()
 /// Uploads the user's personal settings for the coding agent `kind`, such as Claude Code, unless the project already has an
 /// identical copy in the store. `local` is the project's directory on this machine.
 ///
-/// Returns the name under which the store keeps the settings. Inside a runner (a program that the cluster runs), this function
-/// uploads nothing and returns an empty name.
+/// Returns the name under which the store keeps the settings. Inside a runner, this function uploads nothing and returns an empty
+/// name.
 pub(crate) async fn upload_settings(
     app: &App,
     project: &str,

@@ -1,6 +1,5 @@
-//! Transfers the working files of a coding-agent session (its *tree*) between this machine and the *store*, where the cluster
-//! keeps its sessions. The files travel as *checkpoints*, which are snapshots of the tree. On this machine, their data passes
-//! through a *vault*, a directory that holds the Git objects of checkpoints.
+//! Transfers a session's tree between this machine and the store. The files travel as checkpoints. On this machine, their data
+//! passes through a *vault*, a directory that holds the Git objects of checkpoints.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -90,7 +89,7 @@ pub(crate) fn check_uploadable_directory(path: &Path) -> Result<PathBuf> {
 
 /// Uploads the local directory `tree`, including uncommitted work, as the first checkpoint of a session. Returns the record that
 /// the caller must add to the session's log in the store. `turn` is the number of turns that the session's conversation has
-/// already had. A turn is one message from the user and the coding agent's work on it.
+/// already had.
 pub(crate) async fn upload_first_checkpoint(
     app: &App,
     trees: Trees<'_>,

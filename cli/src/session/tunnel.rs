@@ -1,9 +1,9 @@
-//! A *tunnel* is a gRPC stream through a cluster node to the host on which a session runs. A *session* is one conversation of a
-//! coding agent, such as Claude Code, with its working directory.
+//! A *tunnel* is a gRPC stream through a cluster node to the host on which a session runs.
 //!
-//! CLI commands use a tunnel to run a program in that directory, to connect to a port, to save the session's files as a
-//! checkpoint, or to rewind the files to an earlier checkpoint. A broken tunnel is not reopened, because the operation might
-//! already have happened. A tunnel reuses the `Attach…` messages, which were defined for attaching to a terminal.
+//! CLI commands use a tunnel to run a program in the session's working directory, to connect to a port, to save the session's
+//! files as a checkpoint, or to rewind the files to an earlier checkpoint. A broken tunnel is not reopened, because the
+//! operation might already have happened. A tunnel reuses the `Attach…` messages, which were defined for attaching to a
+//! terminal.
 
 use stratavore_proto::v1::attach_request::Message as InputMessage;
 use stratavore_proto::v1::tunnel_open::Purpose;

@@ -85,9 +85,6 @@ impl Input {
     }
 
     /// Returns the next chunk, or an empty one at the end of the input. If stdin is ignored, it never returns. Cancel-safe.
-    ///
-    /// # Errors
-    /// When reading fails.
     pub(crate) async fn next(&mut self) -> io::Result<Vec<u8>> {
         match self {
             Self::Pollable(fd) => read_when_ready(fd).await,

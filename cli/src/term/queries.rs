@@ -1,8 +1,7 @@
 //! Removes terminal queries, such as a request for the cursor position, from a runner's output before `stratavore attach` writes
-//! that output to the user's terminal. A *runner* is a program that the cluster runs on a host, and several users can attach to
-//! it at once. The host makes sure that a query gets one answer: it either sends the answer itself, or relays the query separately
-//! to the one user who is allowed to type. If every attached terminal answered too, the runner would receive the extra replies as typed
-//! text.
+//! that output to the user's terminal. Several users can attach to a runner at once. The host makes sure that a query gets one
+//! answer: it either sends the answer itself, or relays the query separately to the one user who is allowed to type. If every
+//! attached terminal answered too, the runner would receive the extra replies as typed text.
 //!
 //! The control bytes in this file are ENQ (0x05), BEL (0x07), CAN (0x18), SUB (0x1a) and ESC (0x1b). CAN and SUB abort a
 //! sequence.

@@ -68,9 +68,6 @@ pub(crate) struct RawModeGuard {
 
 impl RawModeGuard {
     /// Switches the terminal of stdin, if it is one, to raw mode.
-    ///
-    /// # Errors
-    /// When the mode cannot be set.
     pub(crate) fn new() -> io::Result<Self> {
         let input = rustix::stdio::stdin().try_clone_to_owned()?;
         let original_termios = if input.is_terminal() { Some(tcgetattr(&input)?) } else { None };
@@ -84,9 +81,6 @@ impl RawModeGuard {
     }
 
     /// Sets raw mode. It must be set again after this process has been suspended and resumed.
-    ///
-    /// # Errors
-    /// When the mode cannot be set.
     pub(crate) fn enter_raw_mode(&self) -> io::Result<()> {
         let Some(original) = &self.original_termios else { return Ok(()) };
         let mut raw = original.clone();
@@ -160,9 +154,6 @@ pub(crate) fn window_size() -> Option<v1::WindowSize> {
 }
 
 /// Returns an unbuffered handle of stdout, so that the remote program's output appears immediately.
-///
-/// # Errors
-/// When stdout is closed.
 pub(crate) fn stdout() -> io::Result<File> {
     Ok(File::from(rustix::stdio::stdout().as_fd().try_clone_to_owned()?))
 }
@@ -175,29 +166,20 @@ pub(crate) struct UnbufferedOutput {
 }
 
 impl UnbufferedOutput {
-    /// # Errors
-    /// When stdout is closed.
     pub(crate) fn stdout() -> io::Result<Self> {
         Ok(Self { file: stdout()?, is_mid_line: false })
     }
 
-    /// # Errors
-    /// When stderr is closed.
     pub(crate) fn stderr() -> io::Result<Self> {
         Ok(Self { file: rustix::stdio::stderr().try_clone_to_owned()?.into(), is_mid_line: false })
     }
 
-    /// # Errors
-    /// When the output is closed.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.is_mid_line = bytes.last().map_or(self.is_mid_line, |last| *last != b'\n');
         self.file.write_all(bytes)
     }
 
     /// Ends an unfinished line on a terminal. Nothing is added to a file or pipe, which must get the exact bytes.
-    ///
-    /// # Errors
-    /// When the output is closed.
     pub(crate) fn end_line(&mut self) -> io::Result<()> {
         if self.is_mid_line && self.file.is_terminal() { self.write(b"\n") } else { Ok(()) }
     }

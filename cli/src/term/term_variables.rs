@@ -1,5 +1,5 @@
-//! Chooses the `TERM` and `COLORTERM` variables for a runner (a program that the cluster runs) that is launched from a terminal,
-//! so that the command uses only features that the user's terminal has.
+//! Chooses the `TERM` and `COLORTERM` variables for a runner that is launched from a terminal, so that the command uses only
+//! features that the user's terminal has.
 
 use stratavore_proto::v1::EnvVar;
 

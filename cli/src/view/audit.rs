@@ -1,5 +1,4 @@
-//! Prints audit entries and the results of verifying them. The cluster records each change as an *event*. An
-//! *audit entry* is an event that records who requested what.
+//! Prints audit entries and the results of verifying them.
 //!
 //! Each of the cluster's events contains a hash of the previous event, so the events form a hash chain. The chain is verified
 //! separately in two *sources*: the cluster's event log, and the copy of that log in Postgres.
@@ -50,9 +49,6 @@ impl From<&v1::AuditEntry> for EntryJson {
 }
 
 /// Prints audit entries.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
     // A narrow terminal gets wrapped lines instead of a table.
     if let Some(columns) =
@@ -148,9 +144,6 @@ impl From<&v1::VerifyAuditResponse> for VerificationJson {
 }
 
 /// Prints the verification results, with a line for each source and for each range of lost events.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_verifications(output: Output, verifications: &[v1::VerifyAuditResponse]) -> Result<()> {
     super::print_list(
         output,

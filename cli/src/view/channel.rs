@@ -1,5 +1,5 @@
-//! Prints notification channels as a table or as JSON. A channel is one destination for a person's notifications, such as a
-//! webhook or a chat. Through some channels, the person can also answer the questions of coding agents.
+//! Prints notification channels as a table or as JSON. Through some channels, the person can also answer the questions of
+//! coding agents.
 
 use serde_json::{Value, json};
 use stratavore_proto::v1::NotifyChannel;
@@ -22,7 +22,7 @@ fn to_json(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
         "state": channel.state,
         "events": channel.events,
         "projects": channel.projects,
-        // Whether the channel also reports on runners (commands that the cluster runs) that other people have started.
+        // Whether the channel also reports on runners that other people have started.
         "everybody": channel.everybody,
         // The level of detail in a message: "none", "names" or "full".
         "text": channel.text,
@@ -62,9 +62,6 @@ fn describe_state(channel: &NotifyChannel) -> String {
 
 /// Prints the channels. `new_secret` is the secret with which the messages to a newly added channel are signed. The secret is
 /// shown only this once.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(
     output: Output,
     channels: &[NotifyChannel],

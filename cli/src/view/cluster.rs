@@ -1,5 +1,4 @@
-//! Prints the output of `status` and of the `cluster` subcommands, as text or as JSON. An answer is "stale" when it comes from
-//! one node's own state and no quorum has confirmed it. A "runner" is a program that the cluster runs on one of its hosts.
+//! Prints the output of `status` and of the `cluster` subcommands, as text or as JSON.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Prints devices as a table or as JSON. A device is a browser with which a user logs in to the cluster's web page. It is
-//! *invited* while nobody has opened its login link, and *admitted* afterwards.
+//! Prints devices as a table or as JSON. A device is *invited* while nobody has opened its login link, and *admitted*
+//! afterwards.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -25,9 +25,6 @@ const fn state_name(device: &v1::Device) -> &'static str {
 }
 
 /// Prints the devices.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, devices: &[v1::Device]) -> Result<()> {
     let json = |device: &v1::Device| DeviceJson {
         id: device.id.clone(),

@@ -1,9 +1,6 @@
 //! Prints the cluster's events, each as a line of text or as one JSON object.
 //!
-//! An event's id has three parts: the cluster's *incarnation*, the Raft log index, and the event's ordinal within that log entry.
-//! The incarnation is a counter that increases whenever the cluster is restored from a backup.
-//!
-//! A *runner* is a program that the cluster runs, and an *epoch* identifies one start of a runner.
+//! An event's id has three parts: the cluster's incarnation, the Raft log index, and the event's ordinal within that log entry.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -73,9 +70,6 @@ pub(crate) fn id_text(id: &v1::EventId) -> String {
 }
 
 /// Prints one event.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, event: &v1::Event) -> Result<()> {
     if output == Output::Json {
         return json::print_line(&EventJson::from(event));

@@ -47,9 +47,6 @@ const fn health_name(health: Health) -> &'static str {
 }
 
 /// Prints the components. With `verbose` or the wide output format, the table includes their details.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, components: &[ComponentHealth], verbose: bool) -> Result<()> {
     super::print_list(output, "HealthList", components.iter().map(HealthJson::from).collect(), || {
         build_table(components, verbose || super::format::is_wide(), stdout_width())

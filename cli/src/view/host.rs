@@ -1,9 +1,4 @@
-//! Prints hosts as a table or as JSON. A host is a machine that executes runners, which are the programs that the cluster runs.
-//! The host agent is Stratavore's daemon on that machine.
-//!
-//! A host's *lease* is how long the host may stay silent before the cluster considers it unreachable. Its *gateway* is the
-//! cluster node that it is connected to. A *joined* host has been added to the cluster but has not connected yet. A *cordoned*
-//! host takes no new runners. A *draining* host takes none either, and its runners are being moved away.
+//! Prints hosts as a table or as JSON.
 
 use std::collections::BTreeMap;
 
@@ -60,9 +55,6 @@ struct ResourceUseJson {
 type ResourceUses = BTreeMap<String, v1::ResourceUse>;
 
 /// Prints the countable resources, such as licences, that belong to the whole cluster.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_shared_resources(output: Output, shared: &ResourceUses) -> Result<()> {
     let json = shared
         .iter()
@@ -111,9 +103,6 @@ impl From<&v1::Host> for HostJson {
 }
 
 /// Prints hosts.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result<()> {
     super::print_list(output, "HostList", hosts.iter().map(HostJson::from).collect(), || {
         build_table(hosts, verbose)

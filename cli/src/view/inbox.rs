@@ -1,6 +1,5 @@
-//! Prints the inbox as text or as JSON. The inbox holds the questions that coding agents ask people. A question asks for
-//! permission to use a tool, for a choice among options, or for the approval of a plan. A fourth kind, `terminal`, can only be
-//! read and answered in the coding agent's terminal. A policy is a rule that answers requests for permission automatically.
+//! Prints the inbox as text or as JSON. A question of the kind `terminal` can only be read and answered in the coding agent's
+//! terminal.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -21,10 +20,10 @@ const LISTED_LINES_MAX: usize = 20;
 #[derive(Debug, Serialize)]
 struct QuestionJson {
     id: String,
-    /// The id of the session (the conversation with a coding agent) in which the question was asked.
+    /// The id of the session in which the question was asked.
     session: String,
     session_name: String,
-    /// The id of the runner, which is the program that runs the session's coding agent.
+    /// The id of the runner that runs the session's coding agent.
     runner: String,
     project: String,
     kind: String,
@@ -138,9 +137,6 @@ fn format_question(question: &Question, lines_max: usize) -> String {
 }
 
 /// Prints a list of questions. `omitted_count` is the number of further questions that the server left out.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_list(output: Output, questions: &[Question], omitted_count: u32) -> Result<()> {
     match output {
         Output::Json => {
@@ -164,9 +160,6 @@ pub(crate) fn print_list(output: Output, questions: &[Question], omitted_count: 
 }
 
 /// Prints a question that was just asked, answered or closed.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_change(output: Output, question: &Question) -> Result<()> {
     match output {
         Output::Json => json::print_line(&QuestionJson::from(question.clone())),
@@ -183,9 +176,6 @@ pub(crate) fn print_change(output: Output, question: &Question) -> Result<()> {
 }
 
 /// Prints one question with its full text.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_in_full(output: Output, response: GetQuestionResponse) -> Result<()> {
     let mut question = response.question.unwrap_or_default();
     // The full text comes from the session's host. If the host could not be reached, `response.problem` says why.
@@ -210,9 +200,6 @@ pub(crate) fn print_in_full(output: Output, response: GetQuestionResponse) -> Re
 }
 
 /// Prints the policies.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_policies(output: Output, policies: &[Policy]) -> Result<()> {
     let items = policies.iter().map(|policy| {
         json!({

@@ -42,9 +42,6 @@ impl<T: Serialize> Object<T> {
 }
 
 /// Prints a complete result as indented JSON, or in the format that the user chose with `-o`, such as YAML.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
     print_text(
         &serde_json::to_string_pretty(value)
@@ -54,9 +51,6 @@ pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
 }
 
 /// Prints one record of a streamed result as a line of JSON, or in the format that the user chose with `-o`.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_line<T: Serialize>(value: &T) -> Result<()> {
     print_text(
         &serde_json::to_string(value)

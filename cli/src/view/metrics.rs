@@ -9,7 +9,7 @@ use super::time;
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Metrics {
-    /// The total number of slots on the hosts that are ready. A slot is a unit of capacity for running commands.
+    /// The total number of slots on the hosts that are ready.
     slots: u64,
     slots_used: u64,
     /// The uptime of the node that answered.

@@ -36,9 +36,6 @@ use crate::suggested_commands;
 use table::Table;
 
 /// Prints `text` to stdout. Colours are removed unless stdout is a terminal that should show them.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(text: &str) -> Result<()> {
     let mut stdout = anstream::stdout().lock();
     stdout.write_all(text.as_bytes())?;
@@ -57,9 +54,6 @@ pub(crate) fn print_message(text: &str) {
 
 /// Prints a list in the format that `output` selects: a table, or a JSON object with the fields `apiVersion`, `kind` and `items`.
 /// `kind` names the type of the list, such as `ProjectList`.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_list<T: Serialize>(
     output: Output,
     kind: &'static str,

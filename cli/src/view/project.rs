@@ -1,5 +1,4 @@
-//! Prints projects as a table or as JSON. A project is a named directory with a default command and quotas. Its *runners* are the
-//! programs that the cluster runs for it.
+//! Prints projects as a table or as JSON.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -54,9 +53,6 @@ impl From<&v1::Project> for ProjectJson {
 }
 
 /// Prints projects.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> Result<()> {
     super::print_list(output, "ProjectList", projects.iter().map(ProjectJson::from).collect(), || {
         build_table(projects, verbose)

@@ -1,6 +1,5 @@
 //! Prints the output of `stratavore quotas` (limits and their use) and of `stratavore resources` (what each project has
-//! reserved), as tables or as JSON. A runner is one program that the cluster runs. On its host it reserves CPU, memory and slots
-//! (units of room for runners).
+//! reserved), as tables or as JSON.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -41,9 +40,6 @@ pub(super) fn format_memory(bytes: u64) -> String {
 }
 
 /// Prints the global quotas and those of each project.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, response: &v1::ListProjectsResponse) -> Result<()> {
     if output == Output::Json {
         let list = List::new("ProjectList", response.projects.iter().map(ProjectJson::from).collect());
@@ -89,9 +85,6 @@ pub(crate) fn sum_resources(resources: impl Iterator<Item = Resources>) -> Resou
 }
 
 /// Prints what each project has reserved. `offered` is the total capacity of the hosts that are ready to take runners.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered: Resources) -> Result<()> {
     let reserved = |project: &v1::Project| project.reserved.unwrap_or_default();
     // `project.runners` counts all of the project's runners that have not ended. `reserved(project).runners` counts only those

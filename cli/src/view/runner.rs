@@ -1,6 +1,4 @@
-//! Prints runners as a table or as JSON, and formats their states and exits for other parts of the CLI. A *runner* is a program
-//! that the cluster runs on one of its hosts. A runner can be started several times, and its *epoch* identifies the current
-//! start. Its restart policy (`--restart`) says whether it starts again when its command exits.
+//! Prints runners as a table or as JSON, and formats their states and exits for other parts of the CLI.
 
 mod detail;
 
@@ -128,9 +126,6 @@ impl From<&v1::Runner> for RunnerJson {
 }
 
 /// Prints runners.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, runners: &[v1::Runner], verbose: bool) -> Result<()> {
     super::print_list(output, "RunnerList", runners.iter().map(RunnerJson::from).collect(), || {
         table(runners, verbose)
@@ -201,8 +196,7 @@ fn reason_column(runner: &v1::Runner) -> String {
     }
 }
 
-/// Whether the runner is *parked*: it was taken off its host and will resume automatically. The cause is a spending budget, a
-/// runner with a higher priority, or a lack of memory.
+/// Whether the runner is parked.
 pub(crate) fn is_parked(runner: &v1::Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.activity == "parked"
 }

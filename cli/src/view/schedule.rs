@@ -1,5 +1,4 @@
-//! Prints schedules as a table or as JSON. A schedule launches a command at a later time, either once or repeatedly by a cron
-//! pattern.
+//! Prints schedules as a table or as JSON.
 
 use serde::Serialize;
 use stratavore_proto::v1::Schedule;
@@ -29,9 +28,6 @@ struct ScheduleJson {
 }
 
 /// Prints the schedules.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
     let to_json =
         |Schedule { id, project, command, count, cron, time_zone, next_at_unix_ms, created_by, skipped }| {

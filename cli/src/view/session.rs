@@ -1,7 +1,4 @@
-//! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with the files that the agent works
-//! on. These files are called the tree. A turn is one message and the coding agent's work on it, and a checkpoint is a saved
-//! state of the tree. A runner is one program that the cluster runs, in this case the coding agent; a session is live while it
-//! has a runner.
+//! Prints sessions as a table or as JSON.
 //!
 //! Text that comes from a coding agent is untrusted, so it is filtered before it reaches the terminal.
 
@@ -124,8 +121,6 @@ pub(crate) fn status_line(session: &Session) -> String {
 fn state_detail(session: &Session) -> String {
     let report = latest_report(session);
     match session.state() {
-        // A parked session is held up by a budget, a higher priority or lack of memory. A throttled one is held up by a rate
-        // limit.
         SessionState::Waiting | SessionState::Parked | SessionState::Failed => report.detail,
         SessionState::Starting if !session.unsaved_on.is_empty() => report.detail,
         SessionState::Throttled if report.until_ms != 0 => {

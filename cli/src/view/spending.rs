@@ -1,7 +1,6 @@
-//! Prints budgets, the bill (a report of what was spent), the price list and the rate limits of model providers.
+//! Prints budgets, the bill, the price list and the rate limits of model providers.
 //!
-//! A budget limits the model tokens or dollars that sessions (conversations with coding agents) can spend. A grant is a part of a
-//! budget that a session's host is allowed to spend without asking the cluster again. Money is stored in millionths of a dollar.
+//! Money is stored in millionths of a dollar.
 
 use serde_json::{Value, json};
 use stratavore_proto::v1::{

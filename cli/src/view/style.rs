@@ -17,7 +17,7 @@ pub(crate) const QUIET: Style = Style::new().dimmed();
 /// No colour.
 pub(crate) const PLAIN: Style = Style::new();
 
-/// Returns the colour for the state of a runner (a program that the cluster runs).
+/// Returns the colour for the state of a runner.
 pub(crate) fn for_runner_state(state: RunnerState) -> Style {
     match state {
         RunnerState::Running => GOOD,

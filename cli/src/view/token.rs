@@ -1,5 +1,4 @@
-//! Prints join tokens and API tokens as a table or as JSON. A join token lets one node, host or user join the cluster. An API
-//! token lets a program call the HTTP API. A token's secret is shown only once, when the token is created.
+//! Prints join tokens and API tokens as a table or as JSON. A token's secret is shown only once, when the token is created.
 
 use std::collections::BTreeMap;
 
@@ -69,9 +68,6 @@ impl From<&v1::TokenInfo> for TokenJson {
 }
 
 /// Prints a list of tokens, without their secrets.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     super::print_list(output, "TokenList", tokens.iter().map(TokenJson::from).collect(), || {
         let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"])

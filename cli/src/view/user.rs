@@ -33,9 +33,6 @@ struct UserJson {
 }
 
 /// Prints the users in the format that `output` selects.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
     let to_json = |user: &v1::User| UserJson {
         name: user.name.clone(),

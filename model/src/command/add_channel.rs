@@ -1,5 +1,4 @@
-//! The replicated command `AddChannel`, which implements `stratavore notify add`. A channel is one person's way of being
-//! notified, such as a webhook or an e-mail address.
+//! The replicated command `AddChannel`, which implements `stratavore notify add`.
 
 use crate::audit::Arguments;
 use crate::canonical::Format;
@@ -84,7 +83,7 @@ impl CommandHandler for AddChannel {
             None => {
                 self.check_can_add(tx.state(), owner)?;
                 // All events up to and including those of this Raft log entry count as delivered. `Tx::epoch` returns the entry's
-                // position: its log index, and the cluster's incarnation (a number that each restore or forced recovery raises).
+                // position: its log index, and the cluster's incarnation.
                 let position = tx.epoch();
                 let event =
                     EventId { incarnation: position.incarnation, index: position.index, ordinal: u32::MAX };

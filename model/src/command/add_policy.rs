@@ -1,5 +1,4 @@
-//! The replicated command `AddPolicy`, which implements `stratavore inbox policy add`. A policy automatically allows or denies a
-//! coding agent's requests to use a tool.
+//! The replicated command `AddPolicy`, which implements `stratavore inbox policy add`.
 
 use serde::Serialize;
 

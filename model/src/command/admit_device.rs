@@ -1,9 +1,8 @@
 //! The replicated command `AdmitDevice` signs a browser in. A node proposes it when the browser opens the one-time link that
-//! `stratavore ui --phone` created. A browser that is signed in is called a *device*.
+//! `stratavore ui --phone` created.
 //!
-//! A *bearer* is a secret that authenticates whoever presents it. The link contains one such secret, and the device receives
-//! another. Bearers are stored in the same table as public keys. For a bearer, the field `spki` (of type `SpkiHash`) holds the
-//! hash of the secret instead of the hash of a public key.
+//! The link contains one bearer secret, and the device receives another. Bearers are stored in the same table as public keys.
+//! For a bearer, the field `spki` (of type `SpkiHash`) holds the hash of the secret instead of the hash of a public key.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! The replicated command `AdoptRunner`, which implements `stratavore runners adopt`. It gives a project and a name to an orphan.
 //!
-//! A *runner* is a process that the cluster runs on a host. An *orphan* is a runner that a host reported but the cluster did not
-//! know, for example after a restore from a backup (rule P14 in docs/protocol.md). Orphans are kept in the placeholder project
-//! [`ORPHANED`].
+//! An *orphan* is a runner that a host reported but the cluster did not know, for example after a restore from a backup (rule P14
+//! in docs/protocol.md). Orphans are kept in the placeholder project [`ORPHANED`].
 
 use serde::Serialize;
 
@@ -35,7 +34,7 @@ pub struct AdoptRunner {
 impl CommandHandler for AdoptRunner {
     const NAME: &'static str = "adopt_runner";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // This command is refused while the backlog is full. The backlog holds the events that await export to Postgres or RabbitMQ.
+    // This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
@@ -93,7 +92,6 @@ impl CommandHandler for AdoptRunner {
 impl AdoptRunner {
     fn check_quota(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let max_runners = require_project(tx.state(), &self.project)?.max_runners;
-        // The *admitted* runners are those that count against the quota.
         let runner_count = tx.state().admitted_runner_count(&self.project);
         if runner_count < max_runners {
             return Ok(());
@@ -136,7 +134,6 @@ mod tests {
         let host = lab.add_connected_host("a", slots);
         lab.create_project("web", max_runners).unwrap();
         let unknown_runner = lab.fresh_runner_id();
-        // An epoch identifies one start of a runner.
         let epoch = Epoch { incarnation: 1, index: 900 };
         let (boot_id, connection_number, revision) = ("boot-a", 2, 3);
         let report = lab.build_observation(unknown_runner, epoch, revision, RunnerState::Running);

@@ -1,7 +1,5 @@
 //! The replicated command `AdoptSession` copies a session's record from the session store into the replicated state (rule S3 in
-//! docs/protocol.md). A *session* is one conversation of a coding agent, with its files. The *session store* is where the nodes
-//! keep these conversations and files. It is separate from the replicated state, which holds only one small record, or *row*, for
-//! each session.
+//! docs/protocol.md). The store is separate from the replicated state, which holds only one small row for each session.
 //!
 //! A session has no row if it was imported, if it has not been used for a long time, or if the cluster was restored from a backup
 //! that is older than the session.
@@ -46,8 +44,7 @@ impl CommandHandler for AdoptSession {
         check_spec(tx.state(), &self.session.spec)?;
         let from_store =
             SessionRecord { summary: self.session.summary.truncated(tx.state()), ..self.session.clone() };
-        // A *resume point* is the place from which an epoch continues the conversation. A `SessionRecord` holds only the resume
-        // point of its newest epoch.
+        // A `SessionRecord` holds only the resume point of its newest epoch.
         let newest_epoch = |session: &SessionRecord| session.resume_point.map(|point| point.epoch);
         let is_version_7 = tx.state().is_version_at_least(VERSION_7);
         let row = tx.state().session(from_store.id).cloned();

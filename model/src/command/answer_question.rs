@@ -1,6 +1,5 @@
-//! The replicated command `AnswerQuestion`. A question is a coding agent's request for a permission, a choice or the approval of
-//! a plan. `stratavore inbox answer` and all other clients answer with this command. An answer that is typed into the
-//! session's own terminal does not use it.
+//! The replicated command `AnswerQuestion`. `stratavore inbox answer` and all other clients answer with this command. An answer
+//! that is typed into the session's own terminal does not use it.
 
 use serde::Serialize;
 

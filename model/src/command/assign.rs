@@ -1,19 +1,12 @@
 //! The replicated command `Assign` places runners on the hosts that the scheduler chose, after checking each placement again
 //! against the newest state.
 //!
-//! - A *runner* is one program that the cluster runs. An *epoch* identifies one start of a runner, by the position of the Raft
-//!   log entry that placed it.
-//! - A runner is *pending* while it waits in the queue for a host.
-//! - A project can have only a limited number of runners. A runner that counts towards this limit is `admitted`: it has a
-//!   *quota place*. It can get its quota place while it is still pending. Other quotas, such as those on CPU and memory, count
-//!   only the runners that have been placed on a host.
-//! - A *parked* runner has been stopped to wait, for example until its budget for AI model usage is renewed. It resumes later.
-//! - A runner's *disconnect policy* says whether the runner stops when its host loses contact with the cluster. Its *hold* is
-//!   how long it keeps running without contact before it stops. A host's *lease* is how long the host counts as present without
-//!   contact.
+//! A runner that counts towards its project's limit on runners is `admitted`: it has a quota place. It can get its quota place
+//! while it is still pending. Other quotas, such as those on CPU and memory, count only the runners that have been placed on a
+//! host.
 //!
-//! The *cluster version* selects the behaviour in force, and an operator raises it after upgrading all nodes. Behaviour that is
-//! new in `VERSION_6` stays off until the cluster version is 6, so that old and new nodes apply log entries identically.
+//! Behaviour that is new in `VERSION_6` stays off until the cluster version is 6, so that old and new nodes apply log entries
+//! identically.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +57,8 @@ impl CommandHandler for Assign {
         let mut batch_verdicts = BTreeMap::new();
         for (index, placement) in self.placements.iter().enumerate() {
             let Placement { runner, host } = *placement;
-            // A batch is a set of runners that must start together. Each batch is checked once, at its first placement. The
-            // check is skipped for a runner that is in no batch, and for an unknown runner, which `place` refuses below.
+            // Each batch is checked once, at its first placement. The check is skipped for a runner that is in no batch, and for
+            // an unknown runner, which `place` refuses below.
             let batch_ok = tx.state().runner(runner).is_none_or(|runner| {
                 runner.batch().is_none_or(|batch| {
                     *batch_verdicts
@@ -179,8 +172,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         hold_ms: hold_at_placement(state, &runner.spec),
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),
-        // The cluster's *incarnation* is a number that each recovery raises. If the cluster's incarnation later differs from this
-        // field, there has been a recovery since this placement (rule P30).
+        // If the cluster's incarnation later differs from this field, there has been a recovery since this placement (rule P30).
         placed_in_incarnation: Some(epoch.incarnation),
         // `RunDetails` holds extra facts about this start of the runner.
         run_details: RunDetails {
@@ -216,8 +208,7 @@ fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     let mut candidates = state.live_runners_of(project).filter(is_pending_and_admitted);
     candidates
         .find(|runner| {
-            // If `god` is not empty, an operator has exempted the runner from quotas and budgets, and the field holds the
-            // reason. An exempt runner never lends its quota place.
+            // An exempt runner never lends its quota place.
             runner.spec.god.is_empty()
                 && (quota::exceeds_quota_alone(state, runner)
                     || fits_nowhere(state.hosts(), &Need::of(runner)))

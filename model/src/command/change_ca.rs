@@ -18,8 +18,8 @@ pub const FORMER_CAS_MAX: usize = 16;
 
 /// The leader proposes this command once it no longer replicates to the removed node, so that the node never sees the new key.
 ///
-/// The command also revokes all unused join tokens, the secrets with which new members join. A token tells its holder to trust
-/// the previous CA, so the removed node could pose as the cluster and collect the token's secret from the holder.
+/// The command also revokes all unused join tokens. A token tells its holder to trust the previous CA, so the removed node could
+/// pose as the cluster and collect the token's secret from the holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeCa {
     /// The Raft log index of the node removal that makes this change necessary. The leader copies the index from

@@ -1,9 +1,7 @@
 //! The replicated command `ChargeUsage` carries a host's usage reports (rules S9, S10 in docs/protocol.md). A report says what
-//! one coding-agent session has spent at AI model providers. It can also ask for permission to spend more. *Budgets* limit this
-//! spending.
+//! one coding-agent session has spent at AI model providers. It can also ask for permission to spend more.
 //!
-//! If a session has exceeded a budget, the command stops or parks the session's *runner*, the process that runs the coding agent.
-//! *Parking* also stops the runner, but the session resumes later by itself.
+//! If a session has exceeded a budget, the command stops or parks the session's runner.
 
 use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -52,8 +50,7 @@ impl CommandHandler for ChargeUsage {
             } else if let Some((runner_id, reason, request_cost)) = effects.park.filter(|_| !report.closed)
                 // Park only a runner that has not already been asked to stop.
                 && let Some(runner) = tx.state().runner(runner_id).filter(|runner| runner.want == Want::Run).cloned()
-                // A task is a session that ends by itself after the coding agent's current turn, so parking it would gain
-                // nothing.
+                // A task ends by itself after the coding agent's current turn, so parking it would gain nothing.
                 && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
             {
                 tx.emit_runner_event(EventKind::BudgetEnforced, &runner, &reason);

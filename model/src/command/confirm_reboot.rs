@@ -1,19 +1,12 @@
 //! The replicated command `ConfirmReboot` records that a host's reboot has ended the runners that were running there (rule P8 in
-//! docs/protocol.md). A *runner* is a program that the cluster runs on a host.
+//! docs/protocol.md).
 //!
 //! A host reports a reboot by connecting with a new kernel boot id. That alone does not prove that the runners have ended: the
 //! connection might come from a clone, while the original machine still runs. The Raft leader therefore proposes this command
-//! only after it has heard nothing from the earlier boot for longer than the runners' *holds* (see below).
+//! only after it has heard nothing from the earlier boot for longer than the runners' holds.
 //!
-//! Terms used here:
-//! - When a host loses contact with the leader, its runners with the policy `stop` are stopped, so that they can start on another
-//!   host. Its runners with the policy `keep` continue, and are never replaced.
-//! - Every runner has a time limit called its *hold*. A `stop` runner is allowed to run for that long without contact with the
-//!   leader. Whatever the policy, this command ends a runner only if the earlier boot has been silent for longer than the hold.
-//! - A *fence* is the leader's declaration that the `stop` runners of a silent host are dead. The fence *covers* those runners.
-//! - An *epoch* identifies one run of a runner. A *host epoch* identifies the period from a host's admission to the cluster until
-//!   its next reboot or fence. Each is the position of the Raft log entry that began the run or the period.
-//! - An ended runner is *settled* once it is proven that none of its processes is left.
+//! Whatever a runner's disconnect policy, this command ends the runner only if the earlier boot has been silent for longer than
+//! its hold.
 
 use super::fence_host::check_runner_count;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -217,8 +210,7 @@ mod tests {
         assert_eq!(lab.as_host(host, original_connect).unwrap_err().code, Code::DuplicateHost);
         assert_eq!(lab.confirm_reboot(host, u64::MAX).unwrap(), [stop_runner]);
         assert!(lab.state.runner(keep_runner).unwrap().is_live());
-        // Detecting the clone has cordoned the host (closed it to new runners). By uncordoning it, an operator declares that the
-        // second machine is gone.
+        // Detecting the clone has cordoned the host. By uncordoning it, an operator declares that the second machine is gone.
         lab.cordon("a", false).unwrap();
         assert_eq!(lab.confirm_reboot(host, u64::MAX).unwrap(), [keep_runner]);
     }

@@ -10,7 +10,7 @@ use crate::host::HostRecord;
 use crate::query::resolve_host;
 use crate::tx::Tx;
 
-/// A cordoned host gets no new runners (the programs that the cluster runs). Its existing runners keep running.
+/// A cordoned host gets no new runners. Its existing runners keep running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CordonHost {
     /// The host's name or id.

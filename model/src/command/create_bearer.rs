@@ -1,9 +1,5 @@
 //! The replicated command `CreateBearer`, which implements `stratavore token create --role api` and `stratavore ui --phone`.
 //!
-//! A *bearer* is a secret with which a client authenticates instead of using a certificate. There are three kinds: an API token,
-//! the cookie of a device, and a one-time link. A *device* is a browser that is allowed to use the cluster's web page. A browser
-//! becomes a device, and gets its cookie, by opening a one-time link.
-//!
 //! The state stores a hash of each bearer in the same table as the hashes of public keys, so a bearer's record is a
 //! [`KeyRecord`].
 
@@ -48,7 +44,7 @@ impl CommandHandler for CreateBearer {
     // `Custom` means that `is_allowed_for` decides.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
-    // The *backlog* is the queue of events that await export. This command is refused while the backlog is full.
+    // This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -82,7 +78,7 @@ impl CommandHandler for CreateBearer {
         let (name, created_by, now) = (self.name.clone(), tx.actor.clone(), tx.now());
         let bearer = Some(Arc::new(Bearer { kind, name, created_by, expires_at: now.plus(ttl_ms) }));
         // `spki` holds the bearer's hash in place of a public key's hash. `token` is `None` even for an API token: that field
-        // names the join token (a one-time secret) with which a public key was registered.
+        // names the join token with which a public key was registered.
         let record =
             KeyRecord { spki: self.key, identity, registered_at: now, token: None, removed: false, bearer };
         tx.put(Row::Key(record));

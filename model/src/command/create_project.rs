@@ -1,7 +1,4 @@
-//! The replicated command `CreateProject`, behind `stratavore new`. A *project* is a name with a directory, a default command
-//! line and quotas. A *runner* is one program that the cluster runs in a project.
-//!
-//! The *cluster version* determines which features the cluster uses. An operator raises it after all nodes have been upgraded.
+//! The replicated command `CreateProject`, behind `stratavore new`.
 
 use serde::Serialize;
 
@@ -22,11 +19,11 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateProject {
     pub name: ProjectName,
-    /// The project's directory on the hosts (the machines that execute runners).
+    /// The project's directory on the hosts.
     pub path: String,
     /// The command line that a runner executes by default. If it is empty, the runner executes the host's `$SHELL`.
     pub command: Vec<String>,
-    /// The limit on the project's *live* runners, those that have not ended. 0 means [`crate::project::MAX_RUNNERS_DEFAULT`].
+    /// The limit on the project's live runners. 0 means [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,
     /// The kind of coding agent that the project uses, such as `claude` for Claude Code. If empty, it is inferred from
     /// `command`.
@@ -92,7 +89,7 @@ impl CommandHandler for CreateProject {
             names_given: 0,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,
-            // The weakest isolation: runners use the same Unix user as the daemon that starts them.
+            // The weakest isolation: runners use the same Unix user as the host agent.
             isolation: crate::Isolation::Process,
             // When one of the project's runners was last assigned to a host; 0 means never.
             served_at: crate::Millis(0),

@@ -1,5 +1,4 @@
-//! The replicated command `CreateSchedule`, which implements `stratavore launch --at` and `stratavore launch --cron`. A *launch*
-//! is a request to start one or more *runners*, the programs that the cluster runs on its hosts.
+//! The replicated command `CreateSchedule`, which implements `stratavore launch --at` and `stratavore launch --cron`.
 
 use crate::audit::Arguments;
 use crate::canonical::Format;
@@ -35,8 +34,7 @@ impl CommandHandler for CreateSchedule {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     // The command is refused until the cluster has been upgraded to version 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
-    // The cluster exports its events to Postgres or RabbitMQ. The *backlog* holds the events that still await export, and this
-    // command is refused while the backlog is full.
+    // This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     /// The hash by which a retry is recognised as the same request. It leaves out `first_at`, because a retry computes that time
@@ -58,8 +56,8 @@ impl CommandHandler for CreateSchedule {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Launch { project, ids, name, spec, no_queue } = self.launch.clone();
-        // `spec` describes what to run. A *session* is a conversation with a coding agent. A session has an `origin` if it starts
-        // from a copy of another session (a fork) or from an uploaded *tree* of files.
+        // `spec` describes what to run. A session has an `origin` if it starts from a copy of another session (a fork) or from an
+        // uploaded tree of files.
         if spec.session.as_ref().is_some_and(|session| session.resumes || session.origin.is_some()) {
             let advice = "schedule a new session that starts in the project's directory";
             return Err(Rejected::bad_argument(

@@ -1,5 +1,4 @@
-//! The replicated command `CreateToken`, which implements `stratavore token create`. A join token lets one new node, host or user
-//! join the cluster and register a public key.
+//! The replicated command `CreateToken`, which implements `stratavore token create`.
 
 use std::sync::Arc;
 
@@ -41,7 +40,7 @@ pub struct CreateToken {
 impl CommandHandler for CreateToken {
     const NAME: &'static str = "create_token";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    /// This command is refused while the *backlog* is full. The backlog holds the events that await export to Postgres or RabbitMQ.
+    /// This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

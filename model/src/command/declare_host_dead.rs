@@ -1,11 +1,8 @@
 //! The replicated command `DeclareHostDead`, which implements `stratavore hosts declare-dead`. With it, an operator declares that
 //! nothing is running on an unresponsive host any more (rule P30 in docs/protocol.md).
 //!
-//! A *runner* is a program that the cluster runs on a host, and an *epoch* is one run of a runner. To *cover* an epoch is to
-//! record it as dead: the cluster refuses the host's connections for as long as the host reports that epoch as running.
-//!
-//! A host has epochs of its own. A *host epoch* begins when the cluster accepts the host's connection, and ends when the host
-//! reboots or its runners are declared dead.
+//! To *cover* an epoch is to record it as dead: the cluster refuses the host's connections for as long as the host reports that
+//! epoch as running.
 
 use serde::Serialize;
 

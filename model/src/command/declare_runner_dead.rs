@@ -1,9 +1,5 @@
 //! The replicated command `DeclareRunnerDead`, behind `stratavore runners declare-dead`: an operator declares that no process
 //! of a runner is left (rule P15 in docs/protocol.md).
-//!
-//! A *runner* is a program that the cluster runs. It is *placed* when it is assigned to a host, and each placement begins a new
-//! *epoch*, which is identified by the Raft log position of that placement. A runner is *lost* while the cluster cannot tell
-//! whether it is running. An ended runner is *settled* once the cluster knows that none of its processes is left.
 
 use serde::Serialize;
 

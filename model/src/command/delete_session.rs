@@ -1,6 +1,5 @@
-//! The Raft command `DeleteSession` (rule S3 in docs/protocol.md). A session is one conversation with a coding agent. The command
-//! is proposed when a user runs `stratavore sessions delete`, and when a session has been kept for as long as the setting
-//! `sessions.keep` allows.
+//! The Raft command `DeleteSession` (rule S3 in docs/protocol.md). The command is proposed when a user runs
+//! `stratavore sessions delete`, and when a session has been kept for as long as the setting `sessions.keep` allows.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -36,8 +35,8 @@ impl CommandHandler for DeleteSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = require_session(tx.state(), self.session)?.clone();
-        // A session cannot be deleted while it has an owner: a runner (the program that runs its coding agent) that has not
-        // ended, or whose processes might still be alive.
+        // A session cannot be deleted while it has an owner: a runner that has not ended, or whose processes might still be
+        // alive.
         session.check_no_owner(tx.state())?;
         // A fork is a session that begins as a copy of another session, its origin. The origin's data must stay until the fork
         // has started and copied it. `origin.scope` is the origin's session id, as text.

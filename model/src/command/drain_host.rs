@@ -1,9 +1,6 @@
-//! The replicated command `DrainHost`, which implements `stratavore hosts drain`. It cordons a host, which closes the host to
-//! new runners (the programs that the cluster runs), and moves existing runners away.
+//! The replicated command `DrainHost`, which implements `stratavore hosts drain`. It cordons a host and moves its runners away.
 //!
-//! A runner's `--on-disconnect` policy says what happens when its host loses contact with the leader. With `stop`, the runner is
-//! stopped and can be restarted on another host. With `keep`, it keeps running and is never started elsewhere. A drain uses the
-//! same policy to decide whether a runner moves.
+//! A drain uses a runner's `--on-disconnect` policy to decide whether the runner moves.
 
 use serde::Serialize;
 

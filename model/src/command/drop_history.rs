@@ -1,6 +1,5 @@
-//! The replicated command `DropHistory`, which implements `stratavore history drop`. The *backlog* consists of the events that
-//! have not been exported to Postgres or RabbitMQ yet. Only this command can discard such events (rule P26 in docs/protocol.md).
-//! The event log is measured and trimmed in *segments*, which are groups of consecutive events.
+//! The replicated command `DropHistory`, which implements `stratavore history drop`. Only this command can discard events that
+//! have not been exported yet (rule P26 in docs/protocol.md).
 
 use serde::Serialize;
 

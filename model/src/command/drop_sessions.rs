@@ -1,7 +1,5 @@
-//! The replicated command `DropSessions` removes the rows (records) of deleted and long-unused sessions from the replicated
-//! state, to keep that state small (rule P26 in docs/protocol.md). A *session* is one conversation of a coding agent, such as
-//! Claude Code. The command does not change the *session store*, the separate storage in which the nodes keep the sessions'
-//! conversations and files (rule S3).
+//! The replicated command `DropSessions` removes the rows of deleted and long-unused sessions from the replicated state, to
+//! keep that state small (rule P26 in docs/protocol.md). The command does not change the session store (rule S3).
 
 use uuid::Uuid;
 
@@ -37,7 +35,6 @@ impl DropSessions {
         let now = state.clock().retention_now;
         !session.deleted
             && session.active_at < now.minus(UNUSED_MS)
-            // A runner is the program that runs the session's coding agent on a host.
             && session.owning_runner(state).is_none()
             && session.uncopied_origin().is_none()
             && state.mailbox(session.id).is_none()

@@ -1,16 +1,11 @@
-//! The replicated command `FenceHost` declares the runners on a silent host dead, so that they can be started elsewhere (rule
-//! P7 in docs/protocol.md). A *runner* is a program that the cluster runs on a host. The declaration is called a *fence*, and
-//! it *covers* the runners that it declares dead.
+//! The replicated command `FenceHost` declares the runners on a silent host dead, so that they can be started elsewhere (rule P7
+//! in docs/protocol.md). The declaration is called a *fence*, and it *covers* the runners that it declares dead.
 //!
-//! Each runner has a policy for when its host loses contact with the leader. A `keep` runner continues to run, and is never
-//! covered. A `stop` runner is killed by its host after a time limit, called its *hold*. The leader proposes a fence once the
-//! host has been silent for longer than the hold.
+//! When its host loses contact with the leader, a `keep` runner continues to run, and is never covered. A `stop` runner is killed
+//! by its host after its hold. The leader proposes a fence once the host has been silent for longer than the hold.
 //!
 //! There is one exception. Until its host has reported it as running, a runner counts as `stop` even if its policy is `keep`. Its
-//! hold is then the length of the host's *lease*: the time for which a silent host still counts as present (rule P10).
-//!
-//! A runner's *epoch* identifies one start of that runner. A *host epoch* is the period from the moment the cluster accepts a
-//! host's connection until the host reboots or is fenced.
+//! hold is then the length of the host's lease (rule P10).
 
 use super::host_unreachable::mark_unreachable;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
@@ -316,7 +311,7 @@ mod tests {
         lab.fence(a, HOLD_EXPIRED_MS, &[runner]).unwrap();
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, "host_fenced"));
-        // `settled` means that none of its processes is left. `desired_set` lists the runners that the host should run.
+        // `desired_set` lists the runners that the host should run.
         assert!(record.settled && desired_set(&lab.state, a).is_empty());
     }
 

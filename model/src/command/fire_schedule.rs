@@ -1,5 +1,4 @@
-//! The replicated command `FireSchedule`, which the Raft leader proposes when a schedule is due. A *schedule* launches runners at
-//! set times. A *runner* is a program that the cluster runs on a host.
+//! The replicated command `FireSchedule`, which the Raft leader proposes when a schedule is due.
 
 use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;

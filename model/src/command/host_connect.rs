@@ -1,21 +1,11 @@
-//! The replicated command `HostConnect` admits a host whose agent (the Stratavore daemon on the host) has connected. It carries
-//! the agent's *hello*: facts about the machine and the full list of its *runners*, the processes that the cluster runs there.
-//! The command reconciles that list with the replicated state.
+//! The replicated command `HostConnect` admits a host whose agent has connected. It carries the agent's *hello*: facts about the
+//! machine and the full list of its runners. The command reconciles that list with the replicated state.
 //!
-//! - An *epoch* is one run of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced.
-//!   Each is identified by the Raft log position at which it began. `tx.epoch()` is the position of the entry that is being
-//!   applied.
-//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they can be started elsewhere. Those
-//!   runners are *covered* by the fence.
-//! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Both can lose the newest log entries, and
-//!   both raise a counter called the *incarnation*. Each host's runner list then counts as missing until the host sends it.
-//! - A host's *lease* is the time for which it counts as present after its last contact. The lease is *bounded* if the host's
-//!   runners have a deadline at which they stop without contact, and *unbounded* if they have none. It is *bounding* while the
-//!   cluster waits for the host to confirm that it has set the deadlines.
+//! `tx.epoch()` is the position of the entry that is being applied.
+//! After a recovery, each host's runner list counts as missing until the host sends it.
 //!
-//! The *cluster version* selects the rules by which entries are applied. Version 6 fixed bugs of version 5. The old behaviour
-//! stays until an operator raises the cluster to version 6, so that old and new nodes apply entries identically.
+//! Cluster version 6 fixed bugs of version 5. The old behaviour stays until an operator raises the cluster to version 6, so that
+//! old and new nodes apply entries identically.
 
 mod boots;
 mod version_5;
@@ -157,7 +147,7 @@ impl HostConnect {
         Err(Rejected::new(Code::FencedRunnerAlive, message, "end them, then connect again"))
     }
 
-    /// Checks that the hello has a boot id, and that its texts, features and slots (units of room for runners) are within limits.
+    /// Checks that the hello has a boot id, and that its texts, features and slots are within limits.
     fn check_facts(&self) -> Result<(), Rejected> {
         let texts = [&self.boot_id, &self.agent_version];
         let is_too_long = |text: &&String| text.len() > TEXT_BYTES_MAX;
@@ -266,7 +256,7 @@ fn begin_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord
         () if is_fresh_boot => LeaseBound::Bounded,
         () => host.lease.bound,
     };
-    // During maintenance (an announced absence of the nodes), hosts extend their runners' deadlines.
+    // During maintenance, hosts extend their runners' deadlines.
     let earlier_extension_ms =
         if is_fresh_boot && !host.is_runner_list_missing { 0 } else { host.lease.max_extension_ms };
     let max_extension_ms =
@@ -365,7 +355,6 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
         rev: 0,
         exit: None,
         ended_at: None,
-        // `settled` is false only for a runner that has ended without proof that all its processes are gone.
         settled: true,
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),

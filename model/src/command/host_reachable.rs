@@ -1,10 +1,7 @@
 //! The replicated command `HostReachable`, which the leader proposes when an unreachable host renews its lease again (rule P7 in
-//! docs/protocol.md). A host renews its *lease* regularly to show that it is alive. While a host is unreachable, its *runners*
-//! (the programs that the cluster runs on it) are marked as lost. `HostReachable` clears that mark.
+//! docs/protocol.md). While a host is unreachable, its runners are marked as lost. `HostReachable` clears that mark.
 //!
-//! If a host stays silent for too long, the leader *fences* it, which means that the leader declares the host's runners dead. A
-//! *host epoch* is the period from when the cluster admits a host until the host reboots or is fenced. A host that merely
-//! reconnects keeps its host epoch (rule P3).
+//! A host that merely reconnects keeps its host epoch (rule P3).
 
 use super::host_unreachable::host_with_epoch;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -49,8 +46,8 @@ impl CommandHandler for HostReachable {
 
 /// Returns `lease` with the current maintenance extension recorded in it.
 ///
-/// *Maintenance* is a planned outage of the Raft nodes. The hosts' leases are extended so that runners survive the outage (rule P13).
-/// The leader must therefore wait longer before it fences a silent host. The extra wait is the extension recorded in that host's lease.
+/// During maintenance, the hosts' leases are extended so that runners survive the outage (rule P13). The leader must therefore
+/// wait longer before it fences a silent host. The extra wait is the extension recorded in that host's lease.
 ///
 /// A host that was unreachable when the maintenance began did not receive the extension. Its extension is recorded only once the
 /// host is reachable again, because recording it earlier would needlessly delay fencing the host.

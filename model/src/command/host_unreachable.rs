@@ -1,11 +1,5 @@
-//! The replicated command `HostUnreachable`. A host shows that it is alive by renewing a lease, and the leader proposes this
-//! command when a renewal is overdue (rule P7 in docs/protocol.md).
-//!
-//! A *runner* is a process that the cluster runs on a host. It is *lost* while the cluster cannot tell whether it still runs. A
-//! runner can have a time limit after which its host kills it if the host cannot reach the leader. Once the host has been silent
-//! for longer than that limit, the leader *fences* the host: it declares such runners dead.
-//!
-//! A *host epoch* begins when the cluster accepts a host's connection, and lasts until the host reboots or is fenced.
+//! The replicated command `HostUnreachable`, which the leader proposes when the renewal of a host's lease is overdue (rule P7 in
+//! docs/protocol.md).
 
 use super::report::require_member_host;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};

@@ -19,8 +19,8 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitCluster {
     pub cluster: ClusterId,
-    /// The random part of the first incarnation. An incarnation consists of a counter and a nonce. Each restore or forced
-    /// recovery of the cluster raises the counter. The nonce distinguishes two clusters whose counters are equal.
+    /// The random part of the first incarnation. An incarnation consists of a counter and a nonce. The nonce distinguishes two
+    /// clusters whose counters are equal.
     pub nonce: [u8; 16],
     /// The timing of the leases that hosts renew to show that they are alive.
     pub lease: LeaseSettings,
@@ -111,8 +111,8 @@ impl CommandHandler for InitCluster {
     }
 }
 
-/// Registers a public key for `identity`. Fails if the key is already in use. `token` identifies the join token (a secret for
-/// joining the cluster) that was used to register the key, if any.
+/// Registers a public key for `identity`. Fails if the key is already in use. `token` identifies the join token that was used to
+/// register the key, if any.
 pub(crate) fn register_public_key(
     tx: &mut Tx<'_>,
     spki: SpkiHash,

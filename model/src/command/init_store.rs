@@ -1,5 +1,5 @@
-//! The replicated command `InitStore` records that the session store is in use. The session store holds the conversations and
-//! files of coding agents, and each node keeps a copy of the store. The nodes skip the store's background tasks until it is in use.
+//! The replicated command `InitStore` records that the session store is in use. The nodes skip the store's background tasks until
+//! it is in use.
 
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};

@@ -1,6 +1,4 @@
-//! The replicated command `JoinSession` connects a new epoch of a session to the conversation so far. A session is one
-//! conversation with a coding agent, such as Claude Code. A runner is the process that runs the session on a host, and an epoch
-//! is one start of that runner.
+//! The replicated command `JoinSession` connects a new epoch of a session to the conversation so far.
 //!
 //! The command sets the resume point, which is the position in the stored conversation from which the epoch continues (rule S2 in
 //! docs/protocol.md). A node proposes the command before the coding agent starts.

@@ -1,13 +1,8 @@
-//! The replicated command `Kill`, which implements `stratavore kill`. A *runner* is a program that the cluster runs on a host.
-//! For a running runner, `Kill` only requests the stop; the runner is recorded as ended when its host reports the end (rule P15
-//! in docs/protocol.md).
+//! The replicated command `Kill`, which implements `stratavore kill`. For a running runner, `Kill` only requests the stop; the
+//! runner is recorded as ended when its host reports the end (rule P15 in docs/protocol.md).
 //!
-//! A runner is *live* until it has ended. It is *lost* while the cluster cannot tell whether it runs. An ended runner is
-//! *settled* once it is proven that none of its processes is left. An *epoch* is one run of a runner.
-//!
-//! The *cluster version* selects the behaviour of commands, and an operator raises it once all nodes are upgraded. Version 6
-//! fixed bugs in this command. At a lower version the old behaviour stays, so that old and new nodes apply log entries
-//! identically.
+//! Cluster version 6 fixed bugs in this command. At a lower version the old behaviour stays, so that old and new nodes apply log
+//! entries identically.
 
 use std::collections::BTreeMap;
 
@@ -127,7 +122,7 @@ impl Kill {
             |state, reason: &str, settled| EpochEnd { state, exit: None, reason: reason.into(), settled };
         // After a restore from a backup, each host must send the list of its runners (rule P30). A host that has not sent it yet
         // might be running this runner without the cluster's knowledge. So the kill is recorded in `killed_in_incarnation`, and a
-        // host that later reports the runner is told to stop it. The cluster's *incarnation* is a number that rises with each restore.
+        // host that later reports the runner is told to stop it.
         let are_runner_lists_missing = tx.state().hosts_without_runner_list().len() > 0;
         let killed_in_incarnation = are_runner_lists_missing
             .then(|| tx.state().incarnation())
@@ -223,7 +218,6 @@ mod tests {
         // The second argument of `lab.kill` is `force`.
         lab.kill(&runners[..1], false).unwrap();
         assert_eq!(lab.state.runner(runners[0]).unwrap().state, RunnerState::Terminated);
-        // `admitted` means that the runner counts against the quota, instead of waiting for room in it.
         assert!(lab.state.runner(runners[1]).unwrap().admitted);
     }
 

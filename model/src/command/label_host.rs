@@ -1,5 +1,4 @@
-//! The replicated command `LabelHost`, which implements `stratavore hosts label`. Labels are `key=value` tags by which users
-//! select hosts for their runners (the programs that the cluster runs).
+//! The replicated command `LabelHost`, which implements `stratavore hosts label`.
 
 use serde::Serialize;
 

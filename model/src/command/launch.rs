@@ -1,8 +1,7 @@
 //! The replicated command `Launch`, behind `stratavore launch`. It creates pending runners, which the scheduler later places on
-//! hosts. A runner is one program that the cluster runs. It can have a session: a coding agent's conversation and files.
+//! hosts.
 //!
-//! A project has `max_runners` places, and a runner that gets one is `admitted`. Other quotas limit CPU and memory. An operator
-//! can exempt a runner from quotas and budgets. `spec.god` holds the reason for the exemption, and is empty if there is none.
+//! A project has `max_runners` places, and a runner that gets one is `admitted`. Other quotas limit CPU and memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -161,7 +160,7 @@ impl Launch {
         if spec.workdir.is_empty() {
             spec.workdir.clone_from(&project.path);
         }
-        spec.slots = spec.slots.max(1); // A slot is a unit of a host's capacity.
+        spec.slots = spec.slots.max(1);
         spec.isolation = spec.isolation.max(project.isolation);
         // Before cluster version 6, reset the newer fields, because older nodes would drop them (rule P22 in docs/protocol.md).
         if !tx.state().is_version_at_least(VERSION_6) {
@@ -172,12 +171,10 @@ impl Launch {
         if let Some(constraints) = &mut spec.constraints {
             *constraints = Arc::new(constraints.validated(tx.state(), &self.project)?);
         }
-        // A batch is a launch whose runners must all start together.
         crate::queue::check_batch(project, &spec, self.ids.len())?;
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {
-            // The hold is how long a runner is allowed to keep running while its host has no contact with the leader.
             check_hold(&spec, cluster)?;
         }
         if spec_bytes(&spec).saturating_mul(self.ids.len()) > LAUNCH_BYTES_MAX {
@@ -301,7 +298,6 @@ impl Launch {
         (ordinal, reason, person): (usize, &str, &Actor),
     ) {
         let retry = Retry::for_policy(spec.restart);
-        // The incarnation is a number that rises with each restore or forced recovery of the cluster.
         let placed_in_incarnation = tx.state().cluster().map(|cluster| cluster.incarnation.n);
         let runner = RunnerRecord {
             id,
@@ -314,14 +310,14 @@ impl Launch {
             restart_wanted: false,
             admitted,
             queued: tx.next_queue_place(),
-            epoch: None, // Identifies one start of the runner.
+            epoch: None,
             host: None,
             on_disconnect: OnDisconnect::Keep,
             hold_ms: 0,
             pinned,
-            rev: 0, // The sequence number of the runner's latest status report.
+            rev: 0,
             pid: 0,
-            kill_mechanism: KillMechanism::Unknown, // How the host will kill the runner's processes.
+            kill_mechanism: KillMechanism::Unknown,
             exit: None,
             reason: reason.to_owned(),
             created_at: tx.now(),
@@ -332,11 +328,11 @@ impl Launch {
             ordinal: ordinal as u32, // Bounded by LAUNCH_COUNT_MAX.
             stop_request_id: None,
             restarts: 0,
-            settled: true, // False only for an ended runner whose processes might still be alive.
+            settled: true,
             retry,
             placed_in_incarnation,
-            earlier: Vec::new(),                // The runner's earlier starts.
-            run_details: RunDetails::default(), // Extra facts about the current start, such as its deadline.
+            earlier: Vec::new(),
+            run_details: RunDetails::default(),
         };
         tx.emit_runner_event(EventKind::RunnerLaunched, &runner, "");
         let runner = owner::make_session_owner(tx, runner);

@@ -1,16 +1,11 @@
 //! The replicated command `MarkLeaseBounded` records that the deadlines of a host's runners are *normal*: none is missing and
-//! none is extended (rule P13 in docs/protocol.md). A *runner* is a program that the cluster runs. Its *deadline* is the time at
-//! which it is stopped if its host has lost contact with the cluster. A host keeps in contact by renewing its *lease*, and the
-//! leader answers each renewal with a *grant*. The lease is *bounded* if the host's runners have deadlines.
+//! none is extended (rule P13 in docs/protocol.md). A runner's *deadline* is the time at which it is stopped if its host has lost
+//! contact with the cluster.
 //!
 //! The leader proposes the command when a renewal confirms that the deadlines are normal again. That is needed in two cases:
 //!
 //! - The host was the cluster's only one. It then had no deadlines, because its runners could not have started anywhere else.
-//! - The deadlines were extended for *maintenance*, an announced period in which the cluster's Raft nodes might be down.
-//!
-//! A *fence* is the leader's declaration that runners on a silent host are dead, so that they can start elsewhere. A *host epoch*
-//! is the period from a host's admission until it reboots or is fenced. A *shim* is the process on a host that supervises one
-//! runner and kills it at its deadline.
+//! - The deadlines were extended for maintenance.
 
 use super::host_unreachable::host_with_epoch;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};

@@ -1,11 +1,5 @@
 //! The commands, which are the only way to change the replicated state. Each command has its own file, and implements
 //! [`CommandHandler`] there. The commands' encoding in the Raft log is in `raft/src/record/commands.rs`.
-//!
-//! This file uses these terms:
-//! - A *node* is a member of the Raft cluster. A *runner* is one program that the cluster runs on a machine, its *host*.
-//! - The *cluster version* determines which commands exist and what they do. An operator raises it after upgrading all nodes.
-//! - A *dedup row* holds a recent request id with its reply, so that a retried request takes effect only once.
-//! - The *audit chain* is the event log. Each event is hashed together with the previous one, which makes tampering detectable.
 
 // The `commands!` macro does not declare these modules, because rustfmt would then not find their files.
 mod add_channel;
@@ -172,8 +166,7 @@ impl Senders {
     }
 }
 
-/// Says when a command is refused because of the *backlog*: the events that still await export to Postgres or RabbitMQ (rule
-/// P26).
+/// Says when a command is refused because of the backlog (rule P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogRefusal {
     /// The command is never refused. This is for commands that stop runners, report what happened on a host, or help to repair the cluster.
@@ -328,8 +321,8 @@ commands! {
     trim::Trim,
     reset_clock::ResetClock,
     fence_host::FenceHost,
-    // A host's lease is *bounded* if its runners have deadlines, at which they stop if the host has lost contact with the cluster.
-    // A cluster's only host has no deadlines, and maintenance extends them. This records that they are back to normal afterwards.
+    // A cluster's only host has no deadlines for its runners, and maintenance extends them. This records that they are back to
+    // normal afterwards.
     mark_lease_bounded::MarkLeaseBounded,
     confirm_reboot::ConfirmReboot,
     stop_waiting_for_host::StopWaitingForHost,

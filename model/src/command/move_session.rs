@@ -1,8 +1,6 @@
 //! The replicated command `MoveSession`, which implements `stratavore move`.
 //!
-//! A *session* is a conversation with a coding agent. It runs in a *runner*, a program that the cluster runs on a host. That
-//! runner is the session's *owner*. A move stops the runner, and the cluster then starts it again, with the same id, on another
-//! host.
+//! A move stops the session's runner, its *owner*, and the cluster then starts it again, with the same id, on another host.
 
 use std::sync::Arc;
 

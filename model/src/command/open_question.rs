@@ -1,6 +1,5 @@
-//! The replicated command `OpenQuestion`, with which a host reports that a coding agent is asking a question. A question asks for
-//! a permission, a choice or the approval of a plan. If a policy (a user's rule for automatic answers) matches, the question is
-//! answered at once.
+//! The replicated command `OpenQuestion`, with which a host reports that a coding agent is asking a question. If a policy
+//! matches, the question is answered at once.
 
 use uuid::Uuid;
 
@@ -21,8 +20,7 @@ use crate::tx::Tx;
 pub struct OpenQuestion {
     pub host: HostId,
     pub session: Uuid,
-    /// The epoch in which the question was asked. A session's coding agent runs in a *runner* (a program that the cluster runs),
-    /// and each start of a runner has its own epoch.
+    /// The epoch in which the question was asked.
     pub epoch: Epoch,
     /// The question's id.
     pub id: String,

@@ -1,6 +1,5 @@
-//! The replicated command `Preempt`, which frees capacity on a host for a waiting runner. A *runner* is one program that the
-//! cluster runs on a host. The capacity is freed by *parking* other runners, the *victims*, each of which runs a coding-agent
-//! session. A parked runner is stopped, and its session resumes later.
+//! The replicated command `Preempt`, which frees capacity on a host for a waiting runner. The capacity is freed by parking other
+//! runners, the *victims*, each of which runs a coding-agent session.
 //!
 //! The scheduler chose the victims before this command was committed. The cluster's state might have changed since then, so the
 //! command checks them again.

@@ -1,12 +1,9 @@
 //! The replicated command `RaiseIncarnation`, which is the first log entry after a recovery (rule P1 in docs/protocol.md). A
-//! *recovery* is either a restore from a backup, or a forced restart of a cluster that has lost its quorum. Both can lose the
-//! newest log entries. The *incarnation* is a number that each recovery raises. It is part of every id that is made from a log
-//! index, so an id stays unique even if the index of a lost entry is used again.
+//! recovery can lose the newest log entries. The incarnation is part of every id that is made from a log index, so an id stays
+//! unique even if the index of a lost entry is used again.
 //!
-//! A *runner* is a program that the cluster runs. To *place* it is to assign it to a host. Each placement begins a new *epoch*
-//! of the runner. To *fence* a host is to declare its runners dead after the host has gone silent. A *host epoch* lasts from when
-//! the cluster admits a host until the host reboots or is fenced. When a host connects, it sends its *runner list*, which names
-//! all runners that it has. After a recovery, the cluster waits for every host's list.
+//! When a host connects, it sends its *runner list*, which names all runners that it has. After a recovery, the cluster waits for
+//! every host's list.
 
 use std::sync::Arc;
 
@@ -63,9 +60,9 @@ impl CommandHandler for RaiseIncarnation {
     }
 }
 
-/// Revokes all unused join tokens (the single-use secrets with which nodes, hosts and users join the cluster). After a recovery,
-/// a token that looks unused might have been used in the lost log entries (rule P30). This function is also called when the
-/// cluster's clock is reset, because the tokens' expiry times are then wrong (rule P4).
+/// Revokes all unused join tokens. After a recovery, a token that looks unused might have been used in the lost log entries (rule
+/// P30). This function is also called when the cluster's clock is reset, because the tokens' expiry times are then wrong (rule
+/// P4).
 pub(crate) fn revoke_unused_tokens(tx: &mut Tx<'_>) {
     let unused = tx.state().tokens().filter(|token| token.state == TokenState::Unused);
     let unused: Vec<_> = unused.cloned().collect();

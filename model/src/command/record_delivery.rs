@@ -1,6 +1,5 @@
-//! The replicated command `RecordDelivery` records the progress of a notification channel. A *channel* is one person's way of being
-//! notified, such as a webhook or an e-mail address. The Raft leader reads the cluster's event log in order, and sends each
-//! channel messages about the events that concern it. A [`Cursor`] is a position in the event log.
+//! The replicated command `RecordDelivery` records the progress of a notification channel. The Raft leader reads the cluster's
+//! event log in order, and sends each channel messages about the events that concern it.
 
 use crate::channel::{Cursor, Failure};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};

@@ -1,6 +1,5 @@
 //! The replicated command `RecordExportProgress` records how far the leader has exported the event log to Postgres or RabbitMQ
-//! (rules P26, P28 in docs/protocol.md). The events that are not exported yet are the *backlog*. This command emits an alert
-//! event when the backlog reaches half of its limit.
+//! (rules P26, P28 in docs/protocol.md). This command emits an alert event when the backlog reaches half of its limit.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -125,7 +124,6 @@ mod tests {
         let mut lab = Lab::new();
         let host = lab.add_connected_host("a", 4);
         lab.create_project("web", 5).unwrap();
-        // A runner is one program that the cluster runs, and an epoch identifies one start of a runner.
         let runner = lab.launch("web", 1)[0];
         let epoch = lab.assign(runner, host).unwrap();
         let queued_runner = lab.launch("web", 1)[0];

@@ -1,6 +1,5 @@
-//! The replicated command `RecordForgottenHost` records a *forgotten host*. When a cluster is restored from a backup, it no longer
-//! knows the hosts that joined after the backup was made (rule P30 in docs/protocol.md). A node proposes the command when an
-//! unknown host presents a certificate of this cluster.
+//! The replicated command `RecordForgottenHost` records a forgotten host (rule P30 in docs/protocol.md). A node proposes the
+//! command when an unknown host presents a certificate of this cluster.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -11,9 +10,9 @@ use crate::lease::update_sole_host_lease;
 use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
-/// Records the host, but does not allow it to connect. The host might still be running *runners* (commands that the cluster has
-/// started), and those must not be started a second time. So the cluster waits until this host has joined again and has
-/// reported which runners it has. Until then, runners that were launched before the restore are not assigned to any host.
+/// Records the host, but does not allow it to connect. The host might still be running runners, and those must not be started a
+/// second time. So the cluster waits until this host has joined again and has reported which runners it has. Until then, runners
+/// that were launched before the restore are not assigned to any host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordForgottenHost {
     /// The host's id, from its certificate.
@@ -35,7 +34,6 @@ impl CommandHandler for RecordForgottenHost {
             return Ok(Success::done(Reply::Done));
         }
         let name = unused_name(tx, self.host).map_err(|error| Rejected::bad_name("host", &error))?;
-        // A host's *lease* is how long it counts as present after the cluster last heard from it.
         let lease_ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
         let host = HostRecord::new(self.host, name, self.spki, lease_ttl_ms, tx.now());
         // In the alert, "history that is lost" means the changes after the backup, which the restore has undone.
@@ -75,7 +73,7 @@ mod tests {
     /// The hash of the forgotten host's public key.
     const KEY: SpkiHash = [90; 32];
 
-    /// Raises the incarnation, a counter that each restore from a backup increases. `Lab` is a cluster state for tests.
+    /// Raises the incarnation. `Lab` is a cluster state for tests.
     fn simulate_restore(lab: &mut Lab) {
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
         lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
@@ -124,7 +122,7 @@ mod tests {
             lab.assign(runner, known).is_err(),
             "the forgotten host has not sent its list of runners yet"
         );
-        // The host reports that it runs the runner. The epoch identifies that start of the runner, which was before the restore.
+        // The host reports that it runs the runner, in an epoch from before the restore.
         let epoch = Epoch { incarnation: 1, index: 900 };
         lab.connect(host, "boot-b", 7, vec![lab.build_observation(runner, epoch, 3, RunnerState::Running)]);
         let record = lab.state.runner(runner).unwrap();
@@ -132,10 +130,10 @@ mod tests {
             (record.host, record.epoch, record.state),
             (Some(host), Some(epoch), RunnerState::Running)
         );
-        // To *fence* a silent host is to declare its runners dead. Fencing relies on the host stopping its runners at a deadline.
-        // The *hold* is how long they may run without contact, and `HOLD_EXPIRED_MS` is a silence long enough to exceed it.
-        // But the host of a single-host cluster sets no deadlines. This host might have been the only one, because host "a" could have been
-        // removed after the backup. So it cannot be fenced until it has confirmed that its runners have deadlines (rule P13).
+        // Fencing relies on the host stopping its runners at a deadline. `HOLD_EXPIRED_MS` is a silence long enough to exceed the
+        // hold. But the host of a single-host cluster sets no deadlines. This host might have been the only one, because host "a"
+        // could have been removed after the backup. So it cannot be fenced until it has confirmed that its runners have deadlines
+        // (rule P13).
         assert_eq!(lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         lab.confirm_normal_deadlines(host).unwrap();
         lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap();

@@ -1,5 +1,5 @@
 //! The replicated command `RecordMemoryPressure`, with which a host reports that it is short of memory, or no longer is. While a
-//! host is short of memory, the cluster starts no new runners (users' commands) on it.
+//! host is short of memory, the cluster starts no new runners on it.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;

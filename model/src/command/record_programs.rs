@@ -11,8 +11,8 @@ use crate::tx::Tx;
 /// The most programs that are recorded for one host. Further ones are ignored.
 const PROGRAMS_MAX: usize = 128;
 
-/// A host's *features* are strings that describe its abilities, and each program is a feature such as `program:claude`. This
-/// command replaces all of the host's `program:` features with those in `features`, and keeps the host's other features.
+/// Replaces all of the host's `program:` features, such as `program:claude`, with those in `features`, and keeps the host's other
+/// features.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordPrograms {
     pub host: HostId,
@@ -23,7 +23,7 @@ impl CommandHandler for RecordPrograms {
     const NAME: &'static str = "note_programs";
     // `is_allowed_for` decides who can send this command.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    // The cluster version is raised after all nodes have been upgraded. This command is refused until that version is at least 6.
+    // This command is refused until the cluster version is at least 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {

@@ -1,6 +1,5 @@
 //! The replicated command `RecordSessionSummaries` records a host's *summaries* (status reports) of its sessions, and emits
-//! events for what has changed. A *session* is one conversation of a coding agent, with its files. A *runner* is the process that
-//! runs a session on a host. An *epoch* is one run of a runner, so a session gets a new epoch each time it is resumed or moved.
+//! events for what has changed.
 //!
 //! Only a summary of the session's newest epoch is stored. A summary of an earlier epoch comes from a host that went on working
 //! after the session had moved elsewhere. Such a summary only marks the session as having *side data*: saved work that was left
@@ -78,7 +77,6 @@ impl RecordSessionSummaries {
         let after = &session.summary;
         let became = |state| after.state() == state && before.state() != state;
         for (happened, kind) in [
-            // A turn is one message to the coding agent, and all its work on that message.
             (after.turns > before.turns, EventKind::SessionTurnEnded),
             // The coding agent waits for an answer from a person.
             (became(SessionState::Waiting), EventKind::SessionWaited),

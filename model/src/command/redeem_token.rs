@@ -1,13 +1,12 @@
-//! The replicated command `RedeemToken` lets a node, host or user join the cluster. In one step, it consumes a join token (a
-//! single-use secret) and registers the joiner's public key. Nodes form the Raft cluster, and hosts run the users' commands,
-//! which are called runners.
+//! The replicated command `RedeemToken` lets a node, host or user join the cluster. In one step, it consumes a join token and
+//! registers the joiner's public key.
 //!
 //! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). Two special cases follow a restore from a backup:
 //!
 //! - A restored cluster starts with one new node. That node's key and id are *reserved*: they were registered in advance, when
 //!   the backup was made. To add the node, the restore creates a token and redeems it for the reserved key.
-//! - A *forgotten* host joined after the backup was made. When it tries to connect, the restored cluster creates a row for it
-//!   with the hash of its key, but does not register the key. The host is refused until it joins again.
+//! - When a forgotten host tries to connect, the restored cluster creates a row for it with the hash of its key, but does not
+//!   register the key. The host is refused until it joins again.
 
 use std::sync::Arc;
 
@@ -49,8 +48,7 @@ pub enum Joiner {
         addresses: NodeAddresses,
         /// The release of the node's program.
         version: String,
-        /// The newest cluster version (the numbered set of features in force) that the node's program supports. See rule P22 in
-        /// docs/protocol.md.
+        /// The newest cluster version that the node's program supports. See rule P22 in docs/protocol.md.
         max_version: u32,
     },
     User {
@@ -203,8 +201,8 @@ impl RedeemToken {
         if tx.state().is_version_at_least(VERSION_6) {
             repin_runners(tx, id, &name);
         }
-        // A host's lease limits how long its runners keep running while the host cannot reach the nodes. If the cluster has only
-        // one host, the lease never expires, because the runners cannot be started elsewhere. So adding a host can change leases.
+        // If the cluster has only one host, the lease never expires, because the runners cannot be started elsewhere. So adding a
+        // host can change leases.
         update_sole_host_lease(tx);
         Ok((Actor::Host(id), name.to_string()))
     }

@@ -1,5 +1,4 @@
-//! The replicated command `RemoveChannel`, which implements `stratavore notify remove`. A channel is a destination for one
-//! person's notifications, such as a webhook or an e-mail address.
+//! The replicated command `RemoveChannel`, which implements `stratavore notify remove`.
 
 use serde::Serialize;
 

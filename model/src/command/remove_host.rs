@@ -1,12 +1,6 @@
 //! The replicated command `RemoveHost`, which implements `stratavore hosts remove` (rule P18 in docs/protocol.md).
 //!
-//! A *runner* is a process that the cluster runs on a host, and an *epoch* is one run of a runner. A runner's policy says what
-//! happens when its host loses contact with the leader. A `keep` runner keeps running and is never replaced. A `stop` runner
-//! stops after a time called its *hold*. Once the hold has passed, the leader *fences* the runner: it declares the runner dead,
-//! so that the runner can start elsewhere.
-//!
-//! A host is *forgotten* if the cluster was restored from a backup that was made before the host joined. When such a host tries
-//! to connect, the cluster creates a record for it, but does not register its key.
+//! When a forgotten host tries to connect, the cluster creates a record for it, but does not register its key.
 
 use serde::Serialize;
 
@@ -91,22 +85,21 @@ impl CommandHandler for RemoveHost {
         }
         revoke_keys(tx, &Actor::Host(id));
         tx.emit_host_event(EventKind::HostRemoved, &host, "");
-        // A *host epoch* is unrelated to a runner's epoch. It is one period during which the host is admitted to the cluster, and
-        // the removal ends the current period. The leader must refer to the ended host epoch when it later fences the host's
+        // The removal ends the current host epoch. The leader must refer to the ended host epoch when it later fences the host's
         // `stop` runners.
         let last_host_epoch = host.host_epoch.or(host.ended_host_epoch);
         tx.put_host(HostRecord {
             state: HostState::Removed,
             host_epoch: None,
             ended_host_epoch: last_host_epoch,
-            gateway: None, // The node that the host last connected to.
+            gateway: None,
             is_runner_list_missing: false,
             draining: false,
             since: tx.now(),
             ..host
         });
-        // A host counts as present while its *lease* lasts. If only one host is left, its runners cannot move elsewhere. Its
-        // lease then becomes unbounded, which means that its `stop` runners no longer stop after their hold (rule P13).
+        // If only one host is left, its runners cannot move elsewhere. Its lease then becomes unbounded, which means that its
+        // `stop` runners no longer stop after their hold (rule P13).
         update_sole_host_lease(tx);
         Ok(Success::with_host_id(id))
     }
@@ -143,8 +136,8 @@ fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, is_disconnec
         .filter(|runner| was_live && !is_disconnected && runner.state == RunnerState::Pending);
     if let Some(runner) = requeued.cloned() {
         let retry = runner.retry.clone().map(|retry| retry.with_delay(tx.now(), hold_ms));
-        // `reason` tells the user why the runner is pending. `admitted` means that the runner fits within its project's quota of
-        // runners. Such a runner waits only for the delay. Any other runner still waits for the quota, so its reason stays.
+        // `reason` tells the user why the runner is pending. An admitted runner waits only for the delay. Any other runner still
+        // waits for the quota, so its reason stays.
         let reason = if runner.admitted { RESTART_BACKOFF.into() } else { runner.reason.clone() };
         tx.put_runner(RunnerRecord { retry, reason, ..runner });
     }

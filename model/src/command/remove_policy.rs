@@ -1,5 +1,4 @@
-//! The replicated command `RemovePolicy`, which `stratavore inbox policy remove` sends. A *policy* is a rule that automatically
-//! allows or denies a coding agent's requests to use a tool.
+//! The replicated command `RemovePolicy`, which `stratavore inbox policy remove` sends.
 
 use crate::audit::Arguments;
 use crate::canonical::Format;

@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::tx::Tx;
 
 /// Removes a project together with its secrets, budgets and ended runners, so that a later project of the same name does not
-/// inherit them. A *runner* is one program that the cluster runs on a host, such as a coding agent.
+/// inherit them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveProject {
     pub project: ProjectName,
@@ -59,8 +59,8 @@ impl CommandHandler for RemoveProject {
         // A secret's *holder* is either a person or a project. When `holder_key` is given a project, it ignores the person
         // (`tx.actor`), so these are the project's secrets.
         let secrets = state.secrets_of(holder_key(tx.actor, Some(project)));
-        // Budgets are stored under a key called their *scope*. A project has two scopes: one for its ordinary budgets, and
-        // one for the budget that comes from `max_tokens_per_day` in its configuration file.
+        // A project has two budget scopes: one for its ordinary budgets, and one for the budget that comes from
+        // `max_tokens_per_day` in its configuration file.
         let scopes = [format!("project:{project}"), crate::quota::project_file_scope(project.as_str())];
         let budgets = scopes.iter().flat_map(|scope| crate::spending::budgets(state, Some(scope)));
         let row_keys: Vec<_> = runner_keys
@@ -79,14 +79,13 @@ impl CommandHandler for RemoveProject {
     }
 }
 
-/// Fails if the project has a schedule, a coding-agent session, or a runner that might still be running. An ended runner is
-/// `settled` once it is proven that none of its processes is left.
+/// Fails if the project has a schedule, a coding-agent session, or a runner that might still be running.
 fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
     // After a restore from a backup, the cluster does not know what is running until each host has sent the list of its runners.
     // A runner that a user kills in the meantime might therefore turn out to be running on one of those hosts. The cluster needs
     // the runner's row to tell that host to stop it, so the row must be kept until all lists have arrived (rule P30 in
-    // docs/protocol.md). For such a runner, `run_details.killed_in_incarnation` holds the cluster's *incarnation* (a number that
-    // each restore raises) at the time of the kill.
+    // docs/protocol.md). For such a runner, `run_details.killed_in_incarnation` holds the cluster's incarnation at the time of
+    // the kill.
     let lists_are_missing = state.hosts_without_runner_list().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);
     if let Some(runner) = runners.find(|runner| {

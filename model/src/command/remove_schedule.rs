@@ -1,5 +1,4 @@
-//! The replicated command `RemoveSchedule`, which implements `stratavore schedules remove`. A schedule launches runners (commands
-//! that the cluster runs) at set times.
+//! The replicated command `RemoveSchedule`, which implements `stratavore schedules remove`.
 
 use crate::audit::Arguments;
 use crate::canonical::Format;

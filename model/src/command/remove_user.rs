@@ -15,9 +15,9 @@ use crate::row::{Row, RowKey};
 use crate::secret::holder_key;
 use crate::tx::Tx;
 
-/// Revokes a user's credentials (`KeyRecord`s), and deletes the user's secrets, notification channels and policies. A policy is a
-/// rule that answers the questions of coding agents automatically. The programs and coding agents that the user has launched are
-/// not affected. A removed user's name is never reused, so a name in the audit log always means the same person.
+/// Revokes a user's credentials (`KeyRecord`s), and deletes the user's secrets, notification channels and policies. The programs
+/// and coding agents that the user has launched are not affected. A removed user's name is never reused, so a name in the audit
+/// log always means the same person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
     pub user: UserName,

@@ -1,6 +1,6 @@
-//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). A budget limits the
-//! model tokens or dollars spent in a period, such as a day. A *window* is the start and end time of one such period. The command
-//! carries the new window, because nodes with different time zone data might compute different windows.
+//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). A *window* is the start
+//! and end time of one period. The command carries the new window, because nodes with different time zone data might compute
+//! different windows.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -39,8 +39,8 @@ impl CommandHandler for RenewBudgets {
             if budget.spent > 0 {
                 Budget::emit_event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
             }
-            // A grant is a part of a budget that a host is allowed to spend without asking. `reset_at` invalidates all existing
-            // grants by storing a new Raft log position in the budget. `tx.epoch()` is this command's log position.
+            // `reset_at` invalidates all existing grants by storing a new Raft log position in the budget. `tx.epoch()` is this
+            // command's log position.
             let log_position = tx.epoch();
             let renewed = Budget { window: self.window, ..budget.reset_at(log_position) };
             tx.put(Spending::Budget(renewed).into());

@@ -1,9 +1,4 @@
-//! The replicated command `Report` applies a host's observations of its *runners* (the programs that the cluster runs).
-//!
-//! An *epoch* is one run of a runner. A *shim* is the process that supervises one runner. A runner is *lost* while the cluster
-//! cannot tell whether it runs. An ended runner is *settled* once it is proven that none of its processes is left. The leader
-//! *fences* a silent host by declaring its runners dead, so that they can start elsewhere. A *host epoch* lasts from when the
-//! cluster accepts a host's connection until the host reboots or is fenced.
+//! The replicated command `Report` applies a host's observations of its runners.
 //!
 //! A host that seems to have rebooted might be a clone, with the original machine still running. Runners from before the reboot
 //! are therefore only marked as belonging to an earlier boot (`run_details.boot`). They count as ended once the original machine
@@ -27,7 +22,7 @@ use crate::runner::{Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The most observations in one report. The host agent (the daemon on a host) splits more than this into several reports.
+/// The most observations in one report. The host agent splits more than this into several reports.
 pub const OBSERVATIONS_MAX: usize = 4096;
 
 /// One runner as its host sees it.

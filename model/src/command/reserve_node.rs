@@ -15,9 +15,9 @@ use crate::row::Row;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// How many reserved keys stay valid: enough for a month of daily backups. The host agents (the daemons that run commands for the
-/// cluster) automatically accept a restored node that has one of these keys. A backup whose key is no longer valid can be
-/// restored too, but an operator must then tell each host agent to accept the restored node.
+/// How many reserved keys stay valid: enough for a month of daily backups. The host agents automatically accept a restored node
+/// that has one of these keys. A backup whose key is no longer valid can be restored too, but an operator must then tell each
+/// host agent to accept the restored node.
 pub const RESERVED_MAX: usize = 32;
 
 /// Registers a public key under the next node id. The private key is stored only in the backup.
@@ -106,7 +106,6 @@ mod tests {
         assert_eq!(lab.state.nodes().count(), 1, "the reserved node is not a member yet");
         let other = join_as_node(&mut lab, [51; 32]).unwrap();
         assert!(matches!(other, Reply::Redeemed { identity: Actor::Node(NodeId(3)), .. }), "{other:?}");
-        // A restore raises the incarnation, the number that distinguishes the restored cluster from the old one.
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
         lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
         let restored = join_as_node(&mut lab, [50; 32]).unwrap();

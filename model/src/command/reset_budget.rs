@@ -1,6 +1,5 @@
-//! The replicated command `ResetBudget`, which implements `stratavore budget reset` and `stratavore budget remove`. A budget
-//! limits the spending on language models. A reset sets the amount counted against the budget to zero, but keeps the history of
-//! what was spent.
+//! The replicated command `ResetBudget`, which implements `stratavore budget reset` and `stratavore budget remove`. A reset
+//! sets the amount counted against the budget to zero, but keeps the history of what was spent.
 
 use serde::Serialize;
 

@@ -1,14 +1,12 @@
 //! The replicated command `ResetClock`, which implements `stratavore cluster clock reset` (rule P4 in docs/protocol.md).
 //!
-//! *Cluster time* is a clock in the replicated state. It follows the timestamps that the leader puts on Raft entries, and only
-//! this command can set it back. Its `ClockRecord` holds three times:
+//! Cluster time follows the timestamps that the leader puts on Raft entries, and only this command can set it back. Its
+//! `ClockRecord` holds three times:
 //!
 //! - `now` is cluster time itself.
 //! - `retention_now` is a second clock, which decides when data is old enough to be deleted. It follows `now` at a limited speed.
 //! - `dedup_floor` protects against applying a retried request twice. Every request id contains its creation time. An id created
 //!   before the floor is refused, because the cluster might no longer remember whether it has applied that request.
-//!
-//! The *cluster version* (`VERSION_6` below) is the set of features in force. It is raised after all nodes have been upgraded.
 
 use std::sync::Arc;
 
@@ -26,8 +24,8 @@ use crate::row::Row;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Sets cluster time back after a node's wrong clock has moved it into the future. This also revokes all unused join tokens (the
-/// secrets for joining the cluster), because their expiry times were computed from the wrong time.
+/// Sets cluster time back after a node's wrong clock has moved it into the future. This also revokes all unused join tokens,
+/// because their expiry times were computed from the wrong time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetClock {
     /// The new cluster time. From cluster version 6 on, this is always [`Self::LEADER_TIME`]. Before that version, it is the

@@ -1,10 +1,4 @@
-//! The replicated command `Restart`, which implements `stratavore restart`. It restarts a *runner*, one program that the cluster
-//! runs on a host. The runner keeps its id and gets a new *epoch*, which identifies one start of it.
-//!
-//! - A runner is *live* until it has ended. It is *lost* while the cluster cannot tell whether it runs.
-//! - An ended runner is *settled* once it is proven that none of its processes is left.
-//! - A project's *quota* limits how many runners it has at once. A runner is *admitted* if it counts towards the quota. Otherwise
-//!   it waits until the quota has room.
+//! The replicated command `Restart`, which implements `stratavore restart`. The runner keeps its id and gets a new epoch.
 
 use serde::Serialize;
 

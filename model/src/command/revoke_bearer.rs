@@ -1,8 +1,5 @@
 //! The replicated command `RevokeBearer`, which `stratavore token revoke` and `stratavore users devices --remove` send.
 //!
-//! A *bearer* is a secret that a client presents instead of a certificate. It is an API token, the cookie of a browser, or a
-//! one-time link that gives a browser such a cookie. A browser that has a cookie is called a *device*.
-//!
 //! Bearers share a table with the public keys of certificates. A bearer is therefore stored as a `KeyRecord` and looked up by an
 //! `SpkiHash`, although it has no public key.
 
@@ -31,7 +28,7 @@ pub struct RevokeBearer {
 impl CommandHandler for RevokeBearer {
     const NAME: &'static str = "revoke_bearer";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the cluster version (the feature level that all nodes have agreed on) is at least 6.
+    // The command is refused until the cluster version is at least 6.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

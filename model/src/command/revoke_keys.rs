@@ -64,10 +64,10 @@ impl CommandHandler for RevokeKeys {
 /// Builds the row for a key that was both added and revoked after the backup, so that the key is never accepted again. Returns
 /// `None` for the key of an unknown node or user, which is refused even without a row.
 ///
-/// The key of an unknown host does get a row if the cluster version (the set of enabled features) is 6 or higher. Without the row,
-/// a restored cluster of that version would take the host for one that joined after the backup and is still a member. The cluster
-/// would wait for the host to report its running commands, to avoid starting any of them twice (rule P30). With the row, the host
-/// is told that it was removed.
+/// The key of an unknown host does get a row if the cluster version is 6 or higher. Without the row, a restored cluster of that
+/// version would take the host for one that joined after the backup and is still a member. The cluster would wait for the host to
+/// report its running commands, to avoid starting any of them twice (rule P30). With the row, the host is told that it was
+/// removed.
 fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     let state = tx.state();
     let needs_row = match identity {
@@ -120,7 +120,7 @@ mod tests {
         lab.create_project("web", runners_max).unwrap();
         let slots = 4;
         let (a, b) = lab.two_hosts(slots);
-        // Start a runner (a program that the cluster runs) on host `a`.
+        // Start a runner on host `a`.
         let is_running = true;
         let (runner, _) = lab.place_runner(a, OnDisconnect::Keep, is_running);
         let spki = lab.state.host(a).unwrap().spki;

@@ -1,5 +1,4 @@
-//! The replicated command `RevokeToken`, which implements `stratavore token revoke` for join tokens. A join token is a secret
-//! with which one node, host or user can join the cluster.
+//! The replicated command `RevokeToken`, which implements `stratavore token revoke` for join tokens.
 
 use serde::Serialize;
 

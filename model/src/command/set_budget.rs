@@ -1,10 +1,4 @@
-//! The replicated command `SetBudget`, behind `stratavore budget set`. A budget limits the model tokens or dollars that
-//! coding-agent sessions spend in each period.
-//!
-//! - A budget's *scope*, such as `global` or `project:NAME`, says whose spending is counted.
-//! - Its *window* is the time span of its current period.
-//! - A *grant* is a part of a budget that a host is allowed to spend without asking the cluster.
-//! - The *bill* is the record of all spending by day.
+//! The replicated command `SetBudget`, behind `stratavore budget set`.
 
 use crate::audit::Arguments;
 use crate::canonical::Format;

@@ -1,12 +1,8 @@
 //! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md).
 //!
-//! *Maintenance* is an announced absence of the Raft nodes, during which leases and holds are extended. A host's *lease* is how
-//! long the host counts as present; the leader renews it with *grants*. The *hold* of a runner (a program on a host) is how long
-//! the runner is allowed to keep running while its host has no contact with the leader. A *fence* is the leader's declaration
-//! that the runners on a silent host are dead, which allows them to start elsewhere.
+//! During maintenance, leases and holds are extended.
 //!
-//! From each grant, a host computes the *deadlines* by which it must have stopped its runners. A *host epoch* begins when the
-//! cluster admits a host that connects, and lasts until the host is fenced or connects after a reboot. Only a host that has a
+//! From each grant of its lease, a host computes the deadlines by which it must have stopped its runners. Only a host that has a
 //! host epoch gets grants.
 
 use std::sync::Arc;

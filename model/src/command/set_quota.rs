@@ -1,7 +1,4 @@
 //! The replicated command `SetQuota`, which implements `stratavore quotas set PROJECT max-runners N`.
-//!
-//! A *runner* is a program that the cluster runs for a project. The quota limits how many runners of the project are
-//! *admitted*, that is, allowed to run. The other runners wait until they are admitted.
 
 use std::cmp::Reverse;
 
@@ -32,7 +29,7 @@ pub struct SetQuota {
 impl CommandHandler for SetQuota {
     const NAME: &'static str = "set_quota";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // This command is refused while the backlog (the events that still await export to Postgres or RabbitMQ) is full.
+    // This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     // The hash is used to check that a retried request has the same content as the original.
@@ -56,7 +53,7 @@ impl CommandHandler for SetQuota {
         tx.put(Row::from(ProjectRecord { max_runners: self.max_runners, ..project }));
         tx.emit_project_event(EventKind::QuotaSet, &self.project, &reason);
         // All nodes must reach the same state, and older releases lack this step. It therefore runs only once the cluster
-        // version (the set of features in force) is 6 or later.
+        // version is 6 or later.
         if tx.state().is_version_at_least(VERSION_6) {
             self.revoke_surplus_admissions(tx);
         }
@@ -71,7 +68,6 @@ impl SetQuota {
     fn revoke_surplus_admissions(&self, tx: &mut Tx<'_>) {
         let surplus =
             tx.state().admitted_runner_count(&self.project).saturating_sub(self.max_runners) as usize;
-        // If an operator has exempted a runner from quotas, `spec.god` holds the operator's reason. Otherwise it is empty.
         let is_revocable = |runner: &&RunnerRecord| {
             runner.admitted && runner.state == RunnerState::Pending && runner.spec.god.is_empty()
         };

@@ -1,5 +1,5 @@
-//! The replicated command `SetResourceQuotas`, which limits the CPU, the memory and the number of runners (programs that the
-//! cluster runs). For the whole cluster, it can set all three quotas. For a project, it can set only CPU and memory.
+//! The replicated command `SetResourceQuotas`, which limits the CPU, the memory and the number of runners. For the whole cluster,
+//! it can set all three quotas. For a project, it can set only CPU and memory.
 //!
 //! Users send the command with `stratavore quotas set`. The Raft leader also proposes it when the `quotas` section of the
 //! leader's configuration changes.

@@ -1,6 +1,4 @@
-//! The replicated command `SetResources`, which implements `stratavore hosts resources` and `stratavore cluster resources`. A
-//! *countable resource* is something with a name and a limited amount, such as GPUs or licences. Runners, the programs that the
-//! cluster runs on its hosts, reserve units of such resources.
+//! The replicated command `SetResources`, which implements `stratavore hosts resources` and `stratavore cluster resources`.
 
 use serde::Serialize;
 
@@ -30,7 +28,7 @@ impl CommandHandler for SetResources {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     // The command is refused until the whole cluster has been upgraded to this version.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
-    // The command is also refused while the backlog, the queue of events that await export, is full.
+    // The command is also refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

@@ -91,8 +91,8 @@ pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Re
             let advice = "make somebody else an admin first: `stratavore users set USER --as admin`";
             return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), advice));
         }
-        // The former admin could regain their rights with a token that they created. So revoke their join tokens (secrets for
-        // joining the cluster) and their API tokens.
+        // The former admin could regain their rights with a token that they created. So revoke their join tokens and their API
+        // tokens.
         let actor = Actor::User(user.name.clone());
         revoke_unused_join_tokens(tx, |token| token.created_by == actor);
         super::revoke_bearer::revoke_api_tokens_created_by(tx, &actor)?;

@@ -1,7 +1,7 @@
 //! The replicated command `SetSecret`, which implements `stratavore secrets set` and `stratavore secrets remove`.
 //!
 //! A secret belongs to a *holder*, which is a user or a project. The secret is passed as an environment variable to the holder's
-//! *runners*, the programs that the cluster runs for that user or project.
+//! runners.
 
 use crate::audit::Arguments;
 use crate::canonical::Format;

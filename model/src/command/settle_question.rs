@@ -1,5 +1,4 @@
-//! The replicated command `SettleQuestion`, with which a host reports the outcome of a question. A *question* is a request by a
-//! coding agent, such as Claude Code, for a permission, a choice or the approval of a plan.
+//! The replicated command `SettleQuestion`, with which a host reports the outcome of a question.
 //!
 //! A question can be answered in two ways: through the cluster, which passes the answer on to the host, or directly at the coding
 //! agent's terminal. The coding agent accepts the first answer that reaches it, so only the coding agent's host can report which

@@ -1,5 +1,5 @@
-//! The replicated command `StopOverdue` enforces `stratavore launch --max-runtime`. The Raft leader proposes it when a runner (a
-//! program that the cluster runs) has reached its maximum run time.
+//! The replicated command `StopOverdue` enforces `stratavore launch --max-runtime`. The Raft leader proposes it when a runner
+//! has reached its maximum run time.
 
 use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success, VERSION_6};
 use crate::lifecycle::{AfterStop, ask_to_stop};

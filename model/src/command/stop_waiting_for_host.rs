@@ -1,13 +1,9 @@
-//! The replicated command `StopWaitingForHost` ends the cluster's wait for a host's list of runners after a recovery (rule P30
-//! in docs/protocol.md). A runner is a process that the cluster runs on a host.
+//! The replicated command `StopWaitingForHost` ends the cluster's wait for a host's list of runners after a recovery (rule P30 in
+//! docs/protocol.md).
 //!
-//! A recovery is a restore from a backup, or a forced restart after the quorum was lost. Both can lose the newest Raft log
-//! entries, so a runner that seems to be waiting for a host might already be running on one. To avoid starting it twice, the
-//! cluster starts no runner from before the recovery until every host has listed its runners. If a host stays silent for so
-//! long that all its runners must have stopped, the leader proposes this command.
-//!
-//! Each runner has a policy for when its host loses contact with the leader. A `keep` runner continues to run. A `stop` runner
-//! is killed after a time limit, called its *hold*.
+//! A recovery can lose the newest Raft log entries, so a runner that seems to be waiting for a host might already be running on
+//! one. To avoid starting it twice, the cluster starts no runner from before the recovery until every host has listed its
+//! runners. If a host stays silent for so long that all its runners must have stopped, the leader proposes this command.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -63,8 +59,7 @@ impl CommandHandler for StopWaitingForHost {
 /// Waiting cannot replace the host's list if the host might have a runner that outlasts the wait (rule P30). Returns the reason why
 /// the host might have such a runner, or `None` if it cannot have one.
 fn why_list_is_required(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> {
-    // A host's lease is how long it counts as present after its last sign of life. If the cluster has just one host, the lease
-    // is unbounded, and holds are not enforced.
+    // If the cluster has just one host, the lease is unbounded, and holds are not enforced.
     if host.lease.bound != LeaseBound::Bounded {
         return Some("its lease is unbounded");
     }

@@ -1,5 +1,4 @@
-//! The replicated command `TaintHost`, which implements `stratavore hosts taint`. A taint is a tag that reserves a host. The
-//! host then takes only the runners (commands that the cluster runs) that were launched with `--tolerate` for that tag.
+//! The replicated command `TaintHost`, which implements `stratavore hosts taint`.
 
 use serde::Serialize;
 

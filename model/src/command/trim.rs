@@ -1,14 +1,12 @@
 //! The replicated command `Trim` deletes old data, so that the replicated state does not grow without limit (rules P25, P26 in
 //! docs/protocol.md). It deletes:
 //!
-//! - *Settled runners*. A runner is one program that the cluster runs on a host. It is settled once it has ended and its
-//!   processes are proven to be gone.
+//! - Settled runners.
 //! - Join tokens that are used, revoked or expired.
 //! - Removed hosts.
 //! - Events. They are deleted in *segments*, which are runs of consecutive events.
-//! - *Dedup rows*. Each holds a recent request id and its reply, so that a retried request takes effect only once. A request id
-//!   contains its creation time. The cluster refuses an id that was created before a time called the *dedup floor*, because the
-//!   id's row might have been deleted.
+//! - Dedup rows. A request id contains its creation time. The cluster refuses an id that was created before a time called the
+//!   *dedup floor*, because the id's row might have been deleted.
 //!
 //! Ages are measured on the *trim clock* (`ClockRecord::retention_now`). It follows the timestamps of the Raft log entries, but
 //! at a limited speed, so that a leader with a wrong clock cannot make everything old at once.
@@ -117,7 +115,7 @@ impl Trim {
             {
                 return;
             }
-            // People are notified of events through *channels*. Keep the segment for a while if a channel has yet to receive it.
+            // Keep the segment for a while if a notification channel has yet to receive it.
             if crate::channel::must_keep_for_delivery(tx.state(), &segment, trim_clock) {
                 return;
             }

@@ -1,11 +1,11 @@
 //! The replicated command `TrimSpending` limits the size of the table that records what coding agents spend on language models
-//! (rule P26 in docs/protocol.md). A *session* is one conversation of a coding agent. The command treats the rows as follows:
+//! (rule P26 in docs/protocol.md). The command treats the rows as follows:
 //!
 //! - A `Charge` is one line of the bill, for one day. The oldest lines are merged.
-//! - A `Budget` limits spending per period, such as a day or a month. A session's budget is removed once that session no longer exists.
+//! - A session's `Budget` is removed once that session no longer exists.
 //! - A `Limit` holds the rate limits that a model provider last reported. It is removed when it is old.
-//! - A `Meter` holds what a session used during one run of its coding agent, and its *grants*, the parts of budgets that are
-//!   set aside for that run. It is removed when it is old and the coding agent has ended.
+//! - A `Meter` holds what a session used during one run of its coding agent, and its grants. It is removed when it is old and the
+//!   coding agent has ended.
 //! - `Prices` holds the prices of models. It is never removed.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};

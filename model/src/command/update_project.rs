@@ -1,7 +1,4 @@
 //! The replicated command `UpdateProject`, which `stratavore projects set` sends.
-//!
-//! A *runner* is one program that the cluster runs on a host. A *session* is one conversation of a coding agent, such as Claude
-//! Code. Both belong to a project.
 
 use serde::Serialize;
 

@@ -1,5 +1,5 @@
 //! The replicated command `UseTerminal` records in the audit log that someone has accessed a runner, for example by typing into
-//! its terminal. The typed input is never recorded. A *runner* is one program that the cluster runs on a host.
+//! its terminal. The typed input is never recorded.
 
 use serde::Serialize;
 
@@ -39,9 +39,9 @@ impl CommandHandler for UseTerminal {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
             tx.emit_runner_event(EventKind::TerminalUsed, &runner, &self.how);
-            // If the runner runs a session (a conversation with a coding agent), mark that session as active. The coding agent
-            // needs time to react to the input. Without the mark, the cluster could meanwhile consider the session idle and stop
-            // it to make room for other runners. `is_placed` means that the runner is assigned to a host and has not ended.
+            // If the runner runs a session, mark that session as active. The coding agent needs time to react to the input.
+            // Without the mark, the cluster could meanwhile consider the session idle and stop it to make room for other runners.
+            // `is_placed` means that the runner is assigned to a host and has not ended.
             if let Some(session) = session_of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed())
             {
                 tx.put(SessionRecord { active_at: tx.now(), ..session.clone() }.into());

@@ -1,5 +1,5 @@
 //! A condition on a host, parsed from the argument of `launch --require`, `--forbid`, `--prefer` or `--avoid`. The scheduler
-//! evaluates conditions to choose a host for a *runner*, a program that the cluster runs.
+//! evaluates conditions to choose a host for a runner.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,9 +1,8 @@
-//! Constraints on which host a runner is placed on. A *runner* is one program that the cluster runs, and a *launch* is the
-//! request to start runners. The constraints are validated when the cluster processes the launch, and the scheduler reads them.
-//! The basic needs of a runner, such as CPU, memory and the `key=value` labels that its host must have, are in [`crate::Need`].
+//! Constraints on which host a runner is placed on. The constraints are validated when the cluster processes a launch, and the
+//! scheduler reads them. The basic needs of a runner, such as CPU, memory and the `key=value` labels that its host must have,
+//! are in [`crate::Need`].
 //!
 //! - A *group* is a named set of runners. Constraints can refer to a group, for example to spread its runners over hosts.
-//! - A *taint* is a tag on a host that keeps away all runners that do not tolerate the tag.
 //! - A *countable resource*, such as GPUs or licences, belongs either to a host or to the whole cluster. A resource of the whole
 //!   cluster is called *shared*.
 

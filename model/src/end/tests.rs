@@ -1,6 +1,5 @@
-//! Tests each cell of the table that decides whether an ended runner starts again: directly, through the commands, and with the proofs of
-//! the end arriving in every order. `Lab` is an in-memory cluster. An epoch is one start of a runner. A fence is the leader's declaration
-//! that runners on a silent host are dead, so that they may start elsewhere.
+//! Tests each cell of the table that decides whether an ended runner starts again: directly, through the commands, and with the
+//! proofs of the end arriving in every order. `Lab` is an in-memory cluster.
 //!
 //! A cell holds one of four actions. With `Stays` the runner stays ended. With `Policy` it restarts after the back-off of `--restart`.
 //! With `Elsewhere` it restarts on any host that fits, and with `AtOnce` it restarts without a back-off.

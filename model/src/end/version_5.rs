@@ -1,18 +1,9 @@
-//! What happens after a runner (a program that the cluster runs) has ended, under the rules of cluster version 5. The cluster
-//! version is the set of features in force, and Stratavore's first release had version 5. Under these rules, whether the runner
-//! restarts depends on how the cluster first learns of the end, for example from the host's report or from a reboot of the host.
-//! Clusters that have not been upgraded to version 6 need exactly this behaviour (rule P22 in docs/protocol.md), so it must not
-//! change. [`crate::lifecycle`] and a few commands call this module.
+//! What happens after a runner has ended, under the rules of cluster version 5. Whether the runner restarts depends on how the
+//! cluster first learns of the end, for example from the host's report or from a reboot of the host. Clusters that have not been
+//! upgraded to version 6 need exactly this behaviour (rule P22 in docs/protocol.md), so it must not change. [`crate::lifecycle`]
+//! and a few commands call this module.
 //!
-//! Terms:
-//! - An *epoch* is one run of a runner.
-//! - A runner is *live* until it has ended. An ended runner is *settled* once it is proven that none of its processes is left.
-//! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - A runner's `on_disconnect` setting says what happens when its host loses contact with the cluster. A `stop` runner is then
-//!   stopped, and can be started elsewhere. A `keep` runner continues to run and is not replaced. However, every runner counts as
-//!   `stop` until it is first reported running (rule P10).
-//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they can be started elsewhere.
-//! - A project's quota limits how many runners it has at once. Each runner that counts towards the limit holds a *quota place*.
+//! Whatever its `on_disconnect` setting, a runner counts as `stop` until it is first reported running (rule P10).
 //!
 //! Fields of a runner:
 //! - `want` is `Run` until someone asks the runner to stop.
@@ -266,8 +257,8 @@ pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
         // the lease that the host had before the reboot; it is unrelated to the runner's epoch. The reboot is confirmed once that
         // lease has gone without renewal for longer than the runner could survive without contact with the cluster.
         //
-        // When an operator announces downtime of the Raft nodes for maintenance, runners may survive longer without contact, so the
-        // confirmation must wait longer too. `max_extension_ms` is that extra time. The migration adds none.
+        // During maintenance, runners may survive longer without contact, so the confirmation must wait longer too.
+        // `max_extension_ms` is that extra time. The migration adds none.
         let boot = earlier_boot_epoch(tx.state(), &runner)
             .map(|host_epoch| EarlierBoot { host_epoch, max_extension_ms: 0 });
         // An ended runner occupies a host only until it is settled, so the ended runners in `on_hosts` are all unsettled. Version

@@ -1,10 +1,9 @@
 //! The inbox: the questions that coding agents ask people, and the policies that answer some of them automatically (rule S7 in
-//! docs/protocol.md). A question asks for a permission, a choice or the approval of a plan. The question's row in the replicated
-//! state holds at most the beginning of a long text; the full text stays on the host where the coding agent runs.
+//! docs/protocol.md). A question's row in the replicated state holds at most the beginning of a long text; the full text stays on
+//! the host where the coding agent runs.
 //!
-//! A *runner* is a program that the cluster runs, here a coding agent, and an *epoch* is one run of a runner. A question
-//! belongs to one epoch. It is closed when the coding agent confirms the answer or withdraws the question, or when the epoch
-//! ends.
+//! A question belongs to one epoch. It is closed when the coding agent confirms the answer or withdraws the question, or when the
+//! epoch ends.
 
 mod policy;
 
@@ -30,8 +29,8 @@ use crate::tx::Tx;
 
 /// The maximum size of a question's text in its row, and of an answer's text.
 pub const QUESTION_BYTES_MAX: usize = 4096;
-/// The maximum number of pending questions in one session (one conversation with a coding agent). A question is *pending* until
-/// it is closed, even if it already has an answer.
+/// The maximum number of pending questions in one session. A question is *pending* until it is closed, even if it already has an
+/// answer.
 pub const PENDING_OF_SESSION_MAX: usize = 32;
 /// The maximum number of pending questions in the whole cluster.
 pub const PENDING_MAX: usize = 10_000;

@@ -1,5 +1,5 @@
 //! A *policy* automatically allows or denies a coding agent's request to use a tool, so that no person has to answer. Such a
-//! request is one kind of *question* that a coding agent can ask. The `OpenQuestion` command, which records a new question,
+//! request is one kind of question that a coding agent can ask. The `OpenQuestion` command, which records a new question,
 //! consults the policies.
 //!
 //! A policy's pattern is matched against the request's subject, which is the command, path or URL that the tool would use.

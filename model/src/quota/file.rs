@@ -1,9 +1,5 @@
-//! Validates the limits that come with a launch, and turns the token limits among them into budgets. A *launch* is the request to
-//! start a *runner*, which is one program that the cluster runs. The limits come from `--token-limit` and from the project's
-//! `.stratavore.yaml`, here called "the file".
-//!
-//! *Tokens* are a language model's units of text. A *budget* limits spending, and its *scope* says whose spending it counts, such
-//! as `global` or `project:NAME`. A *session* is one conversation of a coding agent, such as Claude Code.
+//! Validates the limits that come with a launch, and turns the token limits among them into budgets. The limits come from
+//! `--token-limit` and from the project's `.stratavore.yaml`, here called "the file".
 
 use serde::Serialize;
 use uuid::Uuid;

@@ -1,7 +1,4 @@
-//! Tests of the CPU and memory quotas. `Lab` is an in-memory cluster. If a launch requests no amount of CPU or memory, its runners
-//! count against the quotas with a default amount, their *share*.
-//!
-//! `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
+//! Tests of the CPU and memory quotas. `Lab` is an in-memory cluster.
 
 use super::*;
 use crate::Command;

@@ -1,9 +1,9 @@
-//! Checks whether more runners (commands that the cluster runs) fit within the quotas on the number of runners, CPU and memory.
-//! This code is used to plan which runners to place on hosts, to explain why a runner is waiting, and for the final check before
-//! a runner is placed. So the plan, the explanation and the check cannot disagree.
+//! Checks whether more runners fit within the quotas on the number of runners, CPU and memory. This code is used to plan which
+//! runners to place on hosts, to explain why a runner is waiting, and for the final check before a runner is placed. So the
+//! plan, the explanation and the check cannot disagree.
 //!
 //! Arrays of three amounts are indexed by [`Resource`]. A runner uses as much quota as the CPU and memory that it requested. If
-//! it requested no CPU or no memory, a default amount, called its *share*, is counted instead.
+//! it requested no CPU or no memory, its default share is counted instead.
 
 use std::collections::BTreeMap;
 use std::fmt;

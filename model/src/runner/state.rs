@@ -1,5 +1,4 @@
-//! The states of a runner, and the transitions between them. A *runner* is one program that the cluster runs on a host. An
-//! *epoch* is one run of a runner; each restart begins a new epoch.
+//! The states of a runner, and the transitions between them.
 
 use serde::Serialize;
 

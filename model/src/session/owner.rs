@@ -1,8 +1,7 @@
 //! How a runner becomes the owner of a session, and what the runner's end means for the session. The launch, restart and move
 //! commands use this module.
 //!
-//! A *runner* is a process that the cluster runs on a host. A *session* is a conversation of a coding agent, and outlives its
-//! runners. It has at most one *owner*: the runner that currently runs its coding agent (rule S1 in docs/protocol.md).
+//! A session has at most one owner (rule S1 in docs/protocol.md).
 
 use std::sync::Arc;
 
@@ -134,7 +133,7 @@ pub(crate) fn check_fits_on_host(
 
 /// Turns an exit with [`NOT_STARTED_EXIT_CODE`] into a failed start if the session was resuming automatically. In that case
 /// nobody is there to read the error, and a failed start can be retried on another host. `end` describes how the runner's current
-/// start (its *epoch*) has ended.
+/// epoch has ended.
 pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut EpochEnd) {
     // A restarted runner resumes its session. The exception is a session whose `agent` is "command": it runs a plain command
     // instead of a coding agent, and a plain command cannot resume.
@@ -231,7 +230,6 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
 pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
     let Some(mut session) = session_of_runner(tx.state(), runner).cloned() else { return true };
     let now = tx.now();
-    // A host is fenced when it has been silent for so long that its runners count as dead.
     let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
     session.losses.retain(|at| now.since(*at) < HOST_LOSS_WINDOW_MS);
     session.losses.extend(host_died.then_some(now));

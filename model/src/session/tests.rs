@@ -1,7 +1,5 @@
-//! Tests of sessions and secrets. `Lab` is an in-memory cluster. A session's owner is the runner that currently runs it. An epoch is one
-//! start of a runner. A resume point is the place in the conversation from which an epoch continues. A fence is the leader's declaration
-//! that runners on a silent host are dead, so that they may start elsewhere. A test's prefix, such as `s1`, names a rule in
-//! docs/protocol.md.
+//! Tests of sessions and secrets. `Lab` is an in-memory cluster. A resume point is the place in the conversation from which an
+//! epoch continues. A test's prefix, such as `s1`, names a rule in docs/protocol.md.
 
 use super::*;
 use crate::command::{

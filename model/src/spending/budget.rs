@@ -1,16 +1,8 @@
-//! Defines budgets, and finds the budgets that apply to a session. A *session* is one conversation of a coding agent, such as
-//! Claude Code. A *budget* limits the model tokens or dollars that sessions spend in a period. In this file, a *request* is a
-//! coding agent's request to its language model.
+//! Defines budgets, and finds the budgets that apply to a session. A *budget* limits the model tokens or dollars that sessions
+//! spend in a period. In this file, a *request* is a coding agent's request to its language model.
 //!
-//! - A budget's *scope* says whose spending it counts, such as `global` or `project:NAME`.
 //! - A budget's *window* is its current period.
-//! - A *grant* is a part of a budget that a host is allowed to spend without asking the cluster again.
 //! - A *meter* records the usage and grants of a session during one run of its coding agent. Each restart gets a new meter.
-//! - A *runner* is the program that runs a session's coding agent on a host.
-//! - To *park* a session is to stop its runner, and resume the session later.
-//!
-//! An operator can exempt a runner from budgets. The field `RunnerSpec::god` holds the reason for the exemption, and is empty if
-//! there is no exemption.
 
 use std::fmt;
 

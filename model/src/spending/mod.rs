@@ -1,16 +1,11 @@
 //! The rows of the replicated state that record budgets and the sessions' spending at model providers (rules S9, S10 in
-//! docs/protocol.md). A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the program that runs
-//! the coding agent on a host.
+//! docs/protocol.md).
 //!
 //! Amounts are whole model tokens and millionths of a dollar. This crate does no price or calendar calculations: each host
 //! computes the cost of its model requests, and the cluster's nodes compute when a budget's period ends.
 //!
 //! - A *ledger* is a host's local count of one runner's usage. The host reports the ledger's running totals.
-//! - A *grant* is a part of a budget that a host is allowed to spend without asking again.
-//! - An *epoch* is one run of a session's runner. Each start begins a new epoch, identified by a position in the Raft log.
 //! - A *meter* is the row with the usage and grants of one epoch.
-//! - The *bill* sums all usage by day.
-//! - An *account* is a customer account at a model provider.
 
 mod bill;
 mod budget;

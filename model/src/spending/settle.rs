@@ -1,15 +1,9 @@
 //! Hosts report how many model tokens they have used. This module computes a report's effects: charges, new grants, warnings, and
 //! runners to stop. It does not change the replicated state, so a node can also use it to skip reports that would change nothing.
 //!
-//! - A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the program that runs the coding
-//!   agent. An *epoch* is one run of the session's runner. To *park* a runner is to stop it so that its session resumes later.
-//! - A *budget* limits the tokens or dollars spent in a period. Its `action` says what happens when it runs out: `Stop`, `Park`
-//!   or `Warn`. A budget is *enforced* unless it only warns.
-//! - The *proxy* is the process on a host that model requests go through. It counts a runner's usage in a file, a *ledger*. The
-//!   host reports the running totals of each ledger.
-//! - A *grant* is a part of a budget that a host is allowed to spend without asking again.
+//! A budget's `action` says what happens when it runs out: `Stop`, `Park` or `Warn`. A budget is *enforced* unless it only warns.
+//! The proxy counts a runner's usage in a file, a *ledger*. The host reports the running totals of each ledger.
 //! - A *meter* is the row of the replicated state that holds the usage and the grants of one epoch of a session.
-//! - The *bill* records all usage. Each `Charge` is one line of it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,5 @@
-//! Tests of usage reports, budgets and grants. `Lab` is an in-memory cluster. A grant is a part of a budget that a host may spend without
-//! asking again. A meter is the row with the usage and grants of one epoch (one start) of a session. A ledger is a host's running total of
-//! one runner's usage. A budget's scope says whose usage it limits, and its window is the period that it currently counts. Prefixes such
-//! as `s9` in test names refer to rules in docs/protocol.md.
+//! Tests of usage reports, budgets and grants. `Lab` is an in-memory cluster. Prefixes such as `s9` in test names refer to rules
+//! in docs/protocol.md.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,4 @@
-//! Read access to the notification channels in the cluster's replicated state. A channel is a destination for one person's
-//! notifications, such as a webhook or an e-mail address.
+//! Read access to the notification channels in the cluster's replicated state.
 
 use super::State;
 use crate::channel::ChannelRecord;

@@ -1,6 +1,5 @@
 //! Read access to what the replicated state records about the event log. The log is divided into *segments* of consecutive
-//! events, and the state has one record for each segment. The `raft` crate stores the events themselves. To *trim* a segment is
-//! to delete its events.
+//! events, and the state has one record for each segment. The `raft` crate stores the events themselves.
 
 use super::State;
 use crate::event::SegmentRecord;

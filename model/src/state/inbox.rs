@@ -1,6 +1,4 @@
-//! The table of questions in the replicated state, and read access to questions and policies. A *question* is a coding agent's
-//! request for a permission, a choice or the approval of a plan. The coding agent runs in a *runner*, a program that the cluster
-//! runs on a host. A *policy* is a rule that answers such requests automatically.
+//! The table of questions in the replicated state, and read access to questions and policies.
 //!
 //! A question is *pending* until it is *closed*. A pending question either has no answer yet, or has an answer in the cluster while
 //! the coding agent has not yet reported which answer took effect: that one, or one typed at its terminal.

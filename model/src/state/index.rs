@@ -1,14 +1,8 @@
 //! The indexes that let commands and the scheduler avoid scanning the tables of the replicated state. The indexes are derived
 //! from the rows and never persisted. A row change is handled by removing the old row from the indexes and adding the new row.
 //!
-//! Terms used here:
-//!
-//! - A *runner* is a program that the cluster runs. It is *pending* until it is *placed* on a host, and *live* until it ends.
-//! - An ended runner is *settled* once it is proven that none of its processes is left.
 //! - A project has a limit on its number of runners. A runner is *admitted* once it counts towards that limit.
 //! - A runner is *queued* if it is admitted and still pending.
-//! - A *slot* is a unit of a host's capacity. A runner takes one slot by default.
-//! - A *cordoned* host takes no new runners.
 //!
 //! In every function here, `adding` is true to add a row to the indexes and false to remove it.
 
@@ -44,8 +38,7 @@ pub(super) struct Index {
     pub(super) loads: BTreeMap<HostId, HostLoad>,
     /// How much of each cluster-wide resource, such as floating licences, the runners on hosts hold.
     pub(super) shared_resource_use: Amounts,
-    /// For each placement group, the hosts that have runners of that group. A group is a named set of runners that are placed
-    /// with regard to each other, for example kept apart. The key is a hash of the group's name.
+    /// For each placement group, the hosts that have runners of that group. The key is a hash of the group's name.
     pub(super) group_hosts: BTreeMap<u64, BTreeSet<HostId>>,
     /// The queued runners, in queue order.
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,

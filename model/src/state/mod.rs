@@ -1,16 +1,5 @@
 //! `State` holds all replicated rows and the indexes derived from them. This file has its read methods; [`State::put`] and
 //! [`State::remove`] are the only ways to change it.
-//!
-//! - A *node* is a member of the Raft cluster. A *host* is a machine that runs commands for the cluster, and a *runner* is one
-//!   such command. A runner is *live* until it has ended. A *session* is one conversation with a coding agent.
-//! - The *digest* is a hash over all rows, by which nodes check that their states are equal.
-//! - A *recovery* is a restore from a backup, or a forced reset of the membership after the quorum was lost. Each recovery
-//!   increments the cluster's *incarnation* number.
-//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the log.
-//! - A *slot* is a unit of a host's capacity. A runner takes one slot by default.
-//! - A *dedup row* holds a recent request id with its reply, so that a retried request takes effect only once.
-//! - An *actor* is the sender of a request: a node, a host, a user or the system itself.
-//! - To *trim* is to delete old rows that are no longer needed.
 
 mod channels;
 mod digest;
@@ -167,8 +156,8 @@ impl State {
         self.cluster.as_deref()
     }
 
-    /// Whether the cluster version is at least `version`. The cluster version selects the features in force, and is raised only
-    /// when every node supports them (rule P22).
+    /// Whether the cluster version is at least `version`. A cluster version comes into force only when every node supports it
+    /// (rule P22).
     #[must_use]
     pub fn is_version_at_least(&self, version: u32) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
@@ -238,7 +227,7 @@ impl State {
     }
 
     /// The hosts that accept new runners, sorted by free slots, most first. A host accepts new runners if it is ready and not
-    /// *cordoned* (closed to new runners).
+    /// cordoned.
     pub fn placeable_hosts(&self) -> impl Iterator<Item = (&HostRecord, HostLoad)> {
         let hosts = self.index.placeable.iter().rev();
         hosts.filter_map(|(_, id)| Some((self.hosts.get(id).map(Arc::as_ref)?, self.host_load(*id))))
@@ -313,8 +302,7 @@ impl State {
         self.projects.get(name).map(Arc::as_ref)
     }
 
-    /// The number of a project's *admitted* runners. A runner is admitted if it counts against the project's quota, which limits
-    /// what runs at once.
+    /// The number of a project's admitted runners.
     #[must_use]
     pub fn admitted_runner_count(&self, project: &ProjectName) -> u32 {
         self.index.projects.get(project).map_or(0, |project| project.admitted)
@@ -391,8 +379,7 @@ impl State {
         later.take_while(move |(until, _)| *until <= latest_end).copied()
     }
 
-    /// The *settled* runners: those that have ended and whose processes are proven to be gone. Each runner comes with the time at
-    /// which it ended, earliest first.
+    /// The settled runners. Each runner comes with the time at which it ended, earliest first.
     pub fn settled_runners(&self) -> impl ExactSizeIterator<Item = (Millis, RunnerId)> + '_ {
         self.index.ended_settled.iter().copied()
     }

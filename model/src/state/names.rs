@@ -1,5 +1,4 @@
-//! Indexes runners by name, and by the ids of the requests that launched, stopped or restarted them. A *runner* is one program
-//! that the cluster runs on a host, and it is *live* until it has ended.
+//! Indexes runners by name, and by the ids of the requests that launched, stopped or restarted them.
 //!
 //! Each index is a single set of tuples. A map with a separate set for each name would use much more memory: the set for one name
 //! would account for about a fifth of all the memory that a queued runner needs.
@@ -79,7 +78,7 @@ impl State {
     }
 
     /// Saves memory after a runner has been read from disk. The runners of one launch are created with a single `Arc` for their
-    /// spec (the launch settings), but decoding gives each its own copy. This function makes `loaded` share the spec again.
+    /// spec, but decoding gives each its own copy. This function makes `loaded` share the spec again.
     pub(super) fn share_spec_within_launch(&self, loaded: &mut Arc<RunnerRecord>) {
         let Some(loaded) = Arc::get_mut(loaded) else { return };
         let sibling = loaded.request_id.and_then(|request| self.runners_by_request(request).next());

@@ -1,15 +1,12 @@
-//! Queries about runners that wait to start, about the resources that runners use, and about run-time limits and schedules.
-//! The scheduler is their main user. A *runner* is one program that the cluster runs.
+//! Queries about runners that wait to start, about the resources that runners use, and about run-time limits and schedules. The
+//! scheduler is their main user.
 //!
-//! *Quotas* limit how many runners a project has, and how much CPU and memory they use. Each runner that counts towards the
-//! runner limit holds one *quota place*. A new runner goes through these stages:
+//! Each runner that counts towards its project's runner limit holds one *quota place*. A new runner goes through these stages:
 //! 1. It is *waiting* until it gets a quota place.
 //! 2. It is then *queued* until it gets a host.
 //! 3. It is then *placed*.
 //!
 //! A runner is *admitted* while it holds a quota place, that is, while it is queued or placed.
-//!
-//! A *batch* is a set of runners that were launched together and must start together.
 
 use super::State;
 use crate::constraints::{Amounts, Group, NO_AMOUNTS};
@@ -33,8 +30,7 @@ impl State {
         self.index.projects.get(project).map_or(&NO_AMOUNTS, |usage| &usage.countable_resources)
     }
 
-    /// The hosts that have at least one runner of `group`, ordered by id. A group is a named set of runners that placement rules
-    /// can refer to, for example to spread them over hosts.
+    /// The hosts that have at least one runner of `group`, ordered by id.
     pub fn hosts_of_group(&self, group: &Group) -> impl Iterator<Item = HostId> {
         self.index.group_hosts.get(&group.key).into_iter().flatten().copied()
     }
@@ -55,8 +51,7 @@ impl State {
         })
     }
 
-    /// What the placed runners of a project reserve on hosts, as `[slots, thousandths of a CPU core, bytes of memory]`. A slot is
-    /// a unit of room on a host; by default a runner takes one.
+    /// What the placed runners of a project reserve on hosts, as `[slots, thousandths of a CPU core, bytes of memory]`.
     #[must_use]
     pub fn reserved(&self, project: &ProjectName) -> [u128; 3] {
         self.index.projects.get(project).map_or([0; 3], |usage| usage.reserved)
@@ -101,7 +96,7 @@ impl State {
         self.index.deadlines.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
-    /// All schedules. A schedule launches runners at set times.
+    /// All schedules.
     pub fn schedules(&self) -> impl ExactSizeIterator<Item = &ScheduleRecord> {
         self.schedules.values().map(|row| &**row)
     }

@@ -1,11 +1,9 @@
 //! Inserts, removes and looks up the rows of the replicated state. Each write also updates `State::index`, the lookup indexes
-//! that are derived from the rows. The *digest*, a hash over all rows, is updated separately: once for each changed row, when a
-//! transaction commits.
+//! that are derived from the rows. The digest is updated separately: once for each changed row, when a transaction commits.
 //!
-//! Some kinds of row have names that need explaining. A `Runner` is a command that the cluster runs on a host. A `Channel` is a
-//! destination for notifications. A `Key` is a public key, identified by its hash `spki`. A `Dedup` row remembers a request, so
-//! that a retry is recognized. A `Segment` is a section of the event log. `History` tracks how far the event log has been
-//! exported.
+//! Some kinds of row have names that need explaining. A `Key` is a public key, identified by its hash `spki`. A `Dedup` row
+//! remembers a request, so that a retry is recognized. A `Segment` is a section of the event log. `History` tracks how far the
+//! event log has been exported.
 
 use std::sync::Arc;
 

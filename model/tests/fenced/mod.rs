@@ -1,6 +1,5 @@
-//! Runs the random steps of `sequences.rs` that concern silent hosts, runners declared dead, and nodes, and
-//! compares each result with the reference model's. To fence a silent host is to declare its restartable
-//! runners dead, so that they can start elsewhere.
+//! Runs the random steps of `sequences.rs` that concern silent hosts, runners declared dead, and nodes, and compares
+//! each result with the reference model's.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use stratavore_model::command::{

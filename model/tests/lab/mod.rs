@@ -1,7 +1,5 @@
-//! A test fixture: a small in-memory cluster to apply commands to. Every step checks all invariants, so each
-//! test is also an invariant test. An epoch is one start of a runner. To fence a silent host is to declare
-//! its restartable runners dead, so that they can start elsewhere. A hold is how long a restartable runner
-//! may live without contact with the cluster.
+//! A test fixture: a small in-memory cluster to apply commands to. Every step checks all invariants, so each test is also
+//! an invariant test.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "several test crates share this file and each uses a part of it")]
 

@@ -1,6 +1,5 @@
-//! The part of the naive reference model that decides whether and when an ended runner restarts, since
-//! cluster version 6. An epoch is one start of a runner. A runner is settled when it has ended and none of
-//! its processes is left. `at` is a runner's index in `runners`.
+//! The part of the naive reference model that decides whether and when an ended runner restarts, since cluster version 6.
+//! `at` is a runner's index in `runners`.
 
 use stratavore_model::{LeaseBound, LostReason, RestartPolicy, RunnerState};
 

@@ -1,7 +1,4 @@
 //! The part of the naive reference model for leases, fences, reboots and an operator's `Declare…Dead` commands.
-//! To fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. Those
-//! runners are then covered by the fence. A hold is how long a restartable runner may live without contact
-//! with the cluster. Maintenance extends it.
 
 use stratavore_model::{Code, HostRecord, HostState, LeaseBound, LostReason, RunnerId, RunnerState};
 

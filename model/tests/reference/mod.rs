@@ -1,8 +1,5 @@
 //! A reference model: the state machine's rules a second time, written naively with vectors and full scans.
-//! `sequences.rs` compares the two after each of hundreds of random commands. An epoch is one start of a
-//! runner. A runner is settled when it has ended and none of its processes is left. A runner is admitted when
-//! it has a place within its project's quota. A hold is how long a restartable runner may live without
-//! contact with the cluster.
+//! `sequences.rs` compares the two after each of hundreds of random commands.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod compare;

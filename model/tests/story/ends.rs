@@ -1,6 +1,5 @@
-//! The part of the fixed history (see `mod.rs`) in which runners end under cluster version 6: by every cause,
-//! with leftover processes, and in orders that once caused bugs. An epoch is one start of a runner. To fence
-//! a silent host is to declare its restartable runners dead, so that they can start elsewhere.
+//! The part of the fixed history (see `mod.rs`) in which runners end under cluster version 6: by every cause, with leftover
+//! processes, and in orders that once caused bugs.
 
 use stratavore_model::command::{
     AdoptRunner, ConfirmReboot, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation,

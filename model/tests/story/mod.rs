@@ -1,8 +1,6 @@
-//! A fixed history in which every command succeeds at least once, some are refused, and time passes. Its
-//! digest and its stored bytes are recorded, so that tests detect any change in what old entries do (rule P22
-//! in docs/protocol.md). Never change it: a new cluster version continues it in a new function. An epoch is
-//! one start of a runner. To fence a silent host is to declare its restartable runners dead, so that they can
-//! start elsewhere.
+//! A fixed history in which every command succeeds at least once, some are refused, and time passes. Its digest and its
+//! stored bytes are recorded, so that tests detect any change in what old entries do (rule P22 in docs/protocol.md).
+//! Never change it: a new cluster version continues it in a new function.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]
 

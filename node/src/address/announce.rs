@@ -108,8 +108,7 @@ impl Announcer {
             node: self.node,
             addresses: self.addresses.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // All nodes apply log entries by the rules of one shared *cluster version*. This field is the newest cluster
-            // version that this program supports.
+            // The newest cluster version that this program supports.
             max_version: NEWEST_CLUSTER_VERSION,
         }
     }

@@ -1,8 +1,8 @@
 //! Computes the addresses that this node advertises to others, and the addresses that it listens on. By default they come from
 //! the values that `stratavored init` saved in the data directory. The configuration or a flag can override those values.
 //!
-//! A node has several ports: `grpc` for the API, `quic` for the daemons on the cluster's worker machines, `raft` for other nodes,
-//! `join` for newcomers that have no certificate yet, and `metrics` for Prometheus.
+//! A node has several ports: `grpc` for the API, `quic` for host agents, `raft` for other nodes, `join` for newcomers that have
+//! no certificate yet, and `metrics` for Prometheus.
 
 pub(crate) mod announce;
 pub(crate) mod reachable;

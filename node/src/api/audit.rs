@@ -1,6 +1,5 @@
 //! Implements `AuditService`, which lists who requested which change, and verifies that these audit records are unaltered. Each
-//! record is an event in the cluster's history. The events form a hash chain: each event's hash is computed from its content and
-//! the previous event's hash. A *verb* is the name of the requested command.
+//! record is an event in the cluster's history. A *verb* is the name of the requested command.
 
 use stratavore_model::{Command, Rejected};
 use stratavore_proto::v1::{

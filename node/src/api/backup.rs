@@ -1,6 +1,5 @@
-//! Implements `stratavore cluster snapshot FILE`. The node that receives the call writes a backup (a snapshot of the
-//! replicated state) and streams it to the caller. A backup contains the private key of the cluster's CA, so the node keeps no
-//! copy.
+//! Implements `stratavore cluster snapshot FILE`. The node that receives the call writes a backup and streams it to the caller.
+//! A backup contains the private key of the cluster's CA, so the node keeps no copy.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,9 +25,8 @@ use crate::server::tasks::TaskKind;
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The time that host agents (the daemons on the hosts) need to receive and save the public key that [`reserve_node`] registers.
-/// All nodes could be lost right after a backup, and could then no longer deliver that key. So a backup is reported as complete
-/// only after this time.
+/// The time that host agents need to receive and save the public key that [`reserve_node`] registers. All nodes could be lost
+/// right after a backup, and could then no longer deliver that key. So a backup is reported as complete only after this time.
 const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 type StreamItem = Result<SaveSnapshotResponse, ApiError>;

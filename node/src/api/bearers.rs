@@ -103,9 +103,8 @@ fn devices_visible_to<'a>(
 impl Api {
     /// Returns the holder of a secret, or `None` if it is not a valid secret of this kind.
     ///
-    /// # Errors
-    /// Fails if this node is quarantined (its state differs from the other nodes'), or if it does not know the secret and cannot
-    /// confirm that its state is up to date.
+    /// # Errors Fails if this node is quarantined, or if it does not know the secret and cannot confirm that its state is up to
+    /// date.
     pub(crate) async fn find_secret_holder(
         &self,
         kind: BearerKind,
@@ -178,8 +177,8 @@ impl Api {
             .await
     }
 
-    /// Revokes an API token. Returns `None` if the id is not that of an API token. The id might then belong to a *join token*,
-    /// which lets a node, host or user join the cluster and is revoked elsewhere.
+    /// Revokes an API token. Returns `None` if the id is not that of an API token. The id might then belong to a join token,
+    /// which is revoked elsewhere.
     pub(super) async fn revoke_api_token(
         &self,
         caller: &Authorized<Administer>,

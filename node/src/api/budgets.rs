@@ -1,10 +1,5 @@
 //! Implements `BudgetService`: budgets, the bill, the prices of AI models, and the rate limits of model providers.
 //!
-//! A *session* is one conversation of a coding agent such as Claude Code. A *budget* limits the model tokens or dollars that
-//! sessions can spend per period. Its *scope* says whose spending counts, for example `global`, `project:NAME`, `user:NAME` or
-//! `session:NAME`. A *grant* is a part of a budget that a session's host is allowed to spend without asking the cluster again.
-//! Each time a session starts, it gets a *meter*, which records its spending and holds its grants.
-//!
 //! Most handlers first call `prepare_read`, which waits until this node's replicated state is up to date. Handlers that change
 //! the state call `require_session_support`, which fails until the cluster has been upgraded to a version that supports
 //! sessions.
@@ -213,7 +208,7 @@ fn parse_scope_chain(state: &State, text: &str) -> Result<Vec<String>, Rejected>
     match text.split_once(':') {
         None if text.is_empty() || text == GLOBAL => Ok(vec![GLOBAL.into()]),
         Some(("project" | "file" | "user", _)) => Ok(vec![text.into(), GLOBAL.into()]),
-        // A runner is the process in which a session runs. `runner:ID` selects that runner's session.
+        // `runner:ID` selects that runner's session.
         Some(("session" | "runner", name)) => {
             let session = session::resolve(state, name)?;
             // The spending counts for the person who launched the session's current runner. If the session has no runner, the

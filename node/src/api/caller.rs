@@ -1,9 +1,7 @@
 //! Authorizes API calls. Every API function takes an [`Authorized`] caller, which only this file can create. The required
 //! permission is therefore part of the function's signature, and the check cannot be forgotten.
 //!
-//! A user has permissions through *roles*. In ascending order they are viewer, developer, operator and admin, and each is given
-//! either in one project or in the whole cluster. A *runner* is a program that the cluster runs, and a *session* is a
-//! conversation with a coding agent such as Claude Code.
+//! A user has permissions through roles, each of which is given either in one project or in the whole cluster.
 
 use std::marker::PhantomData;
 

@@ -12,9 +12,8 @@ impl Api {
     /// Issues a new certificate for the public key with which the user authenticated this connection. `connection_key_hash` is
     /// the hash of that key, and `csr_der` is the user's certificate signing request (CSR).
     ///
-    /// # Errors
-    /// Fails if the CSR is for another key, the caller is not a user, or this node cannot bring its replicated state up to
-    /// date. It also fails if this node is quarantined, which means that its state differs from that of the majority of nodes.
+    /// # Errors Fails if the CSR is for another key, the caller is not a user, or this node cannot bring its replicated state
+    /// up to date. It also fails if this node is quarantined.
     pub(super) async fn renew_user_certificate(
         &self,
         actor: &Actor,

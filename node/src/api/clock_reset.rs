@@ -37,7 +37,7 @@ pub fn build_reset_command(
     attempt: u8,
 ) -> (Uuid, Command) {
     let command = |to| Command::ResetClock(ResetClock { to });
-    // The cluster version says which features all nodes support. `LEADER_TIME` needs version 6 or later.
+    // `LEADER_TIME` needs cluster version 6 or later.
     if state.is_version_at_least(VERSION_6) {
         // `LEADER_TIME` is a placeholder that the leader replaces with its own time, so every retry has the same command.
         return (id_without_timestamp(request_id, attempt), command(ResetClock::LEADER_TIME));

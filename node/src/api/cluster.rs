@@ -1,9 +1,6 @@
 //! `ClusterService`: the cluster's status, backups, membership, leadership, version and clock. The status is available even
 //! without a quorum, and is then marked as stale.
 //!
-//! A runner is a program that the cluster runs on a host. A host's lease is the time for which the host counts as present after
-//! it was last heard from. A node is quarantined if its replicated state differs from the majority's.
-//!
 //! An `Authorized<P>` argument proves that the caller has the permission `P`. `propose_and_respond` proposes a command to Raft,
 //! waits until it is applied, and builds the response with the given closure.
 
@@ -314,7 +311,6 @@ impl Api {
         let nodes = state.nodes().filter(|node| !node.removed);
         GetStatusResponse {
             cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-            // The incarnation is a number that each restore from a backup or forced recovery raises.
             incarnation: state.incarnation(),
             answered_by: self.node.0,
             nodes: nodes.map(|node| self.node_status(node, local, survey)).collect(),

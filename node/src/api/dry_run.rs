@@ -1,6 +1,5 @@
-//! Implements `stratavore launch --dry-run`. A *launch* is a request to start one or more *runners*, which are commands that the
-//! cluster runs on its hosts. A dry run applies the launches to a copy of the replicated state and runs the scheduler on that
-//! copy. The result shows on which host each runner would start, or why it would wait.
+//! Implements `stratavore launch --dry-run`. A dry run applies the launches to a copy of the replicated state and runs the
+//! scheduler on that copy. The result shows on which host each runner would start, or why it would wait.
 
 use stratavore_model::{Actor, Command, Millis, Rejected, State};
 use stratavore_proto::v1::{PreviewLaunchRequest, PreviewLaunchResponse, PreviewedRunner};

@@ -45,7 +45,7 @@ pub(crate) enum ApiError {
     /// The connection has no client certificate.
     #[error("{0}")]
     Unauthenticated(String),
-    /// The host agent (the daemon on a host) did not answer in time, or its connection broke.
+    /// The host agent did not answer in time, or its connection broke.
     #[error("{message}")]
     HostUnavailable { message: String },
     /// The Postgres or RabbitMQ server that receives the event history is unreachable or has returned an error. `next` is the

@@ -1,9 +1,8 @@
 //! `HistoryService`: searches past events, and checks the health of Postgres and RabbitMQ, the two optional servers to which the
-//! leader exports events. The *projector* copies events into Postgres, and that copy is the *projection*. The *relay* publishes
-//! events to RabbitMQ. Events that have not been exported yet are the *backlog*.
+//! leader exports events.
 //!
-//! A *runner* is one program that the cluster runs on a host. `confirm_state_is_current` waits for a quorum to confirm that this
-//! node's state is current. In a health report or an error, the field `next` tells the user what to do next.
+//! `confirm_state_is_current` waits for a quorum to confirm that this node's state is current. In a health report or an error,
+//! the field `next` tells the user what to do next.
 
 use std::time::Duration;
 
@@ -309,8 +308,7 @@ impl Api {
         let progress = self.history.export_status.progress();
         let mut details = self.exporter_details(progress.is_leader);
         if progress.is_leader {
-            // The outbox holds the messages that RabbitMQ has not confirmed. A message is *parked* when the relay gives up on it
-            // because a RabbitMQ queue stays full.
+            // A message is *parked* when the relay gives up on it because a RabbitMQ queue stays full.
             details.push(detail("outbox_depth", progress.outbox.message_count));
             details.push(detail("outbox_parked", progress.parked_count));
         }

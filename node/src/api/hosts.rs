@@ -1,8 +1,6 @@
-//! The handlers of the gRPC service `HostService`, which lists and manages the hosts. A *host* is a machine on which the cluster
-//! runs users' commands, called *runners*.
+//! The handlers of the gRPC service `HostService`, which lists and manages the hosts.
 //!
-//! A host's *gateway* is the node to which the host is connected. A host's *lease* is the time for which it still counts as
-//! present without further contact. Only the Raft leader tracks how much of each lease is left.
+//! Only the Raft leader tracks how much of each host's lease is left.
 
 use std::time::Duration;
 
@@ -112,7 +110,7 @@ impl Api {
         self.propose_and_respond(&caller, &request_id, Ok(command::label(request)), respond).await
     }
 
-    /// Adds and removes taints. A taint is a tag that keeps runners off a host unless they were launched to tolerate that tag.
+    /// Adds and removes taints.
     pub(crate) async fn taint_host(
         &self,
         caller: Authorized<Maintain>,

@@ -2,11 +2,7 @@
 //! request, proposes a command to Raft or reads the replicated state, and builds the response. The transports (`grpc` and `web`)
 //! authenticate the caller and carry the messages.
 //!
-//! A *runner* is a program that the cluster runs on a host, and a *launch* is a request to start runners. A *session* is a
-//! conversation with a coding agent, such as Claude Code, together with its files.
-//!
-//! A node is *quarantined* when its state differs from that of the majority of nodes. It then refuses calls until it has copied
-//! the majority's state (rule P24 in docs/protocol.md).
+//! A quarantined node refuses calls until it has copied the majority's state (rule P24 in docs/protocol.md).
 
 mod audit;
 mod backup;
@@ -101,7 +97,7 @@ pub(crate) struct Api {
     /// Proposes entries to Raft. For a launch, it also tries to choose the runners' hosts in advance, and proposes that choice
     /// along with the launch.
     pub(crate) placer: SpeculativePlacer,
-    /// The connections to this node from host agents (the daemons on the hosts).
+    /// The connections to this node from host agents.
     pub(crate) hub: Hub,
     /// Queues the hosts' lease renewals (heartbeats), and knows how long each host has been silent.
     pub(crate) renewals: RenewalQueue,
@@ -179,8 +175,6 @@ impl Api {
         }
     }
 
-    /// # Errors
-    /// Fails if this node is quarantined.
     fn check_not_quarantined(&self) -> Result<(), ApiError> {
         self.quarantine.check_can_serve().map_err(|reason| ReadError::Unavailable(reason).into())
     }
@@ -257,7 +251,7 @@ impl Api {
     }
 
     /// Returns the position of the local state in the Raft log, marked as stale because no quorum has confirmed it. The position
-    /// consists of the applied index and the *incarnation*, a number that each restore or forced recovery of the cluster raises.
+    /// consists of the applied index and the incarnation.
     ///
     /// A client can send this position back to say which state an operator saw. For example, `stratavore hosts declare-dead` does
     /// so, and is refused if a runner was placed on the host after that position. If the position were newer than the state that

@@ -1,6 +1,5 @@
-//! `NotifyService`: adds, lists, removes and tests notification channels. A channel is one person's destination for
-//! notifications, such as a Telegram chat or an e-mail address. A channel's messages can have buttons with which that person
-//! answers a coding agent's questions.
+//! `NotifyService`: adds, lists, removes and tests notification channels. A channel's messages can have buttons with which its
+//! owner answers a coding agent's questions.
 //!
 //! `Authorized<P>` is a caller that has the permission `P`. `Operate` requires at least the developer role.
 
@@ -60,7 +59,7 @@ impl Api {
             destination: row.destination.shown.clone(),
             events: preferences.events.clone(),
             projects: preferences.projects.iter().map(ToString::to_string).collect(),
-            // Whether the channel also reports on other people's runners (commands that the cluster runs).
+            // Whether the channel also reports on other people's runners.
             everybody: preferences.everybody,
             // How much the text of a message is allowed to reveal.
             text: preferences.text.as_str().into(),
@@ -96,9 +95,9 @@ impl Api {
         }
         let owner = user_name(&caller)?;
         // A channel's buttons answer questions in the name of the channel's owner. Someone who has stolen an API token or the
-        // credential of a device (an admitted browser) could add a channel, and keep answering even after the credential was
-        // revoked. So a token or a device must not add a channel. `state.key` returns the record of the caller's credential. Its
-        // field `bearer` is set for a token or a device.
+        // credential of a device could add a channel, and keep answering even after the credential was revoked. So a token or a
+        // device must not add a channel. `state.key` returns the record of the caller's credential. Its field `bearer` is set
+        // for a token or a device.
         if self
             .raft
             .read(|state| state.key(&caller.credential_hash()).is_some_and(|key| key.bearer.is_some()))

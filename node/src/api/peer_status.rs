@@ -1,10 +1,8 @@
 //! Collects the status of the other nodes for `stratavore status`. The nodes are asked concurrently and with a short time limit.
 //! A node that does not reply in time is shown as unreachable, and its details come from the replicated state.
 //!
-//! This file also estimates when *runners*, the programs that the cluster runs on its hosts, will be stopped during an outage. A
-//! host regularly renews its *lease* with the Raft leader, to show that it is alive. A runner that was launched with
-//! `--on-disconnect stop` is allowed to run only for a limited time, its *hold*, after the last renewal. When the hold runs out,
-//! the host stops the runner without an order from the cluster. This is called a *self-stop*.
+//! This file also estimates when runners will be stopped during an outage. When a `stop` runner's hold runs out, the host stops
+//! the runner without an order from the cluster. This is called a *self-stop*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,7 +81,7 @@ impl Api {
 #[derive(Clone)]
 pub(super) struct LocalStatus {
     pub(super) raft_metrics: RaftMetrics,
-    /// The reason why this node is quarantined, which means that it refuses to serve requests. Empty if it is not quarantined.
+    /// The reason why this node is quarantined. Empty if it is not quarantined.
     pub(super) quarantined: String,
     /// How far this node's clock is ahead of the median of the voters' clocks, if that is known.
     pub(super) clock_ahead_ms: Option<i64>,

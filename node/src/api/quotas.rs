@@ -1,6 +1,5 @@
-//! The steps of a launch that concern quotas. A *launch* is a request to start *runners*, the programs that the cluster runs on
-//! its hosts. The launch's *spec* describes what to run. Before the launch, the node reads the project's file `.stratavore.yaml`,
-//! which can lower the project's quotas. After the launch, the node explains to the user how quotas affect the new runners.
+//! The steps of a launch that concern quotas. Before the launch, the node reads the project's file `.stratavore.yaml`, which can
+//! lower the project's quotas. After the launch, the node explains to the user how quotas affect the new runners.
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
@@ -24,8 +23,7 @@ impl Api {
     ) -> Result<Vec<String>, ApiError> {
         let requested_spec = request.spec.get_or_insert_default();
         if requested_spec.token_limit > 0 {
-            // An operator *finalizes* an upgrade once all nodes run the new release, which raises the cluster version to 6.
-            // `--token-limit` needs that version, so it is refused until then.
+            // `--token-limit` needs cluster version 6, so it is refused until the upgrade is finalized.
             self.check_finalized("--token-limit").await?;
         }
         // If the project is invalid or the caller lacks permission, do nothing here. A later step of the launch reports the
@@ -51,7 +49,7 @@ impl Api {
         let FetchedProjectFile { file, warnings } =
             match self.project_files.read(caller.actor(), &project, &spec).await {
                 // A host has reported that the file cannot be used, which normally fails the launch. A launch with `--god=REASON`
-                // is exempt from quotas, so it only gets a warning. `spec.god` holds that reason.
+                // is exempt from quotas, so it only gets a warning.
                 Err(refused) if !spec.god.is_empty() => {
                     FetchedProjectFile { file: None, warnings: vec![refused.message] }
                 }

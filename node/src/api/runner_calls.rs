@@ -1,11 +1,10 @@
-//! The API calls that a runner (a program that the cluster runs) is allowed to make without a person's credentials. They let a
-//! coding agent inside a runner start and direct other sessions, that is, other conversations with coding agents. The runner's
-//! host tells the node which runner is calling. The runner then acts as the person who launched it, with that person's current
-//! role, but only in the runner's own project.
+//! The API calls that a runner is allowed to make without a person's credentials. They let a coding agent inside a runner start
+//! and direct other sessions. The runner's host tells the node which runner is calling. The runner then acts as the person who
+//! launched it, with that person's current role, but only in the runner's own project.
 //!
-//! A chat is a session that takes lines of text instead of using a terminal. A runner is allowed to start chats, send messages to
-//! them and stop them. It must not answer a session's *questions*, such as requests for permission to use a tool. Nor may it
-//! choose a session's command, settings or environment variables, since those could stop the session from asking for permission.
+//! A runner is allowed to start chats, send messages to them and stop them. It must not answer a session's questions, such as
+//! requests for permission to use a tool. Nor may it choose a session's command, settings or environment variables, since those
+//! could stop the session from asking for permission.
 
 use stratavore_journal::names;
 use stratavore_model::command::UseTerminal;
@@ -226,8 +225,8 @@ fn check_input(data: &[u8]) -> Result<(), Rejected> {
 }
 
 impl Api {
-    /// Authenticates a runner that `host` has named as the caller. The runner must be running on that host. An epoch identifies
-    /// one start of a runner, and `epoch` must be the current one.
+    /// Authenticates a runner that `host` has named as the caller. The runner must be running on that host. `epoch` must be its
+    /// current epoch.
     pub(crate) async fn authenticate_runner(
         &self,
         host: HostId,

@@ -1,5 +1,4 @@
-//! The handlers of `RunnerService`, which launches, lists, watches, explains, stops and restarts runners. A *runner* is a program
-//! that the cluster runs on a host. A runner can have a *session*: a conversation of a coding agent, such as Claude Code.
+//! The handlers of `RunnerService`, which launches, lists, watches, explains, stops and restarts runners.
 //!
 //! The type parameter of `Authorized` names the permission that a call needs. The handlers use these methods of [`Api`]:
 //!
@@ -90,9 +89,8 @@ impl Api {
         caller: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
-        // The *hold* is how long a runner is allowed to keep running while its host has no contact with the cluster. A hold of 0
-        // asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the cluster's
-        // limits.
+        // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
+        // cluster's limits.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
             let lease =
                 self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
@@ -131,7 +129,6 @@ impl Api {
                 || spec.priority != 0
                 || spec.together
                 || spec.max_runtime_ms > 0
-                // `god` holds the reason for exempting the launch from quotas and budgets.
                 || !spec.god.is_empty()
         }) {
             self.check_finalized("a launch with --stdin, --priority, --together, --max-runtime or --god")
@@ -242,8 +239,7 @@ impl Api {
         Ok(response)
     }
 
-    /// Moves an orphan into a project. An *orphan* is a runner that a host reported but the cluster did not know, for example
-    /// because the cluster was restored from an older backup.
+    /// Moves an orphan into a project.
     pub(crate) async fn adopt_runner(
         &self,
         caller: Authorized<Maintain>,

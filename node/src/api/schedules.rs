@@ -1,5 +1,4 @@
-//! `ScheduleService`: creates, lists and removes schedules. A schedule launches runners (commands that the cluster runs), either
-//! once at a given time or repeatedly according to a cron pattern.
+//! `ScheduleService`: creates, lists and removes schedules.
 
 use stratavore_model::command::{CreateSchedule, RemoveSchedule};
 use stratavore_model::schedule::ScheduleRecord;

@@ -1,5 +1,5 @@
-//! `SessionService`: lists, moves and deletes sessions (conversations with a coding agent). It also gives access to the session
-//! store, in which the nodes keep each session's conversation and files. The service's `Tunnel` call is in `terminal.rs`.
+//! `SessionService`: lists, moves and deletes sessions. It also gives access to the session store. The service's `Tunnel` call is
+//! in `terminal.rs`.
 //!
 //! A session normally has a row in the replicated (Raft) state. A *found* session has data in the store but no such row, for
 //! example after a restore or an import. *Adopting* a found session gives it a row.
@@ -269,7 +269,7 @@ impl Api {
         let is_shared_file = [names::PACK, names::HISTORY, names::SETTINGS_PREFIX]
             .iter()
             .any(|kind| key.file.starts_with(kind));
-        // An epoch is one start of a session. Epoch 0 holds what exists before the first start.
+        // Epoch 0 holds what exists before the first start.
         let may_write = key.epoch == 0
             && (key.scope.starts_with(names::UPLOAD_PREFIX)
                 || (key.scope.starts_with(names::PROJECT) && is_shared_file)

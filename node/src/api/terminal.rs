@@ -1,9 +1,7 @@
-//! Implements `TerminalService`, which gives access to the terminal and output of a *runner*, a program that the cluster runs
-//! on a host. A runner can be started several times; an *epoch* identifies one such start.
+//! Implements `TerminalService`, which gives access to the terminal and output of a runner.
 //!
-//! This file also implements the `Tunnel` call for *sessions*. A session is a conversation with a coding agent, and can outlive
-//! its runner and move to another host. A tunnel leads to the session's host, where it runs a command, forwards a port or
-//! saves the session's files.
+//! This file also implements the `Tunnel` call for sessions. A tunnel leads to the session's host, where it runs a command,
+//! forwards a port or saves the session's files.
 //!
 //! Each call finds the right host, opens a stream to it, and relays the messages unchanged. A slow client delays only its own
 //! stream.
@@ -71,7 +69,7 @@ impl Api {
         let host_stream =
             target.route.open(target.host, caller.actor(), stream_header::Request::Attach(header)).await?;
         let (to_client, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
-        // The audit log gets a record each time that this client becomes the *driver*, the one that controls the keyboard.
+        // The audit log gets a record each time that this client becomes the driver.
         let on_reply = move |reply| {
             attach_reply(reply).inspect(|response| audit.record_if_new_driver(response, audit_action))
         };
@@ -399,7 +397,7 @@ fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, required: Stage) -> 
         return Ok(Readiness::Ready { runner: id, epoch: start.epoch, host: start.host });
     }
     // The stream could reach the host before the order to start the runner does, so wait until the host has confirmed the start.
-    // Do not wait if `record.reason` says why the start is delayed, or if the runner is `lost` (nobody knows whether it runs).
+    // Do not wait if `record.reason` says why the start is delayed, or if the runner is `lost`.
     let is_start_unconfirmed =
         record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
     if is_start_unconfirmed && (epoch.is_none() || epoch == record.epoch) {
@@ -478,7 +476,6 @@ impl From<RelayError> for ApiError {
         let RelayError::Refused { code, .. } = error else { return Self::HostUnavailable { message } };
         let (reason, advice) = match code.as_str() {
             "not_found" => (Code::RunnerNotFound, "run `stratavore describe` to see the runner's state"),
-            // The driver is the client that controls the keyboard.
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
             // If the host is connected to another node, that node checks the user again, and refuses a removed user.

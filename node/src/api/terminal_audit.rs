@@ -1,6 +1,4 @@
-//! Records in the audit log who has sent input to a runner, or has become the driver of the runner's terminal. A *runner* is
-//! one program that the cluster runs on a host. Several clients can be attached to its terminal, but only one, the *driver*, is
-//! allowed to type.
+//! Records in the audit log who has sent input to a runner, or has become the driver of the runner's terminal.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -102,8 +102,8 @@ impl Api {
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
         if request.roles.is_some() {
-            // Nodes that run the first release of Stratavore do not support `roles`. So the cluster must be *finalized*: an admin
-            // has confirmed that all nodes are upgraded. The argument names the feature in the error message.
+            // Nodes that run the first release of Stratavore do not support `roles`. So the cluster must be finalized. The
+            // argument names the feature in the error message.
             self.check_finalized("a role").await?;
         } else if request.role() == Role::User
             && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))

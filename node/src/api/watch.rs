@@ -1,5 +1,5 @@
-//! The `WatchRunners` call. A *runner* is a program that the cluster runs. The call first streams the *full list* of the runners
-//! that match a filter, and then sends a runner again whenever it changes.
+//! The `WatchRunners` call. The call first streams the *full list* of the runners that match a filter, and then sends a runner
+//! again whenever it changes.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! The `daemon` section of the configuration: the node's ports, and the intervals of its periodic exchanges with host agents. A
-//! host agent is the daemon on each host that runs programs (*runners*) for the cluster.
+//! The `daemon` section of the configuration: the node's ports, and the intervals of its periodic exchanges with host agents.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,5 @@
-//! The `lease` section of the configuration. A host renews its *lease* regularly to show that it is alive. A *runner* is a
-//! program that the cluster runs on a host. A runner's *hold* is how long it is allowed to keep running after its host has lost
-//! contact with the cluster (rules P5, P7, P9 in docs/protocol.md). Only runners that were launched with `--on-disconnect stop`
-//! have a hold; other runners keep running.
+//! The `lease` section of the configuration (rules P5, P7, P9 in docs/protocol.md). Only runners that were launched with
+//! `--on-disconnect stop` have a hold; other runners keep running.
 //!
 //! `stratavored init` copies these values into the replicated state. Changing them in the configuration afterwards has no effect.
 

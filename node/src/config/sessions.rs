@@ -1,5 +1,4 @@
-//! The `sessions` section of the configuration. A session is a conversation with a coding agent, together with its files. The
-//! nodes keep session data in the *store*. The section sets time limits for sessions, limits the store's size, and can give the
+//! The `sessions` section of the configuration. It sets time limits for sessions, limits the store's size, and can give the
 //! store an archive in object storage.
 
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! Converts between the protobuf messages of a host agent (the daemon on each host) and the types of the replicated state.
+//! Converts between the protobuf messages of a host agent and the types of the replicated state.
 //!
-//! A *runner* is a program that the cluster runs on a host. An *observation* is the host agent's report of one runner's state.
-//! The observation's *epoch* identifies one start of the runner, and `rev` numbers the observations within that epoch.
+//! An *observation* is the host agent's report of one runner's state.
 
 use stratavore_model::command::{HostConnect, Observation};
 use stratavore_model::host::{HostFacts, KillMechanism};
@@ -10,8 +9,8 @@ use stratavore_proto::v1;
 
 use crate::convert::{id, runner};
 
-/// Converts an agent's first message on a connection to the command that registers the connection. `gateway` is the node that the
-/// agent has connected to. Invalid observations are left out and logged.
+/// Converts an agent's first message on a connection to the command that registers the connection. Invalid observations are left
+/// out and logged.
 pub(crate) fn host_connect_from_hello(host: HostId, gateway: NodeId, hello: v1::Hello) -> HostConnect {
     HostConnect {
         host,
@@ -30,7 +29,6 @@ pub(crate) fn host_connect_from_hello(host: HostId, gateway: NodeId, hello: v1::
 /// Converts what a host agent reports about its machine: its capacity and its features.
 fn facts_from_proto(message: v1::HostFacts) -> HostFacts {
     HostFacts {
-        // A slot is a unit of the host's capacity. By default each runner uses one slot.
         slots: message.slots,
         cpu_milli: message.cpu_milli,
         memory_bytes: message.memory_bytes,

@@ -1,6 +1,5 @@
 //! Converts API requests to the commands that are proposed to Raft. Each public function is named after the request that it
-//! converts; none of them carries the request out. A runner is a program that the cluster runs on a host, and a launch is a
-//! request for runners.
+//! converts; none of them carries the request out.
 
 use stratavore_model::command::{
     AdoptRunner, CordonHost, CreateProject, CreateToken, Joiner, Kill, LAUNCH_COUNT_MAX, LabelHost, Launch,
@@ -115,7 +114,7 @@ pub fn restart(request: v1::RestartRunnerRequest) -> Command {
     Command::Restart(Restart { runner: request.runner })
 }
 
-/// Converts a request to cordon or uncordon a host. A cordoned host takes no new runners.
+/// Converts a request to cordon or uncordon a host.
 pub fn cordon(request: v1::SetHostCordonRequest) -> Command {
     Command::CordonHost(CordonHost { host: request.host, cordoned: request.cordoned })
 }
@@ -128,8 +127,8 @@ pub fn remove_host(request: v1::RemoveHostRequest) -> Command {
     Command::RemoveHost(RemoveHost { host: request.host, force: request.force })
 }
 
-/// Converts a request for a join token, the secret with which a host, node or user joins the cluster. Two fields have similar
-/// names: `request.role` is the kind of joiner (host, node or user), and `request.roles` are the permissions that a user gets.
+/// Converts a request for a join token. Two fields have similar names: `request.role` is the kind of joiner (host, node or
+/// user), and `request.roles` are the permissions that a user gets.
 pub fn create_token(request: v1::CreateTokenRequest) -> Result<Command, Rejected> {
     if request.roles.is_some() && request.role() != v1::Role::User {
         return Err(Rejected::bad_argument(

@@ -1,5 +1,5 @@
 //! Converts placement constraints and amounts of countable resources, such as GPUs, between API messages and the types of
-//! `stratavore_model`. Placement constraints say on which hosts a runner (a program that the cluster runs) can be started.
+//! `stratavore_model`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

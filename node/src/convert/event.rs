@@ -18,16 +18,14 @@ pub(crate) fn to_proto(event: &RecordedEvent) -> v1::Event {
         reason: event.reason.clone(),
         actor: event.actor.to_string(),
         runner_name: String::new(),
-        // An event is abandoned if a restore from a backup has undone it. The events converted here come from this node's own
-        // event log, which holds no such events.
+        // The events converted here come from this node's own event log, which holds no abandoned events.
         abandoned: false,
         exit_code: event.exit_code,
         signal: event.signal,
     }
 }
 
-/// Events store only the id of their runner (a program that the cluster runs). This looks up each runner's name in the
-/// replicated state.
+/// Events store only the id of their runner. This looks up each runner's name in the replicated state.
 pub(crate) fn fill_in_runner_names(events: &mut [v1::Event], state: &State) {
     for event in events {
         if let Some(runner) = event.runner.parse().ok().and_then(|id| state.runner(id)) {

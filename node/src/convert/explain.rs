@@ -1,5 +1,5 @@
-//! Builds the response of `stratavore explain`, in which the scheduler says why a runner (a program that the cluster runs) was
-//! placed on its host, or why it is still waiting to start.
+//! Builds the response of `stratavore explain`, in which the scheduler says why a runner was placed on its host, or why it is
+//! still waiting to start.
 
 use stratavore_model::runner::RunnerRecord;
 use stratavore_model::{Millis, State};

@@ -1,5 +1,4 @@
-//! Converts the replicated record of a host to its API message. A host is a machine on which the cluster runs commands, called
-//! runners.
+//! Converts the replicated record of a host to its API message.
 
 use stratavore_model::State;
 use stratavore_model::host::{HostRecord, HostState};
@@ -9,8 +8,8 @@ use crate::convert::{constraints, id};
 
 /// Converts a host's record.
 ///
-/// A host holds a *lease*, which it renews by contacting the cluster. When the lease runs out, the host counts as unreachable.
-/// `lease_ms_left` is the remaining time according to the Raft leader, or `None` if that time is unlimited or unknown.
+/// `lease_ms_left` is the time that remains of the host's lease according to the Raft leader, or `None` if that time is unlimited
+/// or unknown.
 pub(crate) fn to_proto(
     record: &HostRecord,
     state: &State,
@@ -28,9 +27,7 @@ pub(crate) fn to_proto(
         slots_used: load.slots,
         boot_id: record.boot_id.clone(),
         lease_ms_left,
-        // The gateway is the node to which the host is connected.
         gateway: record.gateway.filter(|_| is_connected).map(|node| node.to_string()).unwrap_or_default(),
-        // A cordoned host takes no new runners.
         cordoned: record.cordoned,
         cpu_milli: record.cpu_milli,
         memory_bytes: record.memory_bytes,
@@ -48,8 +45,7 @@ pub(crate) fn to_proto(
         taints: record.taints.clone(),
         draining: record.draining,
         memory_pressure: record.memory_pressure,
-        // A host is forgotten if the cluster was restored from a backup that was taken before the host joined. The
-        // cluster creates a new record when such a host tries to connect, but refuses the host until it joins again.
+        // The cluster creates a new record when a forgotten host tries to connect, but refuses the host until it joins again.
         forgotten: state.is_forgotten(record),
     }
 }

@@ -21,9 +21,6 @@ pub(crate) fn now() -> Millis {
 pub(crate) struct NoRandomness(String);
 
 /// Returns random bytes from the operating system.
-///
-/// # Errors
-/// Fails if the system's random source fails.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| NoRandomness(error.to_string()))?;
@@ -78,12 +75,7 @@ pub(crate) fn parse_sha256(field: &str, bytes: &[u8]) -> Result<[u8; 32], Reject
     })
 }
 
-/// Converts an epoch to its protobuf message. An epoch is the position of an entry in the Raft log. The position consists of the
-/// log index and the *incarnation*, a number that rises whenever the cluster is restored from a backup or recovers from a lost
-/// quorum.
-///
-/// For example, each start of a runner (a process that the cluster runs) is identified by the epoch of the entry that assigned
-/// the runner to a host.
+/// Converts an epoch to its protobuf message.
 pub(crate) fn epoch_to_proto(epoch: Epoch) -> v1::Epoch {
     v1::Epoch { incarnation: epoch.incarnation, index: epoch.index }
 }

@@ -1,5 +1,5 @@
 //! Converts between the [`Identity`] in a certificate and the [`Actor`] that the replicated state records as the sender of a
-//! command. An actor is a user, a host, a node or the system (the cluster acting on its own).
+//! command.
 
 use stratavore_certs::Identity;
 use stratavore_model::{Actor, ClusterId, NodeId};

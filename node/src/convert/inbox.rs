@@ -1,5 +1,4 @@
-//! Converts questions and policies from records of the cluster state to API messages. A *question* is something that a coding
-//! agent, such as Claude Code, asks a person during a session. A *policy* is a rule that answers such questions automatically.
+//! Converts questions and policies from records of the cluster state to API messages.
 
 use stratavore_model::State;
 use stratavore_model::inbox::{ALLOW, DENY, PolicyRecord, QuestionRecord, TERMINAL};

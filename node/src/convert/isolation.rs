@@ -1,6 +1,5 @@
-//! Converts a runner's isolation between API messages and the model. A *runner* is a program that the cluster runs, and its
-//! *spec* is what was requested at its launch. With `Process` isolation, the runner uses the Unix account of the host agent, the
-//! daemon that starts it. With `User` isolation, it uses a Unix account that belongs to the person who launched it.
+//! Converts a runner's isolation between API messages and the model. With `Process` isolation, the runner uses the Unix account
+//! of the host agent. With `User` isolation, it uses a Unix account that belongs to the person who launched it.
 
 use stratavore_model::isolation::FORCED_ISOLATION_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};

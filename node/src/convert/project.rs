@@ -1,8 +1,7 @@
 //! Converts projects, their quotas, and the settings in their `.stratavore.yaml` files between API messages (`v1`) and the types
 //! of the replicated state.
 //!
-//! A *runner* is a program that the cluster runs on a host. A *quota* limits how many runners run at once, or their total CPU or
-//! memory. The API also shows a daily budget of language-model tokens as a quota.
+//! The API also shows a daily budget of language-model tokens as a quota.
 
 use stratavore_model::project::ProjectRecord;
 use stratavore_model::quota::{self, Resource};
@@ -14,14 +13,14 @@ use crate::convert::id;
 
 pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
     let (name, file) = (&record.name, record.file.as_deref().cloned().unwrap_or_default());
-    // What the project's runners reserve on their hosts. A slot is a unit of room on a host; by default a runner takes one.
+    // What the project's runners reserve on their hosts.
     let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(saturating_u64);
     let runners_on_hosts = saturating_u64(state.quota_use(Some(name))[Resource::Runners as usize]);
     // A quota's scope says where the quota is set: `project` for the project's own settings, and `file` for its
     // `.stratavore.yaml`.
     let mut all_quotas = quotas_to_proto(state, "project", Some(name), record.quotas());
     // Correct `used` in the first quota, which limits the number of runners. A runner counts against this quota as soon as it is
-    // *admitted* (allowed to run), even while it still waits for a host. `quotas_to_proto` has counted only runners that have a host.
+    // admitted, even while it still waits for a host. `quotas_to_proto` has counted only runners that have a host.
     all_quotas.iter_mut().take(1).for_each(|quota| quota.used = state.admitted_runner_count(name).into());
     all_quotas.extend(token_budget_as_quota(state, "project", &format!("project:{name}")));
     all_quotas.extend(quotas_to_proto(state, "file", Some(name), file.quotas));

@@ -1,13 +1,8 @@
 //! Converts runners and their specs between API messages and the model (the types of the replicated state). It also builds the
 //! request that tells a host to start a runner.
 //!
-//! - A *runner* is one program that the cluster runs. A *launch* is the request for it, and its *spec* holds the requested
-//!   settings.
-//! - *Placement* assigns a runner to a host. An *epoch* identifies one start of a runner.
-//! - A runner's *disconnect policy* applies when its host loses contact with the cluster. With `keep` the runner continues. With
-//!   `stop` it is stopped after a time called its *hold*.
-//! - Users see a runner's *shown state*. It is `lost` while nobody knows whether the runner is running. Otherwise it equals
-//!   the runner's *stored state*, which is the last state that the cluster knew.
+//! Users see a runner's *shown state*. It is `lost` while nobody knows whether the runner is running. Otherwise it equals the
+//! runner's *stored state*, which is the last state that the cluster knew.
 
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::query::{ResolvedFilter, RunnerFilter};
@@ -26,7 +21,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     // `retry` holds the runner's previous start, and the time before which it must not be restarted.
     let retry = record.retry.clone().unwrap_or_default();
     let (restart_attempts, restart_limit) = record.restarts_in_a_row();
-    // A *session* is a conversation with a coding agent. The message's `activity` is the session's state, such as `working`.
+    // The message's `activity` is the session's state, such as `working`.
     let live_session =
         stratavore_model::session::session_of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
@@ -216,7 +211,6 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         priority: spec.priority,
         // Whether all runners of the launch must be placed at the same time.
         together: spec.together,
-        // A *god* launch is exempt from quotas and budgets. The field holds the reason for the exemption, or is empty.
         god: spec.god.clone(),
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
         token_limit: spec.token_limit,

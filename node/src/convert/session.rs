@@ -1,6 +1,5 @@
-//! Converts sessions, their specs (launch settings) and their summaries between the protobuf messages of the API and the types of
-//! `stratavore_model`. A session is a conversation with a coding agent. Its *runner* is the process that currently runs it on a
-//! host. A session can outlast its runner. A *summary* is the host's latest report about a session.
+//! Converts sessions, their specs and their summaries between the protobuf messages of the API and the types of
+//! `stratavore_model`. A *summary* is the host's latest report about a session.
 
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
@@ -80,7 +79,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         Workspace::Scratch => v1::Workspace::Scratch,
     };
     // The origin is the stored data that a new session is copied from, and `scope` is the name of that data. The copy stops at
-    // the position `end`. If `turn` is set, the conversation is copied only up to that turn (a message and its answer).
+    // the position `end`. If `turn` is set, the conversation is copied only up to that turn.
     let origin =
         |Origin { scope, end, turn }| v1::SessionOrigin { scope, epoch: end.epoch, offset: end.offset, turn };
     v1::SessionSpec {

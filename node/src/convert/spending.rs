@@ -1,5 +1,5 @@
 //! Converts usage reports, budgets and the rate limits of model providers between protobuf messages and the types of
-//! `stratavore_model`. An *account* is a login at a model provider, and a *session* is one conversation of a coding agent.
+//! `stratavore_model`.
 
 use stratavore_model::spending::{
     self, Allowance, Budget, Cost, GrantRequest, Item, Limit, LimitWindow, Meter, Payer, Reading,

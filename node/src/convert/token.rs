@@ -1,4 +1,4 @@
-//! Converts join tokens, which admit a new node, host or user, to API messages. The messages never contain a token's secret.
+//! Converts join tokens to API messages. The messages never contain a token's secret.
 
 use stratavore_model::identity::Role;
 use stratavore_model::role::ADMIN;

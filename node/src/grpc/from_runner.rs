@@ -1,6 +1,5 @@
-//! Handles gRPC calls from runners, the programs that the cluster runs on its hosts. A runner has no credentials for the API.
-//! It sends its calls to the host agent (the daemon on its host), which forwards them to a node and states which runner made
-//! them. A runner can reach only the methods that [`dispatch`] lists.
+//! Handles gRPC calls from runners. A runner has no credentials for the API. It sends its calls to the host agent, which
+//! forwards them to a node and states which runner made them. A runner can reach only the methods that [`dispatch`] lists.
 
 use prost::Message;
 use stratavore_model::{HostId, Rejected};
@@ -27,7 +26,6 @@ pub(crate) async fn handle_call(api: &Api, host: HostId, call: RunnerCall) -> Ru
 }
 
 async fn dispatch(api: &Api, host: HostId, call: RunnerCall) -> Result<Vec<u8>, ApiError> {
-    // The epoch says which start of the runner is calling.
     let caller = api
         .authenticate_runner(host, &call.runner, id::epoch_from_proto(call.epoch.unwrap_or_default()))
         .await?;

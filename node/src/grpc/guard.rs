@@ -54,8 +54,8 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        // Only users and nodes are allowed to use this API. Hosts (the machines that run users' commands) also have certificates,
-        // and are refused here. The permission for a particular method is checked later.
+        // Only users and nodes are allowed to use this API. Hosts also have certificates, and are refused here. The permission
+        // for a particular method is checked later.
         if let Err(error) = caller(request.extensions()).and_then(Peer::check_api_access) {
             return Box::pin(std::future::ready(Ok(Status::from(error).into_http())));
         }

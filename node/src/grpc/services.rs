@@ -76,8 +76,8 @@ stratavore_proto::api_services!(services);
 /// Builds all services of the API port: the API itself, the service that other nodes call, health checks and reflection.
 pub(crate) async fn routes(api: Arc<Api>, peer_service: PeerServiceImpl) -> Routes {
     let mut routes = Routes::builder();
-    // The programs that the cluster runs for its users, such as coding agents, can call the API too. Their hosts forward those
-    // calls to `api.sessions`, which needs a reference back to `api` to answer them.
+    // Runners can call the API too. Their hosts forward those calls to `api.sessions`, which needs a reference back to `api`
+    // to answer them.
     api.sessions.api.get_or_init(|| Arc::downgrade(&api));
     add_services(&mut routes, &GrpcApi(api));
     routes.add_service(

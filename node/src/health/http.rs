@@ -44,7 +44,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct HealthSources {
     pub(crate) raft: Handle,
-    /// The connections to this node from host agents, the daemons on the hosts.
+    /// The connections to this node from host agents.
     pub(crate) hub: Hub,
     /// Says whether this node has stopped serving because its replicated state differs from the majority's.
     pub(crate) quarantine: Quarantine,

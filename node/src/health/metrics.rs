@@ -1,8 +1,5 @@
 //! Builds the node's Prometheus metrics at each scrape.
 //!
-//! A *runner* is a program that the cluster runs on a host, and it is *live* until it ends. A *session* is one conversation of a
-//! coding agent such as Claude Code. A *host agent* is the daemon on a host.
-//!
 //! To keep the number of series bounded, no label names an individual session or runner. The one exception is
 //! `stratavore_tokens_used_total`, which has a series for each live runner.
 
@@ -329,8 +326,7 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
     ]
 }
 
-/// The total and the used amount of each resource, summed over all hosts. A slot is a unit of a host's capacity; a runner takes
-/// one slot by default.
+/// The total and the used amount of each resource, summed over all hosts.
 fn capacity_samples(state: &State) -> Vec<(Vec<LabelPair>, f64)> {
     let mut sums = BTreeMap::new();
     for host in state.hosts().filter(|host| host.state != HostState::Removed) {

@@ -1,9 +1,9 @@
-//! Detects that this node's replicated state is wrong, and repairs it (rule P24 in docs/protocol.md). The
-//! nodes regularly compare *digests*, hashes of their state.
+//! Detects that this node's replicated state is wrong, and repairs it (rule P24 in docs/protocol.md). The nodes regularly compare
+//! digests of their state.
 //!
-//! A node whose digest differs from the majority's is *quarantined* until it has copied a peer's state. Meanwhile it does not
-//! lead, and it serves neither clients nor host agents (the daemons on the machines that run the users' commands). It still
-//! replicates the Raft log and votes. If no majority agrees on a digest, the nodes only raise an alarm.
+//! A node whose digest differs from the majority's is quarantined until it has copied a peer's state. Meanwhile it does not lead,
+//! and it serves neither clients nor host agents. It still replicates the Raft log and votes. If no majority agrees on a digest,
+//! the nodes only raise an alarm.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -1,9 +1,9 @@
 //! The Prometheus metrics that cannot be read from the replicated state at scrape time, and must be recorded as things happen:
 //!
 //! - the number of events of each kind,
-//! - how long runners (the programs that the cluster runs) take to start, and
-//! - the round-trip times of heartbeats. A heartbeat, also called a lease renewal, is the message by which a host's agent (its
-//!   daemon) tells the leader that the host is alive.
+//! - how long runners take to start, and
+//! - the round-trip times of heartbeats. A heartbeat, also called a lease renewal, is the message by which a host's agent tells
+//!   the leader that the host is alive.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -2,7 +2,7 @@
 //! of the event and of the previous event's link. Altering or removing an event therefore breaks the chain. The caller feeds in
 //! events in the order of their ids. There is no I/O here.
 //!
-//! Events from before the chain was introduced have no link. Restoring a backup starts a new *incarnation* of the cluster. The
+//! Events from before the chain was introduced have no link. Restoring a backup starts a new incarnation of the cluster. The
 //! first event of the new incarnation continues the chain from the last event in the backup.
 
 use std::collections::VecDeque;

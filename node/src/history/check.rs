@@ -1,12 +1,10 @@
-//! On-demand operations on Postgres and RabbitMQ, the servers to which the cluster exports its *history*, the record of its
-//! events:
+//! On-demand operations on Postgres and RabbitMQ, the servers to which the cluster exports its history:
 //!
 //! - the connection checks behind `stratavore test`, `stratavore health` and the node's `--config-check` option;
 //! - choosing an incarnation when the cluster is restored from a backup;
 //! - `stratavore history rebuild`.
 //!
 //! The Raft leader copies (*projects*) events into Postgres, and records how far it has got in a *cursor*, a row in Postgres.
-//! The cluster's *incarnation* is a counter that each restore raises. It is part of every event id.
 
 use std::time::Duration;
 

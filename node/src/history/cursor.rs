@@ -1,11 +1,9 @@
-//! The *projector* copies the cluster's events, its *history*, to tables in Postgres. The *cursor* is the row in Postgres that
-//! names the last copied event. This file decides where the projector starts after connecting, by comparing the cursor with this
-//! node's event log. When in doubt, the projector stops rather than skipping events (rule P27 in docs/protocol.md). There is no
-//! I/O here.
+//! The projector copies the cluster's events to tables in Postgres. The *cursor* is the row in Postgres that names the last
+//! copied event. This file decides where the projector starts after connecting, by comparing the cursor with this node's event
+//! log. When in doubt, the projector stops rather than skipping events (rule P27 in docs/protocol.md). There is no I/O here.
 //!
-//! A cluster's *incarnation* is a number that rises each time the cluster is restored from a backup. Each incarnation has its own
-//! cursor. An event's *link* is a hash over all events up to that event, and the links form the *audit chain*. If the cursor's
-//! link differs from this node's link for the same event id, another copy of the cluster has written the cursor.
+//! Each incarnation has its own cursor. If the cursor's link differs from this node's link for the same event id, another copy of
+//! the cluster has written the cursor.
 
 use stratavore_model::{EventId, Link};
 

@@ -30,9 +30,7 @@ struct Body<'a> {
     time: String,
     r#type: &'static str,
     project: Option<&'a str>,
-    /// A runner is a program that the cluster runs.
     runner: Option<&'a str>,
-    /// Identifies one start of the runner.
     epoch: Option<String>,
     host: Option<String>,
     reason: &'a str,

@@ -3,8 +3,7 @@
 //! had. A takeover finds the *fork*, the last event that both histories share, and marks the other history's later rows as
 //! *abandoned*.
 //!
-//! An event id has three parts: the *incarnation*, the index of the Raft entry, and the event's ordinal within that entry. The
-//! incarnation is a number that each restore raises. An event's *link* is a hash over that event and all earlier events. For each
+//! An event id has three parts: the incarnation, the index of the Raft entry, and the event's ordinal within that entry. For each
 //! incarnation, Postgres has a *cursor*: a row that names the last event that was written to Postgres. A takeover marks the
 //! cursors of earlier incarnations as abandoned too. The *active* cursor is the newest one that is not abandoned.
 //!
@@ -174,8 +173,8 @@ impl Fork {
                 .execute(&mut *tx)
                 .await?;
         }
-        // Postgres also has tables that mirror the cluster's projects, quotas and runners (the programs that it runs). Mark the
-        // rows that were written after the fork, so that this cluster can overwrite them.
+        // Postgres also has tables that mirror the cluster's projects, quotas and runners. Mark the rows that were written after
+        // the fork, so that this cluster can overwrite them.
         let (incarnation, index, _) = store::id_columns(self.shared.0);
         for sql in [sql::ABANDON_PROJECTS, sql::ABANDON_QUOTAS, sql::ABANDON_RUNNERS] {
             statement(sql).bind(incarnation).bind(index).execute(&mut *tx).await?;

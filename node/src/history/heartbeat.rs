@@ -1,6 +1,6 @@
 //! Publishes heartbeat messages to RabbitMQ. Whenever a host sends this node a load report, one message is published for each
-//! running or paused runner (a program that the cluster runs) on that host. The messages are meant for dashboards. RabbitMQ
-//! neither confirms them nor writes them to disk, so they can be lost. They are published only if the setting `heartbeats` is on.
+//! running or paused runner on that host. The messages are meant for dashboards. RabbitMQ neither confirms them nor writes them
+//! to disk, so they can be lost. They are published only if the setting `heartbeats` is on.
 
 use std::time::Duration;
 
@@ -105,7 +105,6 @@ async fn send(channel: &Channel, settings: &Rabbitmq, heartbeat: &Heartbeat) -> 
 /// Builds a heartbeat for each runner that is running or paused on `host`.
 fn build_heartbeats(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<Heartbeat> {
     let host_name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
-    // A runner is `lost` while the cluster cannot tell whether it still runs.
     let is_alive = |runner: &&RunnerRecord| {
         runner.lost.is_none() && matches!(runner.state, RunnerState::Running | RunnerState::Paused)
     };

@@ -1,12 +1,11 @@
-//! Decides which message the *relay*, the task that publishes events to RabbitMQ, sends next (rule P28 in docs/protocol.md).
-//! There is no I/O and no clock here.
+//! Decides which message the relay sends next (rule P28 in docs/protocol.md). There is no I/O and no clock here.
 //!
 //! Each message has an ordering *key*, such as its host or project. Messages with the same key are delivered in order, so each
 //! key has a queue. Only the head of that queue is sent, and the next message waits until the broker has confirmed the head. Many
 //! keys can have a message in flight at once, and a message that the broker refuses delays only its own key. After a refusal, the
 //! key is *lagging* until it has no messages left.
 //!
-//! Messages are read in pages from the *outbox*, which is either a Postgres table or the cluster's event log. The broker routes
+//! Messages are read in pages from the outbox, which is either a Postgres table or the cluster's event log. The broker routes
 //! each message to queues of its own, the *broker queues*, and refuses the message if one of them is full. A message that is
 //! refused repeatedly is *parked*: the relay gives up on it and continues with the key's next message.
 

@@ -1,5 +1,4 @@
-//! The Prometheus metrics of the projector and the relay. The *projector* copies events to Postgres. The *relay* publishes events
-//! as messages to RabbitMQ, the *broker*. The *outbox* holds the messages that the broker has not confirmed yet.
+//! The Prometheus metrics of the projector and the relay.
 //!
 //! Only the leader exports these metrics. The projector's metrics appear only if Postgres is configured, and the relay's only if
 //! RabbitMQ is configured.

@@ -1,11 +1,10 @@
-//! The cluster publishes one message to RabbitMQ (the *broker*) for each event. The message has the event's id. The *outbox* holds
-//! the messages that the broker has not confirmed yet. The *relay* is the task that reads and publishes them (rule P28 in
-//! docs/protocol.md). If the cluster also exports its events to Postgres, the outbox is a table there, whose rows are written
-//! together with the events. Otherwise the outbox is the part of the cluster's event log after a *cursor*, which is stored in the
-//! replicated state.
+//! The cluster publishes one message to RabbitMQ for each event. The message has the event's id. The *outbox* holds the messages
+//! that RabbitMQ has not confirmed yet, for the relay to publish (rule P28 in docs/protocol.md). If the cluster also exports its
+//! events to Postgres, the outbox is a table there, whose rows are written together with the events. Otherwise the outbox is the
+//! part of the cluster's event log after a *cursor*, which is stored in the replicated state.
 //!
-//! Each message has an *order key*, such as `cluster` or `runner/<id>` (a runner is a program that the cluster runs). Messages
-//! with the same key are delivered in order, so the relay has a queue for each key ([`KeyQueues`]).
+//! Each message has an *order key*, such as `cluster` or `runner/<id>`. Messages with the same key are delivered in order, so the
+//! relay has a queue for each key ([`KeyQueues`]).
 //!
 //! All messages up to the id `cursor.upto` have been delivered, with one exception: `cursor.held` lists the keys for which the
 //! broker refused a message. Each item of that list has a field `first`, the id of the key's first undelivered message. The key's
@@ -60,9 +59,6 @@ impl Outbox {
     }
 
     /// The next undelivered messages after `after`, or from the start if that is `None`.
-    ///
-    /// # Errors
-    /// Fails if the outbox cannot be read.
     pub(crate) async fn read_page(&mut self, after: Option<EventId>) -> Result<Page, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
@@ -84,9 +80,6 @@ impl Outbox {
 
     /// Returns the oldest undelivered messages of `key` whose ids are at most `upto`, to refill that key's queue. It returns no
     /// more than [`REFILL_ROWS`] messages. `last_delivered` is the id of the key's last delivered message.
-    ///
-    /// # Errors
-    /// Fails if the outbox cannot be read.
     pub(crate) async fn read_for_key(
         &mut self,
         key: &str,
@@ -127,9 +120,6 @@ impl Outbox {
     }
 
     /// Counts the undelivered messages. For the event log it counts only those that the relay has read.
-    ///
-    /// # Errors
-    /// Fails if the outbox cannot be read.
     pub(crate) async fn count_undelivered(
         &mut self,
         key_queues: &KeyQueues,
@@ -158,9 +148,6 @@ impl Outbox {
     }
 
     /// Deletes some messages that were delivered long ago; returns whether more such messages might remain.
-    ///
-    /// # Errors
-    /// Fails if the outbox cannot be written.
     pub(crate) async fn prune(&mut self) -> Result<bool, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {

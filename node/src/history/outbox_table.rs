@@ -2,8 +2,8 @@
 //! table until RabbitMQ has confirmed it. Messages with the same `order_key` are delivered in order. All functions return the
 //! errors of `sqlx` unchanged.
 //!
-//! A message has the id of its event. That id takes three columns: the cluster's *incarnation* (a number that each restore or
-//! forced recovery raises), the index of the Raft log entry that emitted the event, and the event's *ordinal* within that entry.
+//! A message has the id of its event. That id takes three columns: the cluster's incarnation, the index of the Raft log entry
+//! that emitted the event, and the event's *ordinal* within that entry.
 
 use sqlx::Row;
 use sqlx::postgres::PgRow;

@@ -1,5 +1,5 @@
-//! The status of the export of the cluster's events. Two tasks on the leader do the export: the *projector* copies events to
-//! Postgres, and the *relay* publishes each event as a message to RabbitMQ. Both record their progress and their problems here.
+//! The status of the export of the cluster's events. Two tasks on the leader do the export: the projector copies events to
+//! Postgres, and the relay publishes each event as a message to RabbitMQ. Both record their progress and their problems here.
 //! Metrics, health checks and the deletion of old events read the status.
 //!
 //! If Postgres is configured, the relay reads its messages from a table that the projector fills. The projector therefore also

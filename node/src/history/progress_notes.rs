@@ -3,12 +3,11 @@
 //! [`ExportRecord`]. Each note costs a Raft entry, so the leader notes ordinary progress only at intervals. It notes urgent
 //! changes at once.
 //!
-//! The events that are not exported yet are the *backlog*. The state machine deletes (*trims*) old events. The note tells it
-//! which events it must still keep, and how large the backlog is allowed to get.
+//! The state machine deletes (*trims*) old events. The note tells it which events it must still keep, and how large the backlog
+//! is allowed to get.
 //!
-//! To *project* events is to copy them to Postgres. To *relay* them is to publish them to RabbitMQ, the broker. In a note,
-//! `upto` is the last exported event and `at` is that event's time. The field `relay` is the position at which publishing resumes.
-//! A cluster with Postgres normally keeps that position in Postgres, and `relay` is then `None`.
+//! In a note, `upto` is the last exported event and `at` is that event's time. The field `relay` is the position at which
+//! publishing resumes. A cluster with Postgres normally keeps that position in Postgres, and `relay` is then `None`.
 
 use std::time::{Duration, Instant};
 

@@ -2,15 +2,13 @@
 //! (rule P27 in docs/protocol.md). Each transaction also moves the *cursor*, the row that names the last copied event, by
 //! compare-and-swap. Every event is therefore written exactly once, even if another node believes that it is the leader.
 //!
-//! A *seed* is a set of rows for the whole replicated state, with which the tables are filled or refilled. An event's *link* is a
-//! hash over all events up to that event. The *outbox* is the table of messages that announce events on the RabbitMQ broker.
-//! Events are *trimmed* when they are deleted from the start of the event log.
+//! A *seed* is a set of rows for the whole replicated state, with which the tables are filled or refilled.
 //!
-//! Restoring a cluster from a backup raises its *incarnation* number. The restored cluster and the original are two copies of one
-//! cluster, and their histories diverge at the *fork*, the last event that they share. The restored cluster's projector *takes
-//! over* the database: it continues from the fork with its own events. The original's events after the fork stay in
-//! the database. If their ids might collide with the restored cluster's, their rows are *displaced*: moved from the `events`
-//! table to `displaced_events`.
+//! Restoring a cluster from a backup raises its incarnation. The restored cluster and the original are two copies of one cluster,
+//! and their histories diverge at the *fork*, the last event that they share. The restored cluster's projector *takes over* the
+//! database: it continues from the fork with its own events. The original's events after the fork stay in the database. If their
+//! ids might collide with the restored cluster's, their rows are *displaced*: moved from the `events` table to
+//! `displaced_events`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

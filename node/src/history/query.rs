@@ -1,9 +1,9 @@
 //! Defines queries about past events, and merges their results into one page. The results come from two sources: Postgres and
 //! the cluster's event log. There is no I/O here.
 //!
-//! After a restore from a backup, two different events can have the same id: an *abandoned* event, which the restore has
-//! undone, and an event that has happened since. Their chain hashes tell them apart. An event's *chain hash* covers the event
-//! and the previous event's chain hash; `RecordedEvent` calls it `link`.
+//! After a restore from a backup, two different events can have the same id: an abandoned event and an event that has happened
+//! since. Their chain hashes tell them apart. An event's *chain hash* covers the event and the previous event's chain hash;
+//! `RecordedEvent` calls it `link`.
 //!
 //! Where events were lost before they reached Postgres, a *gap row* stands in for them. In this file, a *row* is an event or a gap row.
 
@@ -23,7 +23,7 @@ pub(crate) struct Query {
     pub(crate) backwards: bool,
     pub(crate) limit: usize,
     pub(crate) project: String,
-    /// The id of a runner, which is a process that the cluster runs on a host.
+    /// The id of a runner.
     pub(crate) runner: String,
     /// The person, host or node that caused the event.
     pub(crate) actor: String,

@@ -1,11 +1,10 @@
 //! Copies budgets and quotas from the cluster's replicated state to the Postgres tables `token_budgets` and `resource_quotas`.
-//! A *budget* limits the language-model tokens spent in a period. A *quota* limits the resources in use at one time.
 //!
 //! No event announces that tokens were spent, so the caller rebuilds the rows every few seconds, and writes them if they differ
 //! from the rows that it last wrote.
 //!
-//! This module does not write a project's limit on its number of *runners* (the programs that the cluster runs). That quota row
-//! is written whenever the project is written to the table `projects`.
+//! This module does not write a project's limit on its number of runners. That quota row is written whenever the project is
+//! written to the table `projects`.
 
 use stratavore_model::State;
 use stratavore_model::quota::{self, Resource};
@@ -83,7 +82,7 @@ impl QuotaRows {
     }
 
     /// Replaces the rows in Postgres. `state_version` identifies the replicated state that the rows come from. It is the pair
-    /// (incarnation, Raft index), where the incarnation is a counter that each restore from a backup raises.
+    /// (incarnation, Raft index).
     pub(crate) async fn write(
         &self,
         database: &mut Database,

@@ -1,5 +1,5 @@
 //! Reads the data for the next Postgres transaction that exports events. The data is a page of the event log, together with the
-//! current rows of the projects, runners (commands that the cluster runs) and sessions that those events concern.
+//! current rows of the projects, runners and sessions that those events concern.
 
 use stratavore_model::{EventId, RecordedEvent};
 use stratavore_raft::{EventError, Handle};

@@ -6,8 +6,8 @@
 //! refuses a message, the relay pauses that message's key, and sends the message again after the pause. After repeated refusals the
 //! relay gives up on the message, which is called *parking* it.
 //!
-//! With Postgres, the outbox is a table, which is filled by another task, the *projector*. Without Postgres, the outbox is the
-//! part of the cluster's event log after the *cursor*, a delivery position that is kept in the replicated state.
+//! With Postgres, the outbox is a table, which is filled by another task, the projector. Without Postgres, the outbox is the part
+//! of the cluster's event log after the *cursor*, a delivery position that is kept in the replicated state.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Computes the rows that a batch of events changes in the cluster's history database, Postgres. This module does no I/O.
 //!
-//! The events are used mainly to find out which projects, runners and sessions changed. (A *runner* is a program that the cluster
-//! runs, and a *session* is a coding agent's conversation.) The rows' values are copied from the replicated state, so that the
-//! state machine's rules are not implemented a second time.
+//! The events are used mainly to find out which projects, runners and sessions changed. The rows' values are copied from the
+//! replicated state, so that the state machine's rules are not implemented a second time.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +17,14 @@ use crate::history::sessions::SessionRows;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) events: Vec<RecordedEvent>,
-    /// The HMAC of each event, in the same order. Only events in the *audit chain* have an HMAC. In that chain, each event
-    /// contains a hash of the previous event.
+    /// The HMAC of each event, in the same order. Only events in the audit chain have an HMAC.
     pub(crate) hmacs: Vec<Option<Vec<u8>>>,
     pub(crate) projects: Vec<ProjectRow>,
     pub(crate) runners: Vec<RunnerRow>,
     pub(crate) sessions: SessionRows,
     /// The messages that will publish these events to the message broker RabbitMQ. Empty if no broker is configured.
     pub(crate) messages: Vec<Message>,
-    /// The incarnation of the replicated state from which the rows were copied. The incarnation is a counter that increases each
-    /// time the cluster is restored from a backup.
+    /// The incarnation of the replicated state from which the rows were copied.
     pub(crate) seen_incarnation: u64,
     /// The index of the last Raft log entry that was applied to the state from which the rows were copied.
     pub(crate) seen_index: u64,

@@ -7,7 +7,7 @@ pub(crate) fn event(index: u64, kind: EventKind) -> RecordedEvent {
     RecordedEvent {
         exit_code: None,
         signal: None,
-        // `incarnation` is a number that each recovery of the cluster raises. `ordinal` numbers the events of one entry.
+        // `ordinal` numbers the events of one entry.
         id: EventId { incarnation: 1, index, ordinal: 0 },
         at: Millis(index),
         actor: Actor::System,

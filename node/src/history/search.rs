@@ -2,11 +2,9 @@
 //! and can also export them to Postgres. A search reads the exported events from Postgres, and the rest from the
 //! event log.
 //!
-//! An event's id is the triple (incarnation, Raft index, ordinal). The *incarnation* is a number that rises
-//! each time the cluster is restored from a backup. After a restore, Postgres might hold *abandoned* events,
-//! which the restore has undone. If a new event reuses the id of an abandoned one, the abandoned event is
-//! *displaced*: moved to the table `displaced_events`. A *gap* row stands for events that were lost before they
-//! reached Postgres.
+//! An event's id is the triple (incarnation, Raft index, ordinal). After a restore, Postgres might hold abandoned
+//! events. If a new event reuses the id of an abandoned one, the abandoned event is *displaced*: moved to the table
+//! `displaced_events`. A *gap* row stands for events that were lost before they reached Postgres.
 //!
 //! The original cluster and a cluster restored from its backup might both have written to the same database.
 //! This node belongs to one of the two. The comments below call the other one *another copy* of the cluster.
@@ -65,8 +63,8 @@ impl History {
         Ok(query.merge(sources))
     }
 
-    /// Looks up a runner (a program that the cluster runs) in Postgres by its name or by a prefix of its id.
-    /// Returns no id if nothing matches, one id for a clear match, and two ids if `text` is ambiguous.
+    /// Looks up a runner in Postgres by its name or by a prefix of its id. Returns no id if nothing matches, one id for
+    /// a clear match, and two ids if `text` is ambiguous.
     pub(crate) async fn find_runner(&self, text: &str) -> Result<Vec<String>, HistoryError> {
         if !self.has_postgres() {
             return Ok(Vec::new());
@@ -183,7 +181,6 @@ fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
         actor: text(5)?,
         project: text(6)?,
         runner: text(7)?,
-        // A runner can be started several times. The epoch identifies one of those starts.
         epoch: text(8)?.parse().ok().map(id::epoch_to_proto),
         // Column 9 is the host's id.
         host: if host_name.is_empty() { text(9)? } else { host_name },

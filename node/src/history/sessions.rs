@@ -1,7 +1,5 @@
-//! Writes the Postgres table `sessions`. A *session* is one conversation of a coding agent. While the session is active, the
-//! coding agent runs as a *runner*, a program that the cluster runs. The table does not hold the text of the conversations: its
-//! column `transcript` only says where the cluster stores the text. `sql::UPSERT_SESSIONS` derives that column from the session's
-//! id.
+//! Writes the Postgres table `sessions`. The table does not hold the text of the conversations: its column `transcript` only says
+//! where the cluster stores the text. `sql::UPSERT_SESSIONS` derives that column from the session's id.
 
 use std::collections::BTreeSet;
 

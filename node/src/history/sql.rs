@@ -1,23 +1,20 @@
 //! All SQL statements for the event history in Postgres, except those that create tables, which are in `migrations/`, `schema.rs`
 //! and `months.rs`. A test prepares every statement of this file on a real server.
 //!
-//! An event id is `(incarnation, log_index, ordinal)`. The *incarnation* is a number that each restore from a backup raises.
-//! `log_index` is the index of the Raft log entry that caused the event, and `ordinal` numbers the events of that entry. An
-//! event's `link` is a hash of the event and of the previous event's link, which makes tampering detectable. The `hmac` column
-//! signs the row with a key that is not in the database. The columns `verb`, `arguments` and `outcome` describe a person's
-//! request, and are set only on the first event that the request caused.
+//! An event id is `(incarnation, log_index, ordinal)`. `log_index` is the index of the Raft log entry that caused the event, and
+//! `ordinal` numbers the events of that entry. An event's `link` is a hash of the event and of the previous event's link, which
+//! makes tampering detectable. The `hmac` column signs the row with a key that is not in the database. The columns `verb`,
+//! `arguments` and `outcome` describe a person's request, and are set only on the first event that the request caused.
 //!
-//! The *projector* is the task that writes the events to Postgres. It keeps its position in a *cursor*, a row of
-//! `projection_cursor`. Each incarnation has its own cursor, and only the one in use is *active*. The projector also writes
-//! tables that mirror the cluster's state, such as `projects` and `runners` (a runner is one program that the cluster runs). To
-//! *seed* these tables is to refill them from the current state. The columns `seen_incarnation` and `seen_index` are a row's
-//! *version*: the position in the Raft log at which the row was written.
+//! The projector keeps its position in a *cursor*, a row of `projection_cursor`. Each incarnation has its own cursor, and only
+//! the one in use is *active*. The projector also writes tables that mirror the cluster's state, such as `projects` and
+//! `runners`. To *seed* these tables is to refill them from the current state. The columns `seen_incarnation` and `seen_index`
+//! are a row's *version*: the position in the Raft log at which the row was written.
 //!
 //! After a restore, Postgres might hold events that the cluster no longer has. The *fork* is the last event that Postgres and the
 //! cluster share. What Postgres received between the fork and the restore is *abandoned*.
 //!
-//! The *relay* is the task that publishes the messages in the `outbox` table to RabbitMQ. Messages with the same `order_key` are
-//! delivered in order.
+//! In the `outbox` table, messages with the same `order_key` are delivered in order.
 
 /// Returns whether the server accepts writes, and the name of the schema that holds the history tables. The search path might
 /// have changed since the tables were created. So the query looks in every schema of the path, and at all tables that this user owns.

@@ -1,10 +1,8 @@
-//! The transactions with which the *projector* task copies the cluster's events and replicated state to Postgres. This module
-//! also converts between Rust values and columns.
+//! The transactions with which the projector copies the cluster's events and replicated state to Postgres. This module also
+//! converts between Rust values and columns.
 //!
 //! Each write also moves the *cursor*, the row that names the last copied event, so that every event is written exactly once
-//! (rule P27 in docs/protocol.md). The events form a hash chain, the *audit chain*, and a *link* is an event's hash in that
-//! chain. The *incarnation* is a counter that goes up each time the cluster is restored from a backup. The cursor rows of earlier
-//! incarnations stay in the table, but only one cursor is *active*.
+//! (rule P27 in docs/protocol.md). The cursor rows of earlier incarnations stay in the table, but only one cursor is *active*.
 
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};
@@ -273,9 +271,6 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
 }
 
 /// Creates a month's partition of the `events` table, if it does not exist.
-///
-/// # Errors
-/// The server or the connection failed.
 pub(crate) async fn create_month_partition(database: &mut Database, month: Month) -> Result<(), sqlx::Error> {
     let mut tx = database.begin("SET LOCAL lock_timeout = '2s'").await?;
     statement(sql::LOCK_SCHEMA).execute(&mut *tx).await?;
@@ -296,9 +291,6 @@ pub(crate) async fn create_month_partition(database: &mut Database, month: Month
 }
 
 /// Reads all cursor rows.
-///
-/// # Errors
-/// The server or the connection failed.
 pub(crate) async fn read_cursors(database: &mut Database) -> Result<Vec<CursorRow>, sqlx::Error> {
     let rows = database.fetch_rows(statement(sql::CURSORS)).await?;
     rows.iter()
@@ -325,9 +317,6 @@ pub(crate) async fn read_cursors(database: &mut Database) -> Result<Vec<CursorRo
 }
 
 /// Returns the id of the newest row in the `events` table.
-///
-/// # Errors
-/// The server or the connection failed.
 pub(crate) async fn read_newest_event_id(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
     database.fetch_rows(statement(sql::NEWEST_EVENT_ID)).await?.first().map(read_event_id).transpose()
 }
@@ -362,26 +351,17 @@ pub(crate) fn id_columns(id: EventId) -> (i64, i64, i64) {
 
 /// Reads an event id from the first three columns. The `events` table also holds gap rows, which record lost events. For such a
 /// row, this returns the incarnation and Raft index of the first event after the gap, and the ordinal 0.
-///
-/// # Errors
-/// The columns have a different type.
 pub(crate) fn read_event_id(row: &PgRow) -> Result<EventId, sqlx::Error> {
     let ordinal = u32::try_from(read_unsigned(row, 2)?).unwrap_or(u32::MAX);
     Ok(EventId { incarnation: read_unsigned(row, 0)?, index: read_unsigned(row, 1)?, ordinal })
 }
 
 /// Reads a link of the audit chain. Returns `None` if the column is null or has the wrong length.
-///
-/// # Errors
-/// The column has a different type.
 pub(crate) fn read_chain_hash(row: &PgRow, column: usize) -> Result<Option<Link>, sqlx::Error> {
     Ok(row.try_get::<Option<Vec<u8>>, _>(column)?.and_then(|bytes| bytes.try_into().ok()))
 }
 
 /// Reads a `bigint` column as an unsigned number. A negative value gives 0.
-///
-/// # Errors
-/// The column has a different type.
 pub(crate) fn read_unsigned(row: &PgRow, column: usize) -> Result<u64, sqlx::Error> {
     Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or(0))
 }

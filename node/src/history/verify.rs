@@ -1,9 +1,8 @@
-//! Implements `stratavore audit verify`, which checks that no event (a record of a change in the cluster) was altered or removed.
-//! Each event has a *link*: a hash of the event and of the previous event's link. The links form the *audit chain*. This module
-//! verifies the chain in two *sources*: first this node's event log, and then the copy in Postgres. Each row in Postgres also has
-//! an HMAC, which shows that this cluster wrote the row.
+//! Implements `stratavore audit verify`, which checks that no event was altered or removed. This module verifies the audit chain
+//! in two *sources*: first this node's event log, and then the copy in Postgres. Each row in Postgres also has an HMAC, which
+//! shows that this cluster wrote the row.
 //!
-//! Each restore of the cluster from a backup starts a new *incarnation*. In Postgres, each incarnation has a *cursor* row that
+//! Each restore of the cluster from a backup starts a new incarnation. In Postgres, each incarnation has a *cursor* row that
 //! names its last copied event. Where events were lost, the table `events` has a *gap* row in their place. The *position* of an
 //! event row or gap row is the triple (incarnation, Raft log index, ordinal), where the ordinal numbers the events of one log
 //! entry. `(-1, -1, -1)` is before every row.
@@ -102,8 +101,8 @@ impl Verification {
         self.out.send(response).await.map_err(|_| Aborted::StreamEnded)
     }
 
-    /// Verifies the event log. The log is divided into *segments*, runs of consecutive events. The replicated state records the
-    /// link at the end of each segment, and the chain must match those links too.
+    /// Verifies the event log. The replicated state records the link at the end of each of its segments, and the chain must match
+    /// those links too.
     async fn verify_log(&self) -> Result<SourceProgress, Aborted> {
         loop {
             let segments = self.readable_segments().await;

@@ -1,6 +1,5 @@
-//! The *dispatcher* tells host agents which runners to run. It serves the agents that are connected to this
-//! node, and reads this node's applied Raft state (rule P16 in docs/protocol.md). A *host agent* is the daemon
-//! on a host, and a *runner* is a program that the cluster runs.
+//! The *dispatcher* tells host agents which runners to run. It serves the agents that are connected to this node, and reads
+//! this node's applied Raft state (rule P16 in docs/protocol.md).
 //!
 //! A new connection, or *link*, first gets the host's *full set* of runners. After that it gets only changes,
 //! and the full set again periodically. Both are sent as one or more messages called *frames*.
@@ -41,8 +40,8 @@ pub(crate) struct NewLink {
     pub(crate) link: LinkHandle,
     /// Identifies the period for which the cluster has admitted the host.
     pub(crate) host_epoch: Epoch,
-    /// The runners that the hello listed, each with its *epoch*, which identifies one start of the runner. The
-    /// agent already has these runners, so the first full set omits the details that are needed to start them.
+    /// The runners that the hello listed, each with its epoch. The agent already has these runners, so the first full set
+    /// omits the details that are needed to start them.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The hello also reports the state of each runner. These are the reports that are now committed, and that the
     /// dispatcher acknowledges to the agent.

@@ -1,7 +1,6 @@
-//! Handles *forgotten* hosts. When a cluster is restored from a backup, it forgets the hosts that joined after the backup was
-//! taken. Such a host has a valid certificate, and runners (commands that the cluster started) might still be running on it. This
-//! node refuses the host's connection, but records the host in the replicated state, so that the leader does not start those
-//! runners a second time elsewhere (rule P30 in docs/protocol.md).
+//! Handles forgotten hosts. Such a host has a valid certificate, and runners might still be running on it. This node refuses the
+//! host's connection, but records the host in the replicated state, so that the leader does not start those runners a second time
+//! elsewhere (rule P30 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

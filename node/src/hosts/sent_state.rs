@@ -1,16 +1,14 @@
 //! Remembers what this node has sent to each connected host agent, and computes the messages to send next (rules P14 and P16 in
-//! docs/protocol.md). The *host agent* is the daemon on a host, and a *runner* is a program that it runs for the cluster.
+//! docs/protocol.md).
 //!
 //! A host's *full set* lists every runner that the host should run, stop or remove, with one *line* per runner. A *delta* has
 //! only the lines that changed. Both are sent as one or more messages, called *frames*. A frame carries the Raft index up to
 //! which it is current.
 //!
-//! A runner's *epoch* is one run of that runner. A *host epoch* is a period in which the cluster counts a host as present. It begins
-//! when the cluster *admits* the host: at its first connection, and again after it has rebooted or been fenced (rule P3). A mere
-//! reconnect keeps the host epoch.
+//! A host epoch begins when the cluster admits the host: at its first connection, and again after it has rebooted or been fenced
+//! (rule P3). A mere reconnect keeps the host epoch.
 //!
-//! Both kinds of epoch are identified by the position of the Raft log entry at which they began. The type [`Epoch`] holds any log
-//! position: an index and the *incarnation*, a number that rises whenever the cluster is restored or recovered by force.
+//! The type [`Epoch`] holds any log position, so it identifies the epochs of both runners and hosts.
 //!
 //! There is no I/O here. The caller passes in the applied Raft state, and must send the returned frames in
 //! order.

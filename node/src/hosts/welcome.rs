@@ -1,5 +1,4 @@
-//! Builds the messages that a node sends to a *host agent*, the daemon that runs commands on a host. Each such command is a
-//! *runner*.
+//! Builds the messages that a node sends to a host agent.
 //!
 //! The `Welcome` message opens a connection. `Desired` frames list the runners that the host should run, stop or remove. The
 //! entry for one runner is called a *line*. A list that is too large for one frame is split over several.
@@ -35,8 +34,7 @@ fn to_millis(period: Duration) -> u64 {
 
 /// Builds the line for one runner. `with_start` adds the start request, which is needed only if the agent does not have it yet.
 ///
-/// An `Epoch` identifies a decision by its position in the Raft log. `wanted.epoch` identifies this start of the runner, and
-/// `host_epoch` identifies the host's latest admission to the cluster.
+/// `wanted.epoch` identifies this start of the runner, and `host_epoch` identifies the host's latest admission to the cluster.
 pub(crate) fn build_line(
     state: &State,
     wanted: &DesiredRunner,
@@ -59,9 +57,9 @@ pub(crate) fn build_line(
                 .runner(wanted.runner)
                 .filter(|_| with_start)
                 .map(|record| runner::start_request(record, state, host_epoch, kill_grace_ms));
-            // Each restore from a backup raises the cluster's *incarnation* number, so an epoch with a lower incarnation dates
-            // from before a restore. A host never starts such a runner, but keeps it if it is already running. The start request
-            // is still sent, because it says what to do with the runner when the host loses contact with the cluster.
+            // An epoch with a lower incarnation than the cluster's dates from before a restore. A host never starts such a
+            // runner, but keeps it if it is already running. The start request is still sent, because it says what to do with
+            // the runner when the host loses contact with the cluster.
             //
             // After a restore, a host could falsely claim to run any runner. The request therefore omits the command, the
             // environment and the coding-agent session, which might hold secrets.
@@ -114,8 +112,7 @@ pub(crate) fn build_welcome(
     intervals: MessageIntervals,
 ) -> v1::Welcome {
     let cluster = state.cluster();
-    // The lease is the time for which a host counts as alive after the cluster last heard from it. The host renews it every
-    // `renew_ms`.
+    // The host renews its lease every `renew_ms`.
     let lease = cluster.map(|cluster| cluster.lease).unwrap_or_default();
     v1::Welcome {
         protocol: AGENT_PROTOCOL_MAX,

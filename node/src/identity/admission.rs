@@ -34,7 +34,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// or give up a role, still get the response.
 const USER_CLOSE_DELAY: Duration = Duration::from_millis(500);
 
-/// The limit on the total number of connections, from API clients and from host agents (the daemons on the hosts).
+/// The limit on the total number of connections, from API clients and from host agents.
 const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + crate::link::LINKS_MAX;
 
 /// Who is at the other end: an identity and the key that proved it.
@@ -62,8 +62,8 @@ pub(crate) struct Registry {
     keys_from_join: TrustedKeys,
     /// Public keys of nodes that this node has learnt from its peers since then (see [`Registry::add_reported_keys`]).
     reported_keys: Mutex<BTreeMap<NodeId, Vec<u8>>>,
-    /// Collects the *forgotten* hosts that try to connect. A host is forgotten if the cluster was restored from a backup that
-    /// was taken before the host joined. Its key is then missing from the registry, so it is refused (rule P30).
+    /// Collects the forgotten hosts that try to connect. Such a host's key is missing from the registry, so it is refused (rule
+    /// P30).
     forgotten: ForgottenHosts,
 }
 

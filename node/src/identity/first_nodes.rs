@@ -50,9 +50,6 @@ impl TrustedKeys {
     }
 
     /// Writes the list to `trust.json` in `data_dir`.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub(crate) fn save(&self, data_dir: &Path) -> Result<(), Failure> {
         let path = data_dir.join(FILE);
         let text = serde_json::to_vec_pretty(self)

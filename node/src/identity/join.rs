@@ -1,7 +1,7 @@
-//! Implements the join call, in which a new node, host or user trades a join token (a single-use secret) for a certificate. It is
-//! the only call on a node's *join port*, which requires no client certificate. The replicated state machine checks the token and
-//! registers the caller's public key. This module validates the request and issues the certificate. A repeated request with the
-//! same key gets an equivalent answer, so a caller can retry after a lost response.
+//! Implements the join call, in which a new node, host or user trades a join token for a certificate. It is the only call on a
+//! node's *join port*, which requires no client certificate. The replicated state machine checks the token and registers the
+//! caller's public key. This module validates the request and issues the certificate. A repeated request with the same key gets
+//! an equivalent answer, so a caller can retry after a lost response.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -141,7 +141,6 @@ impl JoinHandler {
     ) -> Result<JoinResponse, ApiError> {
         // This is the caller's first certificate, as opposed to a renewal.
         let issued = self.issuer.issue_first(identity, key, &self.certificate_names(identity))?;
-        // The incarnation is a counter that increases whenever the cluster is restored from a backup or forcibly recovered.
         // `node_keys` are the hashes of the nodes' public keys. A host trusts only nodes that have one of these keys.
         let (cluster_id, incarnation, nodes, node_keys) = self.raft.read(|state| {
             let cluster = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();

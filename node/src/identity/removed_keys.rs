@@ -32,9 +32,6 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 pub(crate) type RemovedKey = (SpkiHash, Actor);
 
 /// Starts the task that appends each newly removed key to the file.
-///
-/// # Errors
-/// The existing file cannot be read.
 pub(crate) fn start(tasks: &Tasks, raft: Handle, data_dir: &Path) -> Result<(), Failure> {
     let recorder = Recorder::open(raft, data_dir)
         .map_err(|error| Failure::generic("cannot read the list of removed keys", &error))?;
@@ -128,9 +125,6 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
 
 /// Creates the file in a restored data directory. `keys` are the removed keys that the operator passed to `stratavored restore`.
 /// They are written here so that the next restore has them too.
-///
-/// # Errors
-/// The file cannot be written.
 pub(crate) fn create(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
     append(&data_dir.join(FILE_NAME), &format_lines(keys))
 }

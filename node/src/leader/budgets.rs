@@ -1,6 +1,5 @@
-//! The leader's loop for budgets, which limit the spending on AI models per day, week or month. When a budget's period ends, the
-//! loop starts the next period, which *renews* the budget. The loop also trims the table of *charges* (the records of each day's
-//! spending), so that the table stays bounded.
+//! The leader's loop for budgets. When a budget's period ends, the loop starts the next period, which *renews* the budget. The
+//! loop also trims the table of *charges* (the records of each day's spending), so that the table stays bounded.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
-//! Computes how often an *idle* host, one on which the cluster runs no commands (runners), must renew its lease. A lease is the
-//! time for which the leader counts a host as alive (rule P5 in docs/protocol.md). In a large cluster idle hosts renew less
-//! often, which lowers the leader's load. Only the interval between renewals changes; the lease itself is as long as for any
-//! other host.
+//! Computes how often an *idle* host, one on which the cluster runs no runners, must renew its lease (rule P5 in
+//! docs/protocol.md). In a large cluster idle hosts renew less often, which lowers the leader's load. Only the interval between
+//! renewals changes; the lease itself is as long as for any other host.
 
 use stratavore_model::{HostId, LeaseSettings, State};
 

@@ -1,14 +1,11 @@
-//! Decides how the leader answers a host's request to renew its *lease*, the time for which the host counts as alive. This module
-//! also supplies the lease timers in `lease.rs` with the facts that they need from the replicated state. There is no I/O and no
-//! clock here, so the simulation tests run the same code.
+//! Decides how the leader answers a host's request to renew its lease. This module also supplies the lease timers in `lease.rs`
+//! with the facts that they need from the replicated state. There is no I/O and no clock here, so the simulation tests run the
+//! same code.
 //!
-//! A *runner* is a program that the cluster runs on a host. A host that loses contact with the leader stops each runner at that
-//! runner's *deadline*, so that the runner can start elsewhere. A *grant* is the answer that extends the lease and postpones the
-//! deadlines.
+//! A host that loses contact with the leader stops each runner at that runner's *deadline*, so that the runner can start
+//! elsewhere. A *grant* is the answer that extends the lease and postpones the deadlines.
 //!
-//! A *fence* is the leader's committed declaration that runners of a silent host are dead; it *covers* the runners that it names.
-//! A *host epoch* begins when the cluster accepts a host's connection, and ends with the next fence or reboot. A lease can be
-//! renewed only within the host's current host epoch (rule P3 in docs/protocol.md).
+//! A lease can be renewed only within the host's current host epoch (rule P3 in docs/protocol.md).
 
 use stratavore_model::command::HostReachable;
 use stratavore_model::query::{self, Coverable, GrantTerms};
@@ -19,7 +16,7 @@ use crate::convert::id;
 use crate::leader::idle;
 use crate::leader::lease::{HostView, LeaseState, Leases, Moment, Renewal, RenewalAnswer};
 
-/// The answer that is sent to the host agent, the daemon on the host.
+/// The answer that is sent to the host agent.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RenewalReply {
     Grant(v1::Grant),
@@ -112,7 +109,7 @@ fn grant_terms_for(state: &State, host: HostId, renewal: &v1::Renewal) -> (Optio
 /// before the host is accepted again (rule P3).
 pub(crate) fn fenced_refusal(state: &State, host: HostId) -> v1::Refused {
     let covered = state.host(host).map(|record| record.covered.clone()).unwrap_or_default();
-    // This `epoch` is not a host epoch. It identifies one start of the runner.
+    // This `epoch` is the runner's, not a host epoch.
     let to_proto = |(runner, epoch): (stratavore_model::RunnerId, Epoch)| v1::RunnerEpoch {
         runner: runner.to_string(),
         epoch: Some(id::epoch_to_proto(epoch)),
@@ -176,7 +173,6 @@ impl LeaseState for State {
         query::runners_of_boot(self, host, boot_epoch)
     }
 
-    /// A runner's *hold* is how long it is allowed to run while its host has no contact with the leader.
     fn hold_max_ms(&self) -> u64 {
         self.cluster().map(|cluster| cluster.lease).unwrap_or_default().hold_max_ms
     }

@@ -2,20 +2,15 @@
 //! The caller passes in each event with its time, and gets back the answer for the host and the commands to propose to Raft. Rule
 //! numbers such as P7 refer to docs/protocol.md.
 //!
-//! - A *runner* is a program that the cluster runs on a host. Its *shim* is the process that supervises it.
-//! - A *lease* is the time for which a host counts as present. The host renews it regularly, and a *grant* is the leader's
-//!   positive answer to a renewal.
-//! - A runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader. The shim stops
-//!   the runner at its *deadline*, about one hold after the last renewal that was granted. A runner with the policy `keep` has no
-//!   deadline: it keeps running when its host loses contact.
-//! - A *fence* is the leader's committed declaration that certain runners of a silent host are dead. It *covers* those runners.
+//! A host renews its lease regularly, and a *grant* is the leader's positive answer to a renewal.
+//! A shim stops its runner at its *deadline*, about one hold after the last renewal that was granted. A runner with the policy
+//! `keep` has no deadline: it keeps running when its host loses contact.
 //!
-//! A *host epoch* begins when the cluster admits a connecting host, and ends with the first fence of that host. Each host epoch
-//! has one timer. The timer runs from the last renewal received in this Raft term, or from the term's first commit if that is
-//! later. All timers are discarded when the term ends.
+//! Each host epoch has one timer. The timer runs from the last renewal received in this Raft term, or from the term's first
+//! commit if that is later. All timers are discarded when the term ends.
 //!
 //! An *extended grant* gives runners more time than usual. There are two cases. If the cluster has only one host, the grant sets
-//! no deadlines. During maintenance (an announced absence of the Raft nodes), the grant lengthens the holds.
+//! no deadlines. During maintenance, the grant lengthens the holds.
 //!
 //! When a second host joins or the maintenance ends, the leader sends *bounding grants*, which bring the deadlines back to normal.
 //! One unbroken series of bounding grants is a *phase*, and has a number. Once its deadlines are normal again, the host confirms
@@ -330,7 +325,7 @@ fn with_expired_hold(candidates: Vec<Coverable>, waited_ms: u64) -> Vec<FencedRu
     let expired =
         candidates.into_iter().filter(|candidate| has_silence_outlasted(candidate.hold_ms, waited_ms));
     expired
-        // This `epoch` is not a host epoch. It identifies one start of the runner.
+        // This `epoch` is the runner's, not a host epoch.
         .map(|candidate| FencedRun { runner: candidate.runner, epoch: candidate.epoch })
         .take(DEAD_RUNNERS_PER_ENTRY_MAX)
         .collect()

@@ -1,14 +1,11 @@
-//! The leader's task that answers lease renewals and acts when leases expire. A *lease* is the time for which a host counts as
-//! present. The *host agent*, the daemon on each host, renews it periodically. [`Leases`] makes the decisions; this module
+//! The leader's task that answers lease renewals and acts when leases expire. [`Leases`] makes the decisions; this module
 //! supplies the time and the Raft calls.
 //!
 //! The leader grants a renewal only after a *quorum round*, in which a majority of the nodes confirms that this node is still the
 //! leader. The round must begin after the renewal arrived, and one round serves a whole batch of renewals (rule P5 in
 //! docs/protocol.md).
 //!
-//! When a host stays silent, the leader proposes a *fence*, which declares the host's *runners* (the user commands that it runs)
-//! dead (rule P7). A *host epoch* lasts from when the cluster admits a host until the host is next fenced. Each host epoch has
-//! its own silence timer.
+//! When a host stays silent, the leader proposes a fence (rule P7). Each host epoch has its own silence timer.
 
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};

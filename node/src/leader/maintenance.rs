@@ -1,8 +1,6 @@
 //! The leader's loop that ends automatic maintenance.
 //!
-//! *Runners* are the programs that the cluster runs on its hosts. Some runners must stop when their host has had no contact with
-//! the nodes (the Raft servers) for a set time. *Maintenance* extends that time, so that they survive a planned outage of the
-//! nodes. A node turns maintenance on if its own shutdown would leave the cluster without a quorum. Such maintenance is *automatic*.
+//! A node turns maintenance on if its own shutdown would leave the cluster without a quorum. Such maintenance is *automatic*.
 //!
 //! The leader turns automatic maintenance off once there is a quorum again, counting only nodes that respond and are not shutting
 //! down (rule P13 in docs/protocol.md). This loop cannot end maintenance that a person turned on, because the state machine does

@@ -1,6 +1,5 @@
-//! The work that only the Raft leader does. Among other things, it places runners (the programs that the cluster runs) on hosts,
-//! decides whether hosts are alive, trims (deletes) old data from the replicated state, and manages the Raft membership. A host
-//! shows that it is alive by renewing its *lease*, the time for which the leader counts it as alive.
+//! The work that only the Raft leader does. Among other things, it places runners on hosts, decides whether hosts are alive,
+//! trims (deletes) old data from the replicated state, and manages the Raft membership.
 //!
 //! Each job is a loop. The loops start when this node becomes leader and stop when its Raft term ends. Every command that they
 //! propose carries the term number, so that a deposed leader's decisions are refused (rule P7 in docs/protocol.md).
@@ -105,7 +104,7 @@ pub(crate) struct Leader {
     pub(crate) idle_renewals_per_second: u32,
     /// The metrics of placing runners on hosts.
     pub(crate) placement_counters: PlacementCounters,
-    /// Says whether this node is quarantined, which means that its copy of the replicated state differs from the majority's.
+    /// Says whether this node is quarantined.
     pub(crate) quarantine: Quarantine,
     /// Copies the cluster's events to Postgres and RabbitMQ.
     pub(crate) history: History,

@@ -1,4 +1,4 @@
-//! The Raft leader's loop that places queued runners on hosts. A runner is a program that the cluster runs.
+//! The Raft leader's loop that places queued runners on hosts.
 //!
 //! In each *round*, the loop asks the scheduler for a plan and proposes the plan's placements to Raft. Changes of the replicated
 //! state trigger the rounds, and a slow timer is only a fallback. Runners that are queued while a proposal is in flight are
@@ -59,7 +59,7 @@ struct TimedPlan {
     /// The time after which a queued runner might become placeable without any change of the state. For example, a runner has to
     /// wait for a while before it is restarted automatically.
     replan_after: Option<Duration>,
-    /// The time that the plan takes as "now". *Cluster time* is the clock that the timestamps of the Raft entries define.
+    /// The time that the plan takes as "now", in cluster time.
     cluster_time: Millis,
 }
 

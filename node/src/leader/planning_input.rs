@@ -1,5 +1,4 @@
-//! Chooses hosts for the queued runners (commands that the cluster runs). The result is a *plan*. Each plan is made for a certain
-//! *cluster time*, the time according to the timestamps of the Raft entries.
+//! Chooses hosts for the queued runners. The result is a *plan*. Each plan is made for a certain cluster time.
 //!
 //! This module does no I/O and reads no clock, so the leader's placement loop and the simulation tests can run the same code.
 
@@ -35,10 +34,9 @@ impl ClusterClock {
     }
 }
 
-/// How long the leader waits for *forgotten* hosts after its Raft term begins (rule P30). A cluster that was restored from a
-/// backup has forgotten the hosts that joined after the backup. A runner that is queued in the restored state might already be
-/// running on such a host. So runners from before the restore are not placed until the forgotten hosts have had time to connect.
-/// A disconnected host tries to reconnect at least once in this time.
+/// How long the leader waits for forgotten hosts after its Raft term begins (rule P30). A runner that is queued in the restored
+/// state might already be running on such a host. So runners from before the restore are not placed until the forgotten hosts
+/// have had time to connect. A disconnected host tries to reconnect at least once in this time.
 pub const FORGOTTEN_HOSTS_WAIT: Moment = Duration::from_secs(15);
 
 /// The result of one check of the queue.

@@ -1,5 +1,4 @@
-//! The leader's loop for preemption. A *runner* is a program that the cluster runs on a host. A *session* is a conversation with
-//! a coding agent, and needs a runner to make progress.
+//! The leader's loop for preemption.
 //!
 //! When no host has room for a queued runner, this loop preempts sessions of lower priority: their runners are stopped until
 //! there is room again. A separate loop (`placement.rs`) then gives the freed room to the queued runner.

@@ -1,6 +1,5 @@
 //! The leader's loop for work that is due at set times. It *fires* each schedule that is due, which means that it launches the
-//! schedule's runners. A *runner* is one program that the cluster runs. The loop also stops runners that have exceeded their time
-//! limit.
+//! schedule's runners. The loop also stops runners that have exceeded their time limit.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! Proposes a launch and the placement of its runners in one Raft append, so that the runners start after one disk sync instead
-//! of two. A *runner* is a program that the cluster runs, a *launch* is a request to start runners, and a *placement* assigns a
-//! runner to a host.
+//! of two.
 //!
 //! The placements are speculative: they are planned before the launch is applied. The state machine checks each of them again. If
 //! it refuses one, the leader's normal placement loop finds a host for that runner.
@@ -88,7 +87,6 @@ impl SpeculativePlacer {
 /// refused, or if the hosts cannot be chosen in advance.
 pub fn predict_placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> {
     let Some(project) = state.project(&launch.project) else { return Vec::new() };
-    // Each runner belongs to a project. The *admitted* runners are those that already count against the project's `max_runners`.
     let free_runner_quota =
         project.max_runners.saturating_sub(state.admitted_runner_count(&launch.project)) as usize;
     if free_runner_quota < launch.ids.len() {

@@ -1,5 +1,5 @@
 //! Decides when the leader trims the replicated state (rule P26 in docs/protocol.md). A trim deletes old events, the records of
-//! ended runners (commands that the cluster ran), and the ids of old requests, which were kept to recognise retries.
+//! ended runners, and the ids of old requests, which were kept to recognise retries.
 //!
 //! This file does no I/O and reads no clock, so that the simulation tests can run the same code. Time is passed in as a
 //! [`Moment`]: the duration since some fixed point.

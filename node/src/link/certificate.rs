@@ -1,9 +1,6 @@
 //! Issues certificates for public keys that are registered in the replicated state. The cluster's certificate authorities (CAs)
 //! and their private keys are part of that state, so any node can issue certificates.
 //!
-//! A *node* is a member of the Raft cluster. A *host* is a machine that runs commands for the cluster, and the *host agent* is
-//! its daemon.
-//!
 //! The cluster gets a new CA when a node is removed, because the removed node still has the old CA's private key.
 //!
 //! Whoever connects to a node might know only an older CA, so each node has one certificate from every CA. A host or user needs

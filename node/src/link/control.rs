@@ -1,5 +1,5 @@
-//! Serves the control stream of a host agent, the daemon on a host. This QUIC stream carries the node's instructions, the agent's
-//! signs of life, and its reports about its *runners* (the programs that the cluster runs on that host).
+//! Serves the control stream of a host agent. This QUIC stream carries the node's instructions, the agent's signs of life, and
+//! its reports about its runners.
 //!
 //! This code takes over after the agent's first message, the *hello*, has been committed to the Raft log, and runs until the
 //! connection ends. Such an established connection is called a *link*, and the `Hub` is this node's table of links.
@@ -39,8 +39,8 @@ pub(crate) struct AcceptedAgent {
     /// Identifies the host's current period in the cluster. A new period begins when the host connects after a reboot, after the
     /// cluster gave up on it for being silent, or after the cluster was recovered. An ordinary reconnect keeps the value.
     pub(crate) host_epoch: Epoch,
-    /// The runners that the hello listed. A runner can be started several times, and the `Epoch` identifies one start. The agent
-    /// already knows about these starts, so the node does not resend the details that are needed to start these runners.
+    /// The runners that the hello listed, with their epochs. The agent already knows about these starts, so the node does not
+    /// resend the details that are needed to start these runners.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The runner reports in the hello that are now committed.
     pub(crate) acknowledged: Vec<ObservedKey>,
@@ -260,7 +260,7 @@ fn close_notice(close_reason: CloseReason) -> (u32, Option<node_message::Message
             (close::REPLACED, go_away("replaced", "a newer connection of this host is open"))
         }
         CloseReason::Stopping => (close::STOPPING, go_away("stopping", "the node stops")),
-        // A node is quarantined when its replicated state differs from the majority's. It must then copy the majority's state.
+        // A quarantined node must copy the majority's state.
         CloseReason::Quarantined => (close::STOPPING, go_away("stopping", "the node rebuilds its state")),
         CloseReason::ReportFailed => {
             (close::ENDED, go_away("unreported", "a report could not be committed, connect again"))

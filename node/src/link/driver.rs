@@ -1,5 +1,5 @@
 //! A runtime for quinn, the QUIC library, that runs an endpoint's *driver* on a dedicated thread. The driver is the task that
-//! reads the endpoint's UDP socket. The host agents (the daemons on the cluster's hosts) connect to that socket.
+//! reads the endpoint's UDP socket. The host agents connect to that socket.
 //!
 //! On the shared tokio runtime, the driver would read for 50 microseconds, yield, and then wait behind all runnable handshake
 //! tasks. Each such task takes several hundred microseconds. When thousands of agents reconnect at once, the

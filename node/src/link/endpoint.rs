@@ -1,5 +1,5 @@
-//! The QUIC endpoint to which host agents (the daemons on the hosts) connect: its transport settings and its accept loop. The
-//! loop limits concurrent handshakes, so that a flood of new connections cannot starve the agents that are already connected.
+//! The QUIC endpoint to which host agents connect: its transport settings and its accept loop. The loop limits concurrent
+//! handshakes, so that a flood of new connections cannot starve the agents that are already connected.
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};

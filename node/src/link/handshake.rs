@@ -1,10 +1,8 @@
-//! Handles a new QUIC connection from a host agent, the daemon that runs the cluster's programs (*runners*) on one host. The
-//! agent sends a `Hello` message, which this node checks and commits to the Raft log. The node then either refuses the agent or
-//! serves the connection until it ends. An accepted connection is called the host's *link*.
+//! Handles a new QUIC connection from a host agent. The agent sends a `Hello` message, which this node checks and commits to the
+//! Raft log. The node then either refuses the agent or serves the connection until it ends. An accepted connection is called the
+//! host's *link*.
 //!
-//! Committing the hello determines the *host epoch*, which identifies the period in which the host counts as present. That
-//! period can span several links. It ends when the host reboots, or when the host has been silent for so long that the cluster
-//! declares the host's runners dead.
+//! Committing the hello determines the host epoch, which can span several links.
 
 use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
@@ -172,9 +170,9 @@ impl Handshaker {
                 let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
                 (state.incarnation(), name)
             });
-            // Losing entries is expected in a restore from a backup. But each restore increases a number, the cluster's
-            // *incarnation*. If the incarnation is unchanged, there was no restore: the nodes were started from old copies of
-            // their data directories. This node then raises an alarm. The alarm's advice depends on the number of Raft voters.
+            // Losing entries is expected in a restore from a backup. But each restore increases the cluster's incarnation. If the
+            // incarnation is unchanged, there was no restore: the nodes were started from old copies of their data directories.
+            // This node then raises an alarm. The alarm's advice depends on the number of Raft voters.
             if seen.incarnation == incarnation {
                 let voters = self.raft.membership().voters().count();
                 self.quarantine.raise_old_data_alarm(&name, seen.index, applied.index, voters);

@@ -1,11 +1,5 @@
-//! Decides how a node handles a `Hello`, the first message that a host agent (the daemon on each host) sends when it connects:
-//! whether to accept the hello, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation
-//! tests run the same code.
-//!
-//! A *runner* is a program that the cluster runs on a host. The leader *fences* a silent host by declaring its runners dead; the
-//! fence is said to *cover* those runners. An accepted host gets a *host epoch*, an id that is valid until the host is fenced.
-//! The cluster's *incarnation* is a counter that increases whenever the cluster is restored from a backup or is forcibly
-//! recovered after losing its quorum.
+//! Decides how a node handles a `Hello`, the first message that a host agent sends when it connects: whether to accept the hello,
+//! which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation tests run the same code.
 
 use std::collections::BTreeSet;
 
@@ -92,8 +86,7 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns the runners that the agent has already started, according to its hello. A runner can be started several times, so each
-/// is paired with its *epoch*, which identifies one start.
+/// Returns the runners that the agent has already started, according to its hello, each with its epoch.
 #[must_use]
 pub fn already_started_runners(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
     let runner_and_epoch =

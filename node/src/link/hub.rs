@@ -1,6 +1,5 @@
-//! The table of the host agents that are connected to this node. A host agent ("agent" below) is the daemon on a host, a machine
-//! that runs commands for the cluster. A *link* is one agent's established connection; other tasks use its `LinkHandle` to send
-//! messages to the agent or to close the connection.
+//! The table of the host agents that are connected to this node. A *link* is one agent's established connection; other tasks use
+//! its `LinkHandle` to send messages to the agent or to close the connection.
 //!
 //! A host has at most one link. Each agent numbers its connections in increasing order, and a connection with a higher number
 //! replaces one with a lower number (rule P14 in docs/protocol.md).

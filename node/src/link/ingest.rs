@@ -1,11 +1,8 @@
-//! Commits the reports of host agents, and acknowledges them. A *host agent* ("agent" below) is the daemon on a host, and a
-//! *runner* is a program that it runs for the cluster. A report is a list of *observations*, each of which gives the state of one
-//! runner. If no proposal is in flight, a report is proposed to Raft at once. Otherwise it waits, and the waiting reports are
-//! batched into the next proposal.
+//! Commits the reports of host agents, and acknowledges them. A report is a list of *observations*, each of which gives the state
+//! of one runner. If no proposal is in flight, a report is proposed to Raft at once. Otherwise it waits, and the waiting reports
+//! are batched into the next proposal.
 //!
-//! A *link* is one agent's connection to this node. A *host epoch* is a period during which the cluster counts a host as present.
-//! It ends, for example, when the host reboots or is declared dead. Each report names its host epoch, and the state machine
-//! refuses the report if that host epoch has ended.
+//! Each report names its host epoch, and the state machine refuses the report if that host epoch has ended.
 
 use std::convert::Infallible;
 use std::time::Duration;

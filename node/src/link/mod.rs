@@ -1,5 +1,5 @@
-//! The node's side of the QUIC connections to host agents. A host agent is the daemon on each host that runs programs (*runners*)
-//! for the cluster. A *link* is one agent's established connection, and the `hub` is the table of links.
+//! The node's side of the QUIC connections to host agents. A *link* is one agent's established connection, and the `hub` is the
+//! table of links.
 //!
 //! Over a link, the node tells the agent which runners to run (`Desired`), and receives reports about those runners. The node
 //! also receives *lease renewals*, the periodic messages by which a host shows that it is alive. When a person views a runner's

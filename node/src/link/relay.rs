@@ -1,10 +1,7 @@
 //! Relays a stream between a viewer and a host agent. The node stores none of the data.
 //!
-//! - A *runner* is one program that the cluster runs on a host.
-//! - The *host agent* ("agent" below) is the daemon that manages a host's runners. It has a QUIC connection, its *link*, to one
-//!   node.
-//! - That node is the host's *gateway*. If the gateway is not this node, the stream goes through the gateway over gRPC.
-//! - A *viewer* is an API client that attaches to a runner's terminal, or reads the runner's logs or screen.
+//! If the host's gateway is not this node, the stream goes through the gateway over gRPC.
+//! A *viewer* is an API client that attaches to a runner's terminal, or reads the runner's logs or screen.
 
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::{

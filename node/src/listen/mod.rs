@@ -18,9 +18,8 @@ use crate::program::exit::{Code, Failure};
 /// The number of connections that the kernel queues until they are accepted. It allows for many clients connecting at once.
 const BACKLOG: u32 = 1024;
 
-/// The size of a UDP socket's buffers. Each machine that runs commands for the cluster has a daemon, the *host agent*, which
-/// connects to a node over QUIC. The kernel's default buffer of about 208 KiB drops datagrams when thousands of host agents
-/// reconnect at once.
+/// The size of a UDP socket's buffers. The kernel's default buffer of about 208 KiB drops datagrams when thousands of host agents
+/// reconnect over QUIC at once.
 const UDP_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// How long a starting node waits for its address to become available. DNS, DHCP or a VPN might become ready only after the node

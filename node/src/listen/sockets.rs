@@ -13,7 +13,7 @@ use crate::program::exit::Failure;
 pub struct Addresses {
     /// For the API.
     pub grpc: SocketAddr,
-    /// For host agents, the daemons on the machines that run the cluster's commands.
+    /// For host agents.
     pub quic: SocketAddr,
     pub raft: SocketAddr,
     /// For nodes, hosts and users that are joining the cluster and have no certificate yet.
@@ -47,8 +47,6 @@ impl Sockets {
         })
     }
 
-    /// # Errors
-    /// Fails if the operating system cannot report a socket's address.
     pub(crate) fn addresses(&self) -> std::io::Result<Addresses> {
         Ok(Addresses {
             grpc: self.grpc.local_addr()?,

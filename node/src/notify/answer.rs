@@ -1,8 +1,8 @@
 //! Answers a coding agent's question when a person presses a button or follows a link in a notification.
 //!
-//! A *channel* is one person's way of being notified through a messaging service. The button or link carries a signed *ticket*
-//! that names the question and the channel. The answer is proposed to Raft on behalf of the channel's owner. The state machine
-//! then checks that the owner is allowed to answer, and that nobody has answered before.
+//! The button or link carries a signed *ticket* that names the question and the notification channel. The answer is proposed to
+//! Raft on behalf of the channel's owner. The state machine then checks that the owner is allowed to answer, and that nobody has
+//! answered before.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,9 +1,5 @@
-//! Classifies events for notifications, and selects those that a channel should report. A channel is one person's destination for
-//! notifications, with preferences that name event types or the groups in [`Group`]. Nothing here does I/O.
-//!
-//! A *session* is a conversation with a coding agent. A *runner* is a program that the cluster runs, such as a session's coding
-//! agent, and an *epoch* is one run of a runner. A *question* is something that a session asks a person, such as permission to
-//! run a command. It waits in the inbox (the list of open questions), unless a *policy* (an automatic rule) answers it.
+//! Classifies events for notifications, and selects those that a channel should report. A channel's preferences name event types
+//! or the groups in [`Group`]. Nothing here does I/O.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

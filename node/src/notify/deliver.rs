@@ -1,11 +1,9 @@
-//! The leader's loop that sends notifications. A *channel* is one person's destination for notifications, such as a Telegram
-//! chat. The loop reads the event log once for all channels, queues the relevant events in each channel's [`Outbox`], and has at
-//! most one message per channel in flight. An *attempt* is the task that sends one message. A channel's *cursor* is the position
-//! in the event log up to which its events have been delivered. Cursors are committed through Raft, so a new leader continues
-//! where the old one stopped.
+//! The leader's loop that sends notifications. The loop reads the event log once for all channels, queues the relevant events in
+//! each channel's [`Outbox`], and has at most one message per channel in flight. An *attempt* is the task that sends one message.
+//! A channel's *cursor* is the position in the event log up to which its events have been delivered. Cursors are committed
+//! through Raft, so a new leader continues where the old one stopped.
 //!
-//! An *open question* is a question that a coding agent, such as Claude Code, has asked and nobody has answered yet. If it stays
-//! open for long, the channel can send a reminder.
+//! If a question stays open for long, the channel can send a reminder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

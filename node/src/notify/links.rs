@@ -1,5 +1,5 @@
 //! The web page on which a person answers a question from a coding agent. The person gets a link to the page in a notification,
-//! which is sent through one of their *channels*, such as an e-mail address. A *session* is one conversation of a coding agent.
+//! which is sent through one of their channels.
 //!
 //! Link previews and mail scanners open links too, so a GET only shows the question, and only a POST of the page's form answers
 //! it. There is no login and no cookie: the link contains a signed ticket, which authorises one answer in the name of the person

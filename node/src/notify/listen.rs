@@ -1,8 +1,7 @@
 //! The Raft leader's loop that receives *answers* to notifications: people's button presses and replies. Answers come from
 //! Telegram and from the push notification service ntfy.
 //!
-//! A *channel* is one person's destination for notifications. The loop keeps one connection for each ntfy channel, and one for
-//! each Telegram bot. Several channels can share a bot.
+//! The loop keeps one connection for each ntfy channel, and one for each Telegram bot. Several channels can share a bot.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

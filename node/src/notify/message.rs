@@ -2,11 +2,8 @@
 //! message is composed again for each delivery attempt, so it reveals only what the recipient is allowed to see at that time.
 //! Nothing here does I/O.
 //!
-//! A *channel* is a person's destination for notifications. A [`Disclosure`] level limits what a message reveals: `Nothing` gives
-//! only the kind of event, `Names` adds names, and `Full` adds the text.
-//!
-//! A *runner* is a program that the cluster runs, and a *session* is a conversation with a coding agent in a runner. A *question*
-//! is what a coding agent asks a person: to allow a tool, to approve a plan, or to choose one of several options.
+//! A [`Disclosure`] level limits what a message reveals: `Nothing` gives only the kind of event, `Names` adds names, and `Full`
+//! adds the text.
 
 use serde_json::{Value, json};
 use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};

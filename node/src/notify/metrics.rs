@@ -1,5 +1,5 @@
 //! Prometheus metrics of notifications. They are labelled by message service (such as Telegram) and outcome, and never by person
-//! or channel. A *channel* is one person's destination for notifications.
+//! or channel.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

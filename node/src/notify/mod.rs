@@ -1,6 +1,4 @@
-//! Notifies people of cluster events, and receives their answers to questions that coding agents (such as Claude Code) have
-//! asked. Each person configures *channels*. A channel is a destination at a message service, such as a Telegram chat or an
-//! e-mail address.
+//! Notifies people of cluster events, and receives their answers to questions that coding agents have asked.
 //!
 //! Notifications are sent by a loop in `deliver`, which runs on the Raft leader and reads the cluster's event log. `classify`
 //! selects each channel's events, `outbox` decides when to send them, `message` composes the text, and `service` calls the

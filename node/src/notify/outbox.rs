@@ -1,7 +1,6 @@
-//! The queue of one notification channel (one person's destination, such as a Telegram chat). It decides what the next message
-//! contains and when that message is sent. It keeps events in order, *joins* several events into one message, limits the rate,
-//! respects quiet hours, and backs off after failures. It also adds reminders of *open questions*, which coding agents have asked
-//! and nobody has answered yet. It does no I/O and reads no clock.
+//! The queue of one notification channel. It decides what the next message contains and when that message is sent. It keeps
+//! events in order, *joins* several events into one message, limits the rate, respects quiet hours, and backs off after failures.
+//! It also adds reminders of open questions. It does no I/O and reads no clock.
 //!
 //! A [`Cursor`] says how far delivery has come, and has two fields. `event` is the newest event that needs no further sending.
 //! `reminded` is a time: questions that were asked up to then need no further reminder.

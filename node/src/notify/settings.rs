@@ -1,5 +1,5 @@
-//! Validates a request to add a notification channel (a person's destination for notifications), and fills in the defaults. URLs
-//! and access tokens are secrets, so no error quotes them.
+//! Validates a request to add a notification channel, and fills in the defaults. URLs and access tokens are secrets, so no error
+//! quotes them.
 //!
 //! A notification about a coding agent's question can offer two ways to answer: buttons in the notification itself, and a link
 //! to a web page. The setting `buttons_ms` says for how long both work. If it is 0, notifications have neither.

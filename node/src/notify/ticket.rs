@@ -1,5 +1,5 @@
 //! A *ticket* is the signed string in a notification's button or link. With it, a person answers a question that a coding agent
-//! has asked. A *channel* is one person's way of being notified, such as a Telegram chat, and has its own signing key.
+//! has asked. Each channel has its own signing key.
 //!
 //! A ticket names the channel, the question, the chosen answer and an expiry time, and is signed with the channel's key. Tickets
 //! are not stored. A ticket works only once, because a question can be answered only once. It also becomes invalid when the

@@ -1,6 +1,6 @@
 //! When this node has been out of contact with the Raft leader for a while, it advises the host agents that are connected to it
-//! to use another node (rule P17 in docs/protocol.md). A host agent is the daemon on a machine that runs commands for the
-//! cluster. This node keeps the connections open, and a host agent switches only after another node has answered it.
+//! to use another node (rule P17 in docs/protocol.md). This node keeps the connections open, and a host agent switches only
+//! after another node has answered it.
 
 use std::convert::Infallible;
 use std::time::Duration;

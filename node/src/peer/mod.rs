@@ -1,7 +1,6 @@
 //! Connections between this node and the other nodes.
 //!
-//! A *host* is a machine that runs commands for the cluster. Its daemon, the *host agent*, is connected to one node, which is
-//! called the host's *gateway*. Nodes connect to each other for these purposes:
+//! Nodes connect to each other for these purposes:
 //!
 //! - Raft traffic goes to the peer's Raft port. `dial` opens the connection with mutual TLS, and checks that the peer is the
 //!   intended node. `discovery` searches for nodes whose address has changed.

@@ -1,6 +1,5 @@
-//! Sends the leader's answer to a lease renewal back to the host agent (the daemon on a host). The agent renews its *lease*
-//! regularly to show that its host is alive. The answer goes either directly to the agent, or through the node to which the agent
-//! is connected.
+//! Sends the leader's answer to a lease renewal back to the host agent. The answer goes either directly to the agent, or through
+//! the node to which the agent is connected.
 
 use stratavore_proto::v1::{self, node_message, relayed_answer};
 use tokio::sync::mpsc;

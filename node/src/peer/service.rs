@@ -1,7 +1,6 @@
 //! Implements `PeerService`, the gRPC calls that nodes make to each other outside Raft.
 //!
-//! Each host runs a daemon, the *host agent*, which is connected to one node: the host's *gateway*. The host agent regularly
-//! sends a *renewal* to show that the host is alive. Through this service, a node:
+//! Through this service, a node:
 //!
 //! - answers the renewals that gateways forward to it, if it is the Raft leader;
 //! - relays terminal streams between another node and a host, if it is that host's gateway;
@@ -103,8 +102,7 @@ impl PeerService for PeerServiceImpl {
         let Actor::Node(node) = caller.actor() else {
             return Err(Status::permission_denied("only nodes may announce addresses"));
         };
-        // `version` is the caller's software release, and `max_version` is the newest *cluster version* that it supports. The
-        // cluster version is a number that all nodes share, and it selects the features in force.
+        // `version` is the caller's software release, and `max_version` is the newest cluster version that it supports.
         let AnnounceRequest { node: announced_addresses, version, max_version } = request.into_inner();
         let v1::NodeAddress { grpc, quic, raft, join, .. } =
             announced_addresses.ok_or_else(|| Status::invalid_argument("node"))?;
@@ -168,7 +166,7 @@ impl PeerServiceImpl {
 
     /// Opens the requested stream to a host agent that is connected to this node.
     async fn open_host_stream(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
-        // A *quarantined* node's state might be wrong, and the state of a node that is not *fresh* might be outdated. Such a node
+        // A quarantined node's state might be wrong, and the state of a node that is not *fresh* might be outdated. Such a node
         // cannot tell which users still have access, so it must not open terminals (rule P17 in docs/protocol.md).
         self.quarantine.check_can_serve().map_err(Status::unavailable)?;
         if !self.raft.is_fresh() {

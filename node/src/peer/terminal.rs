@@ -1,5 +1,5 @@
-//! Lets any node open a stream to a host, for example to attach to a terminal or to read logs. Each host runs a host agent, which
-//! is connected to one node, called the host's *gateway*. If the gateway is not this node, the stream goes through the gateway.
+//! Lets any node open a stream to a host, for example to attach to a terminal or to read logs. If the host's gateway is not this
+//! node, the stream goes through the gateway.
 
 use stratavore_model::{Actor, HostId, HostRecord, NodeId};
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;

@@ -21,8 +21,7 @@ const FORMAT: u32 = 1;
 /// Name under which the node's credentials are stored in `pki/`.
 const PKI_NAME: &str = "node";
 
-/// Names of files and directories that show that a directory is already used by a node or by a host agent (the daemon that runs
-/// commands on a host).
+/// Names of files and directories that show that a directory is already used by a node or by a host agent.
 const RESERVED_NAMES: [&str; 6] = ["node.json", "pki", "raft-log", "state", "agent.json", "runners"];
 
 /// A marker file that exists while `stratavored join` is in progress. It allows an interrupted join to be run again in the same
@@ -159,8 +158,8 @@ impl DataDir {
 
     /// Creates the directory if it is missing and locks it for `join`.
     ///
-    /// A join token, the secret that admits this node, can register only one key with the cluster. An interrupted join might
-    /// already have registered the key in `pki/`, so that key is kept for the next attempt.
+    /// A join token can register only one key with the cluster. An interrupted join might already have registered the key in
+    /// `pki/`, so that key is kept for the next attempt.
     ///
     /// # Errors
     /// As [`DataDir::create`].
@@ -189,9 +188,6 @@ impl DataDir {
     }
 
     /// Completes a join by writing `node.json` and removing the marker.
-    ///
-    /// # Errors
-    /// Fails if `node.json` cannot be written.
     pub(crate) fn finish_join(&self, node: &NodeFile) -> Result<(), Failure> {
         self.write_node_file(node)?;
         // A leftover marker is harmless, because `join` refuses any directory that has `node.json`.
@@ -292,9 +288,6 @@ impl DataDir {
 
     /// Writes `node.json`. This is the last step of creating a node, and is repeated when the node's address
     /// changes.
-    ///
-    /// # Errors
-    /// Fails if `node.json` cannot be written.
     pub(crate) fn write_node_file(&self, node: &NodeFile) -> Result<(), Failure> {
         let path = self.path.join("node.json");
         let text = serde_json::to_vec_pretty(node)

@@ -114,7 +114,7 @@ impl KeyMaterial {
         Ok(InitCluster {
             cluster: self.cluster,
             nonce: self.nonce,
-            // The timing of the leases that hosts (the machines that run the cluster's work) renew to show that they are alive.
+            // The timing of the leases that hosts renew to show that they are alive.
             lease: config.lease.to_settings(),
             ca_cert_der: self.ca.certificate_der().to_vec(),
             ca_key_der: SecretBytes::new(self.ca.key_pkcs8_der().to_vec()),
@@ -124,13 +124,13 @@ impl KeyMaterial {
             node_version: env!("CARGO_PKG_VERSION").to_owned(),
             admin,
             admin_spki: self.admin.spki().0,
-            // The cluster version selects the features in force. A new cluster gets the newest version that this node supports.
+            // A new cluster gets the newest cluster version that this node supports.
             version: stratavore_model::NEWEST_CLUSTER_VERSION,
             node_max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
         })
     }
 
-    /// Writes a file with one *context*: the address and credentials with which the CLI connects as the first user.
+    /// Writes a file with one context, with which the CLI connects as the first user.
     fn save_admin_context(&self, path: &Path) -> Result<(), Failure> {
         let context = Context {
             cluster_id: self.cluster.to_string(),

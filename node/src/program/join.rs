@@ -1,5 +1,5 @@
-//! `stratavored join`: prepares the data directory of a new node. It sends a join token (a one-time secret) to the cluster and
-//! gets a certificate in return. When the node first starts, it becomes a Raft learner, a member without a vote.
+//! `stratavored join`: prepares the data directory of a new node. It sends a join token to the cluster and gets a certificate in
+//! return. When the node first starts, it becomes a Raft learner.
 //!
 //! The node's private key never leaves this machine. If the cluster's response is lost, the join must be repeated with a token
 //! that is already used. The cluster accepts such a token only with the same public key, so the key is saved before the token is

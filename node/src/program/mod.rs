@@ -78,7 +78,7 @@ fn execute(args: Args) -> Result<(), Failure> {
     let Args { command, config_check, shared } = args;
     if config_check {
         let mut loaded = Config::load(shared.sources())?;
-        // The configuration also has sections for the host agent, the daemon that runs the cluster's commands on a machine.
+        // The configuration also has sections for the host agent.
         loaded.warnings.extend(check_host_agent_config(shared.sources())?);
         let config = print_warnings(loaded).value;
         check_thread_limit()?;
@@ -135,8 +135,7 @@ fn execute(args: Args) -> Result<(), Failure> {
         }
         Some(Command::Restore { data_dir, from, advertise, removed_keys, incarnation }) => {
             let config = load_config(&shared)?;
-            // `removed_keys` is a file that lists the keys of users, hosts and nodes that were removed after the backup. The
-            // incarnation is a number that each restore or recovery raises.
+            // `removed_keys` is a file that lists the keys of users, hosts and nodes that were removed after the backup.
             let request =
                 restore::Request { file: from, advertise, removed_keys, incarnation_min: incarnation };
             let restored = build_runtime()?.block_on(restore::restore(&data_dir, request, &config))?;

@@ -1,8 +1,8 @@
 //! The `stratavored recover` command, which has two forms. With `--accept-loss`, a one-node cluster continues with the intact
 //! part of its damaged Raft log. If `--lost-quorum` is added, one voter of a larger cluster continues alone.
 //!
-//! Both forms raise the *incarnation*, a counter. It is part of the id of each event, and of the id of each start of a runner (a
-//! program that the cluster runs). New ids therefore cannot collide with the ids in lost log entries (rule P1 in docs/protocol.md).
+//! Both forms raise the incarnation, which is part of the id of each event, and of the id of each start of a runner. New ids
+//! therefore cannot collide with the ids in lost log entries (rule P1 in docs/protocol.md).
 
 use std::path::Path;
 

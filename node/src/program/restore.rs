@@ -1,11 +1,9 @@
 //! `stratavored restore`: creates a one-node cluster from a backup. The node has a new id and key, and the old nodes are removed.
 //!
-//! - An *agent* is the host agent: the daemon on each host that connects to a node and starts *runners*, the programs that the
-//!   cluster runs. A *pending* runner waits to be assigned to a host.
-//! - Agents accept only nodes whose keys they know. So the cluster announces a *reserved* node id and key to them in advance.
-//!   A backup normally contains that id and key, and the restore gives them to the new node.
-//! - The *incarnation* is a counter that is part of the id of every event and of every start of a runner. A restore raises it, so
-//!   that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
+//! Host agents accept only nodes whose keys they know. So the cluster announces a *reserved* node id and key to them in advance.
+//! A backup normally contains that id and key, and the restore gives them to the new node.
+//! A restore raises the incarnation, so that new ids cannot collide with those issued after the backup (rules P1, P30 in
+//! docs/protocol.md).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -339,7 +337,7 @@ fn unused_admin_name(state: &State, incarnation: u64) -> Result<UserName, AnyErr
 }
 
 impl NewIdentities {
-    /// Writes the admin's credentials and the node's address to `path` as a *context*, which is a saved login for the CLI.
+    /// Writes the admin's credentials and the node's address to `path` as a context.
     fn save_admin(&self, path: &Path) -> Result<(), Failure> {
         let context = Context {
             cluster_id: self.cluster.to_string(),

@@ -7,9 +7,6 @@ use crate::program::exit::Failure;
 use crate::server::{Options, Server};
 
 /// Runs a node until SIGTERM or SIGINT.
-///
-/// # Errors
-/// Fails if the node cannot start, or if it has a fatal error later.
 pub async fn run(options: Options) -> Result<(), Failure> {
     raise_file_limit();
     let listen_for =

@@ -1,7 +1,4 @@
 //! A running cluster node. `Server` starts the node's parts, and shuts them down in the right order.
-//!
-//! A *host agent* is the daemon on each host. It connects to a node and starts *runners*, which are the programs that the
-//! cluster runs.
 
 pub(crate) mod hand_over;
 mod parts;

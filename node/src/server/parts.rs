@@ -1,8 +1,5 @@
 //! Creates the parts of a node, connects them to each other and spawns their tasks. To give the node a new background loop or
 //! port, start it here.
-//!
-//! A *host agent* is the daemon on a machine that runs commands for the cluster. A *link* is the QUIC connection between a host
-//! agent and a node. A *session* is one conversation of a coding agent, such as Claude Code, with its files.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -115,8 +112,7 @@ pub(super) struct NodeParts {
     clock: Clock,
     /// Issues certificates.
     issuer: Issuer,
-    /// Queues the hosts' requests to renew their leases, and tracks how long each host has been silent. A lease is the time for
-    /// which a host counts as present after its last contact.
+    /// Queues the hosts' requests to renew their leases, and tracks how long each host has been silent.
     renewals: RenewalQueue,
     event_metrics: EventMetrics,
     /// Metrics about the scheduler, which chooses hosts for commands.
@@ -216,7 +212,6 @@ impl NodeParts {
         // Sends host agents the current addresses and public keys of the cluster's nodes.
         let trust_updates = TrustUpdates { raft: self.raft.clone(), hub: self.hub.clone() };
         groups.loops.spawn(TaskKind::SendTrustedNodes, trust_updates.run(stop_token.clone()));
-        // A host is *forgotten* if the cluster was restored from a backup that was taken before the host joined.
         let record_forgotten =
             forgotten::run(self.registry.clone(), self.raft.clone(), self.node, stop_token.clone());
         groups.loops.spawn(TaskKind::RecordForgottenHosts, record_forgotten);

@@ -1,10 +1,9 @@
-//! A planned stop of this node can leave the cluster without a quorum. This module keeps the *runners* (the programs
-//! that the cluster runs on its hosts) alive in that case (rule P13 in docs/protocol.md).
+//! A planned stop of this node can leave the cluster without a quorum. This module keeps the runners alive in that case
+//! (rule P13 in docs/protocol.md).
 //!
-//! Each host regularly renews a *lease*, the cluster's permission to run runners. Renewing needs a quorum. A runner's
-//! *hold* is how long it is allowed to run without a renewal; when a finite hold expires, the runner stops itself.
+//! Renewing a host's lease needs a quorum, and a runner with a finite hold stops itself when the hold expires.
 //!
-//! Before it stops, the node therefore turns on *maintenance*, which extends every hold. It then waits until the hosts
+//! Before the node stops, it therefore turns on maintenance, which extends every hold. It then waits until the hosts
 //! have received the extension with their next renewal. Both steps are skipped if no runner has a finite hold, or if a
 //! quorum remains without this node.
 

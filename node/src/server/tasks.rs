@@ -1,8 +1,5 @@
 //! Spawns the node's background tasks in groups that can be stopped together. `TaskKind::name_and_policy` gives each kind of task
 //! its name in log messages, and says whether its failure ends the process.
-//!
-//! An *agent* here is the host agent: the daemon on each host that connects to a node and starts *runners*, the programs that the
-//! cluster runs.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -25,7 +22,7 @@ pub(crate) enum TaskKind {
     Serve,
     /// Closes the connections of nodes, hosts and users whose access has been revoked.
     CloseRevoked,
-    /// Records *forgotten* hosts: those that a restored cluster does not know, because they joined after its backup was made.
+    /// Records forgotten hosts.
     RecordForgottenHosts,
     /// Accepts connections from agents.
     AcceptAgents,

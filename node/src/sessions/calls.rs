@@ -1,14 +1,10 @@
-//! Answers and authorizes the calls that hosts make about sessions. A *session* is one conversation of a coding agent, with its
-//! files. Most calls access the *store*, the nodes' replicated storage for session data.
+//! Answers and authorizes the calls that hosts make about sessions. Most calls access the store.
 //!
-//! - A *runner* is the program that the cluster runs for a session. A *run* is one start of that runner, identified by an
-//!   *epoch*.
-//! - Each run writes a *journal*, its record of the conversation, to the store.
+//! - A *run* is one epoch of a session's runner.
 //! - A run continues from its *resume point*, the end of the previous run's journal. The Raft log records each resume point,
 //!   together with the epoch and host of the run that continues from it.
-//! - A *checkpoint* is a saved copy of the session's files at one moment. Its contents are stored in git *packs*.
+//! - A checkpoint's contents are stored in git *packs*.
 //! - A *scope* is the part of the store that belongs to one session or one project.
-//! - The cluster's *incarnation* is a number that increases with each restore from a backup.
 //!
 //! A host is allowed to read a session's data only while it has the session's newest run. It is allowed to write only the
 //! journals of its own runs. After a restore, it can also upload the journals of earlier runs, which might have been lost.
@@ -247,8 +243,8 @@ impl Sessions {
     }
 }
 
-/// Whether a later run, or a *fork* (a new session that copies this one), might already have chosen its resume point. If so, it
-/// might depend on a checkpoint that this run wants to discard (rule S2).
+/// Whether a later run, or a fork, might already have chosen its resume point. If so, it might depend on a checkpoint that this
+/// run wants to discard (rule S2).
 fn might_have_successor(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
     let epochs = [

@@ -1,15 +1,12 @@
-//! Provides the initial content of a new coding-agent session in the *store*, the nodes' replicated storage for session data.
-//! The content comes from one of two sources:
+//! Provides the initial content of a new coding-agent session in the store. The content comes from one of two sources:
 //!
 //! - The session's *origin*: files that a user has uploaded, or the session of which the new session is a fork.
 //! - The project's directory on another host, if the session's own host does not have that directory.
 //!
 //! The content is copied, so deleting one session does not affect another.
 //!
-//! In the store, a *scope* holds one session's data. A *journal* records the session's conversation and its *checkpoints*,
-//! which are snapshots of its files (its *tree*). A `CheckpointRecord` is the journal record of one checkpoint, and *packs* hold
-//! the checkpoint's files. A *turn* is the coding agent's work on one message. A session can be run several times. Each *run* has
-//! a number, its *epoch*, and writes a journal of its own.
+//! In the store, a *scope* holds one session's data. A `CheckpointRecord` is the journal record of one checkpoint, and packs hold
+//! the checkpoint's files.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The *session store* is the replicated storage for the conversations and files of coding-agent sessions. This module implements
-//! the `Cluster` trait, through which this node's store learns which nodes exist and calls the stores of the other nodes.
+//! Implements the `Cluster` trait, through which this node's session store learns which nodes exist and calls the stores of the
+//! other nodes.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -43,9 +43,8 @@ impl Cluster for ClusterView {
         !self.raft.read(super::was_store_used)
     }
 
-    /// The keys that encrypt the archive, which is the store's copy in object storage. At present there is one key, derived from
-    /// the private key of the cluster's first certificate authority (CA). Every backup contains that private key, so a restored
-    /// cluster can read the archive.
+    /// The keys that encrypt the archive. At present there is one key, derived from the private key of the cluster's first
+    /// certificate authority (CA). Every backup contains that private key, so a restored cluster can read the archive.
     fn archive_keys(&self) -> Vec<[u8; 32]> {
         let derive_key = |secret: &[u8]| {
             Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()

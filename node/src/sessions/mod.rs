@@ -1,10 +1,8 @@
 //! The node's handling of sessions: it runs this node's copy of the session store, answers calls from hosts, and deletes old
-//! sessions. A *session* is one conversation with a coding agent, together with its files.
+//! sessions.
 //!
-//! The *store* is the storage for sessions. It is replicated across the nodes, separately from the Raft state. It holds
-//! *streams*, which are files that only grow. A stream is either a *journal*, which records a session's conversation, or a
-//! *pack*, which holds data of *checkpoints* (snapshots of the session's files). The *archive* is an optional copy of the store
-//! in object storage.
+//! The store is replicated across the nodes, separately from the Raft state. It holds *streams*, which are files that only grow.
+//! A stream is either a journal or a *pack*, which holds data of checkpoints.
 
 pub(crate) mod calls;
 mod copy;
@@ -62,7 +60,7 @@ pub(crate) struct Sessions {
     pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
     node: NodeId,
     raft: Handle,
-    /// The connections to this node from host agents, the daemons on the hosts.
+    /// The connections to this node from host agents.
     hub: Hub,
     /// The gRPC connections to the other nodes.
     channels: Channels,

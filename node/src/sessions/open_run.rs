@@ -1,8 +1,6 @@
-//! Opens a new run of a *session*, which is one conversation with a coding agent. A *run* is one start of the session on a host,
-//! and is identified by its *epoch*. Each run writes its own *journal*, an append-only log of the conversation. Journals are kept
-//! in the *store*, the nodes' replicated storage for session data. An epoch is a pair: the cluster's incarnation, which each
-//! restore raises, and a Raft log index. The *journal number* is that pair packed into one `u64`. The field `epoch` of `Point` and
-//! `JournalPosition` holds a journal number.
+//! Opens a new run of a session. A *run* is one start of the session on a host, and is identified by its epoch. An epoch is a
+//! pair: the cluster's incarnation and a Raft log index. The *journal number* is that pair packed into one `u64`. The field
+//! `epoch` of `Point` and `JournalPosition` holds a journal number.
 //!
 //! Before a run starts, a majority of the nodes determines where the previous journal ends. That end is the run's *resume point*,
 //! and is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the previous host writes later is not part of
@@ -57,7 +55,7 @@ impl Sessions {
     pub(super) fn current_run(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
         let found = self.raft.read(|state| {
             let session = state.session(session_run.session)?;
-            // The owner is the *runner* (the cluster's record of a launched command) that currently runs the session.
+            // The owner is the runner that currently runs the session.
             let owner = session.owning_runner(state)?;
             ((owner.host, owner.epoch) == (Some(session_run.host), Some(session_run.epoch)))
                 .then(|| (session.clone(), owner.created_by.clone()))
@@ -107,8 +105,7 @@ impl Sessions {
                 Some(names::pack_epoch(id::epoch_to_proto(previous.epoch)))
             }
         });
-        // With `skip_missing_data`, an older journal is accepted instead, but there must be at least one. The *archive* in the
-        // message is a copy of the store in object storage.
+        // With `skip_missing_data`, an older journal is accepted instead, but there must be at least one.
         if last_end.map(|last_end| last_end.epoch) < expected_journal_number
             && !(skip_missing_data && last_end.is_some())
         {
@@ -122,7 +119,6 @@ impl Sessions {
         // if it was launched after the backup from which the cluster was restored. Its host's report then adds it to the Raft
         // state (rule P14), but not as the session's owner. Only one runner at a time is allowed to run a session (rule S1).
         let last_runner = conversation::read_begin_record(self, &scope, last_end).await?.runner.parse().ok();
-        // A runner is `settled` once it is certain that all its processes are gone.
         let might_be_running = |id: &_| {
             self.raft
                 .read(|state| state.runner(*id).is_some_and(|runner| runner.is_live() || !runner.settled))

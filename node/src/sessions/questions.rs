@@ -1,8 +1,6 @@
 //! Handles the questions that coding agents ask people, such as requests for permission (rule S7 in docs/protocol.md). The
 //! coding agent's host makes three calls to a node: it reports the question, waits for the answer with a long poll, and finally
 //! reports how the question ended.
-//!
-//! A *session* is one conversation with a coding agent, and an *epoch* identifies one start of a session.
 
 use std::time::Duration;
 
@@ -104,9 +102,9 @@ fn update_unless_open(state: &State, host: HostId, id: &str) -> Option<QuestionN
             .zip(&question.asked.choices)
             .find(|(_, label)| is_chosen(label))
             .map(|(index, _)| index),
-        // `through` says how the answer was given. If a policy (an automatic rule) gave the answer, its text only names the
-        // policy, and is withheld. If that text were sent, the coding agent could mistake it for a new message, ask the same
-        // question again, get the same answer, and so loop forever.
+        // `through` says how the answer was given. If a policy gave the answer, its text only names the policy, and is
+        // withheld. If that text were sent, the coding agent could mistake it for a new message, ask the same question again,
+        // get the same answer, and so loop forever.
         text: answer
             .filter(|answer| answer.through != POLICY)
             .map(|answer| answer.text.clone())

@@ -1,10 +1,9 @@
-//! Reads coding-agent sessions that exist only in the session store, where the nodes keep conversations and files. Such a session
-//! has no row (`SessionRecord`) in the state that Raft replicates, for example because that state was restored from an older
-//! backup (rule S3 in docs/protocol.md). The user documentation calls it a *found* session.
+//! Reads coding-agent sessions that exist only in the session store. Such a session has no row (`SessionRecord`) in the state
+//! that Raft replicates, for example because that state was restored from an older backup (rule S3 in docs/protocol.md). The user
+//! documentation calls it a *found* session.
 //!
-//! The row is rebuilt from a *journal*: the records that one run of the session has written to the store. Each journal has a
-//! number, its *epoch*, which is higher for later runs. The store keeps all data of a session in a namespace, called a *scope*,
-//! whose name is the session's id.
+//! The row is rebuilt from a journal. Each journal has a number, its epoch, which is higher for later runs. The store keeps all
+//! data of a session in a namespace, called a *scope*, whose name is the session's id.
 
 use std::sync::Arc;
 
@@ -74,8 +73,7 @@ impl Sessions {
         let mut begin_record = conversation::read_begin_record(self, &scope, journal_end).await?;
         if journal_end.epoch == 0 {
             // Journal 0 holds the content with which the session was created, before its first run. A client can upload that
-            // journal, so its claims about the person, the host and the runner (the process in which the session ran) are not
-            // trusted.
+            // journal, so its claims about the person, the host and the runner are not trusted.
             (begin_record.person, begin_record.runner, begin_record.host) = Default::default();
         }
         // Read only the last `TAIL_BYTES` of this one journal.
@@ -146,8 +144,7 @@ fn build_row(
     // continued the conversation.
     let resume_point_on = |host| ResumePoint {
         // Here `epoch` is the journal's number, a single integer. The row stores it as an `Epoch`, which has two parts: the
-        // cluster's incarnation (a counter that each restore or forced recovery raises), and the index of the Raft log entry that
-        // assigned the run to its host.
+        // cluster's incarnation and the index of the Raft log entry that assigned the run to its host.
         epoch: id::epoch_from_proto(names::unpack_epoch(epoch)),
         host,
         after: begin_record.after.map(|Point { epoch, offset }| JournalPosition { epoch, offset }),

@@ -1,9 +1,9 @@
-//! Runs the background work for *sessions*, the conversations of coding agents such as Claude Code.
+//! Runs the background work for sessions.
 //!
-//! A session has a row in the Raft-replicated state, and its data is in the *store*, a separate replicated storage on the nodes.
-//! The store groups data into named *scopes*: one for each session, and one for each *upload*, a set of files that a user has
-//! sent for a new session to start from. A new session can start as a copy of an upload or of another session. The scope to be
-//! copied is the new session's *origin*, and must be kept until the copy has been made.
+//! A session has a row in the Raft-replicated state, and its data is in the store. The store groups data into named *scopes*: one
+//! for each session, and one for each *upload*, a set of files that a user has sent for a new session to start from. A new
+//! session can start as a copy of an upload or of another session. The scope to be copied is the new session's *origin*, and must
+//! be kept until the copy has been made.
 //!
 //! Every node runs the store's own background tasks. The leader also does the following:
 //!

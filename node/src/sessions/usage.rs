@@ -1,5 +1,5 @@
-//! Commits a host's report of the model tokens that its coding-agent sessions have used, and answers with the sessions' *grants*.
-//! A grant is a part of a budget that a session is allowed to spend without asking again (rules S9, S10 in docs/protocol.md).
+//! Commits a host's report of the model tokens that its coding-agent sessions have used, and answers with the sessions' grants
+//! (rules S9, S10 in docs/protocol.md).
 
 use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};

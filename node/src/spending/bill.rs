@@ -128,7 +128,7 @@ pub(crate) fn summarize(
 }
 
 /// Token totals for the metrics, keyed by scope and name. There is a total for the cluster, for each project, and for each live
-/// *runner* (a program that the cluster runs). A runner's total counts from its last start.
+/// runner. A runner's total counts from its last start.
 pub(crate) fn token_totals(state: &State) -> BTreeMap<(&'static str, &str), u64> {
     let mut sums = BTreeMap::from([(("global", ""), 0_u64)]);
     let mut add = |key, tokens| {
@@ -139,8 +139,7 @@ pub(crate) fn token_totals(state: &State) -> BTreeMap<(&'static str, &str), u64>
         add(("global", ""), tokens);
         add(("project", project), tokens);
     }
-    // A *meter* holds the usage of one start of a runner, and an *epoch* identifies that start. A session is one conversation of
-    // a coding agent, and its owning runner is the one in which that coding agent runs.
+    // A meter holds the usage of one epoch of a runner.
     let current_meters = state
         .owned_sessions()
         .filter_map(|session| spending::find_meter(state, session.id, session.owning_runner(state)?.epoch?));

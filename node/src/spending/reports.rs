@@ -54,8 +54,8 @@ impl HostUsageReports {
     #[must_use]
     pub fn answer(&self, state: &State, now: Millis) -> UsageAnswer {
         let terms_for = |report: &UsageReport| {
-            // A session can run several times, and `report.epoch` identifies one such run. A *meter* records what that run has
-            // spent. If the meter is missing or belongs to another host, the terms are empty.
+            // A meter records what the run `report.epoch` has spent. If the meter is missing or belongs to another host, the
+            // terms are empty.
             let host_meter =
                 find_meter(state, report.session, report.epoch).filter(|meter| meter.host == self.host);
             host_meter.map(|meter| build_spending_terms(state, now, meter)).unwrap_or_default()

@@ -1,6 +1,5 @@
 //! Authenticates HTTP requests, and refuses cross-site requests from browsers. A caller proves its identity with a client
-//! certificate, an API token, or the cookie of a device. A device is a browser in which a person has logged in with a single-use
-//! login link.
+//! certificate, an API token, or the cookie of a device.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
 //! Maps the paths of the REST API to RPCs. Every RPC is available as `POST rpc/NAME`, and [`ROUTES`] adds conventional resource
-//! paths for the common RPCs. A *runner*, which many paths mention, is a command that the cluster runs on a host.
+//! paths for the common RPCs.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

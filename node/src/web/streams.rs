@@ -1,7 +1,6 @@
-//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. A stream ends when the caller is removed
-//! from the cluster or loses a role, or when the caller's credential expires. Each stream has its own task, so this works even if
-//! the caller is not reading. A *credential* is a client certificate, an API token, or the cookie of a signed-in browser (called a
-//! *device*).
+//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. A stream ends when the caller is removed from
+//! the cluster or loses a role, or when the caller's credential expires. Each stream has its own task, so this works even if the
+//! caller is not reading. A *credential* is a client certificate, an API token, or the cookie of a device.
 //!
 //! Server-sent events go only to the client. A client that also needs to send data, such as keystrokes for a terminal, opens the
 //! stream with the query parameter `channel=NAME` and posts its messages to the path `channels/NAME`.

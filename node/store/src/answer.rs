@@ -1,5 +1,4 @@
-//! Handles requests to this node's copy of the session store, from other nodes and from this node itself. The store holds the
-//! data of coding-agent sessions as append-only *streams*, which are grouped into namespaces called *scopes*.
+//! Handles requests to this node's copy of the session store, from other nodes and from this node itself.
 //!
 //! Reads and writes need replies from a majority of the nodes. A node's reply counts only if the node is *caught up*. A node that
 //! is new, or has lost its files, is not caught up until it has fetched all acknowledged data from the other nodes.
@@ -26,7 +25,7 @@ impl Node {
             self.pause();
         }
         let reply = self.run_disk_job(move |node| node.execute_on_disk(verb, &request)).await?;
-        // Every reply also reports whether this node has a problem with the archive, the store's copy in S3.
+        // Every reply also reports whether this node has a problem with the archive.
         let archive_error = self.archive.as_ref().and_then(Archive::local_error);
         Ok(Reply { is_leader: self.cluster.is_leader(), archive_error, ..reply })
     }

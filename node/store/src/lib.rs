@@ -1,7 +1,6 @@
-//! The session store, in which the nodes keep the transcripts and checkpoints (saved working files) of coding-agent sessions. It
-//! holds streams: byte sequences that only grow, each with one writer. Every node holds a prefix of each stream, and an append is
-//! acknowledged once a majority of the nodes has it. An optional archive keeps a copy in object storage. `docs/store.md` has the
-//! rules and formats.
+//! The session store, in which the nodes keep the transcripts and checkpoints of coding-agent sessions. It holds streams: byte
+//! sequences that only grow, each with one writer. Every node holds a prefix of each stream, and an append is acknowledged once a
+//! majority of the nodes has it. An optional archive keeps a copy in object storage. `docs/store.md` has the rules and formats.
 
 mod answer;
 mod archive;
@@ -77,8 +76,8 @@ impl From<std::io::Error> for Error {
     }
 }
 
-/// Names a stream. `scope` groups streams, such as those of one session. A session can be started many times, and `epoch`
-/// identifies one start. `scope` and `file` each have 1 to 128 characters of `A-Za-z0-9._-`.
+/// Names a stream. `scope` groups streams, such as those of one session. `scope` and `file` each have 1 to 128 characters of
+/// `A-Za-z0-9._-`.
 #[derive(
     Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message, serde::Serialize, serde::Deserialize,
 )]
@@ -191,8 +190,8 @@ pub struct DiskShortage {
 /// What the store needs to know about the cluster. All methods except `call` are called often and must not block.
 pub trait Cluster: Send + Sync + 'static {
     fn own_node_id(&self) -> u64;
-    /// The ids of the Raft voters, which are the nodes that count for a majority. There is normally one set of voters. During a
-    /// membership change there are two, the old and the new. The result is empty while the voters are unknown.
+    /// The ids of the Raft voters. There is normally one set of voters. During a membership change there are two, the old and the
+    /// new. The result is empty while the voters are unknown.
     fn voters(&self) -> Vec<Vec<u64>>;
     fn is_leader(&self) -> bool;
     /// Whether the store has never been used, according to the cluster's Raft state. While this is true, the store sends no

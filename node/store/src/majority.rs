@@ -1,5 +1,4 @@
-//! Sends a request to one node, or to all Raft voters until a majority has answered. The requests are those of the session store,
-//! where the nodes keep the conversations and files of coding agents.
+//! Sends a request of the session store to one node, or to all Raft voters until a majority has answered.
 //!
 //! Only nodes that are *caught up* count towards a majority. A node that is new or has lost its files is caught up once it has
 //! fetched all data that was acknowledged to writers (rule S4 in docs/protocol.md).
@@ -73,8 +72,7 @@ impl Node {
         if reply.is_caught_up {
             return Ok(reply);
         }
-        // The peer also reports any problem that it has with the archive, the store's copy in object storage. That problem might
-        // be why it has not caught up.
+        // The peer also reports any problem that it has with the archive. That problem might be why it has not caught up.
         let cause = reply.archive_error.map(|reason| format!(": {reason}")).unwrap_or_default();
         Err(Error::Unavailable(format!("node {peer} is new or lost its files, and has not caught up{cause}")))
     }

@@ -1,5 +1,4 @@
-//! The state that all parts of the session store share on one node. The session store keeps the transcripts and saved files of
-//! coding-agent sessions as *streams*: byte sequences that only grow, and that the nodes copy from each other.
+//! The state that all parts of the session store share on one node.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};

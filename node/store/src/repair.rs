@@ -1,10 +1,8 @@
-//! The repair loop of the session store, in which the nodes keep the data of coding-agent sessions as *streams* (append-only
-//! files). The loop polls the other Raft voters for changed streams and fetches the bytes that this node lacks.
+//! The repair loop of the session store. The loop polls the other Raft voters for changed streams and fetches the bytes that this
+//! node lacks.
 //!
 //! The loop also decides when a node that is new or has lost its files has *caught up*, which means that it has all data that was
 //! acknowledged to writers. Only then does the node count toward majorities (rule S4 in docs/protocol.md).
-//!
-//! The *archive* is an optional copy of the streams in object storage.
 //!
 //! A [`StreamState`] describes one node's copy of a stream. The copy runs from `base` to `end`; the bytes before `base` are in
 //! the archive. `archived` is the number of the stream's bytes that the archive has.

@@ -1,8 +1,7 @@
 //! The public handle of the store in which the cluster keeps coding-agent sessions.
 //!
-//! A *stream* is an append-only byte sequence. A *scope* is a group of streams, such as those of one session. Every stream is
-//! kept on a majority of the *voters* (the nodes with a Raft vote), and optionally in an *archive* in object storage. The store
-//! is *unused* until something is first stored in it.
+//! A *scope* is a group of streams, such as those of one session. Every stream is kept on a majority of the voters, and
+//! optionally in the archive. The store is *unused* until something is first stored in it.
 //!
 //! The handle validates its input, retries operations, and reopens the store if its directory has been emptied or has failed.
 

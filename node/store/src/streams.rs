@@ -1,7 +1,5 @@
-//! Appends to, reads, lists and deletes streams. A *stream* is an append-only byte sequence in the session store, where the nodes
-//! keep the conversations and files of coding agents. Whichever node receives an operation carries it out with a majority of the
-//! Raft voters. Bytes that the nodes have evicted from their disks are read from the *archive*, the store's copy in object
-//! storage.
+//! Appends to, reads, lists and deletes streams. Whichever node receives an operation carries it out with a majority of the Raft
+//! voters. Bytes that the nodes have evicted from their disks are read from the archive.
 //!
 //! A node that is new or has lost its files must first *catch up*, that is, fetch the other nodes' data. Until then it does not
 //! count towards a majority: `ask_caught_up` sends a request to a node, and fails if that node has not caught up.

@@ -1,6 +1,6 @@
-//! The background loops that maintain this node's part of the session store, the replicated storage for the data of coding-agent
-//! sessions. Each file holds one stream (an append-only byte sequence) as compressed pieces, one for each append. The loops
-//! remove files that are no longer needed, compact files by merging small pieces, and find and repair damage.
+//! The background loops that maintain this node's part of the session store. Each file holds one stream as compressed pieces, one
+//! for each append. The loops remove files that are no longer needed, compact files by merging small pieces, and find and repair
+//! damage.
 //!
 //! The *catalog* lists this node's streams with their states, in the order of their [`Key`]s (names). Its changes are numbered,
 //! and a loop's `change_cursor` is the number of the last change that the loop has seen.

@@ -1,8 +1,4 @@
-//! The node-to-node messages of the session store, in which the nodes keep the conversations and files of coding-agent sessions.
-//! A message is one version byte followed by a protobuf message.
-//!
-//! The store holds *streams*, which are append-only byte sequences. A *scope* is a group of streams, such as those of one
-//! session. A [`Key`] names a stream or a scope. The *archive* is a copy of the streams in object storage.
+//! The node-to-node messages of the session store. A message is one version byte followed by a protobuf message.
 
 use bytes::Bytes;
 use prost::Message;

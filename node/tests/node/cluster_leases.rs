@@ -1,7 +1,5 @@
-//! Tests what the cluster does when a host stops renewing its lease. A `stop` runner ends itself after its "hold" without
-//! contact. After that time the cluster "fences" the host: it ends the host epoch (the host's current admission), treats the
-//! `stop` runners as dead ("covered") and starts them elsewhere. A kept runner is only marked lost. A lease is "bounded" once the
-//! agent has confirmed that its runners have deadlines. Numbers such as P7 name rules in docs/protocol.md.
+//! Tests what the cluster does when a host stops renewing its lease. A lease is "bounded" once the agent has confirmed that its
+//! runners have deadlines. Numbers such as P7 name rules in docs/protocol.md.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -97,7 +95,7 @@ async fn wait_for_bounded_lease(node: &Node, host: &str) {
     .await;
 }
 
-/// Sets whether a host is cordoned, that is, takes no new runners.
+/// Sets whether a host is cordoned.
 async fn set_cordon(client: &mut Client, host_name: &str, cordoned: bool) {
     let request = v1::SetHostCordonRequest { request_id: request_id(), host: host_name.into(), cordoned };
     client.hosts.set_host_cordon(request).await.unwrap();

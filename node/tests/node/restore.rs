@@ -1,7 +1,6 @@
 //! Tests restoring a node from a backup, and the errors for a program that is too old or a directory that is in use.
 //!
-//! Each restore raises the cluster's incarnation number. To "finalize" is to raise the cluster version after an upgrade, which locks out
-//! older programs. Prefixes such as `p22_` name rules in docs/protocol.md.
+//! Prefixes such as `p22_` name rules in docs/protocol.md.
 
 use std::path::Path;
 

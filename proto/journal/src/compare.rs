@@ -1,5 +1,5 @@
-//! Compares two checkpoints (snapshots of a session's files) on a machine that has no clone of their repository. It downloads their git
-//! packs from the session store on the nodes into a temporary `Vault`, a local git repository for checkpoints.
+//! Compares two checkpoints on a machine that has no clone of their repository. It downloads their git packs from the session
+//! store on the nodes into a temporary `Vault`, a local git repository for checkpoints.
 
 use std::path::Path;
 

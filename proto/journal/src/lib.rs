@@ -1,5 +1,5 @@
-//! The format of a session in the session store on the nodes: one journal (a file of JSON records) for each start of the session, and the
-//! git packs of its checkpoints (snapshots of its files). Nodes, hosts and the command line all read and write it, each through its own
+//! The format of a session in the session store on the nodes: one journal (a file of JSON records) for each start of the session,
+//! and the git packs of its checkpoints. Nodes, hosts and the command line all read and write it, each through its own
 //! [`Remote`]. `docs/sessions.md` describes the format.
 
 pub mod compare;

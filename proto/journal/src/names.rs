@@ -1,5 +1,5 @@
-//! Builds the keys of the session store. A key consists of a scope (usually a session's id), an epoch (one start of that session) and a
-//! file name. Journals hold a session's conversation, and git packs hold its files.
+//! Builds the keys of the session store. A key consists of a scope (usually a session's id), an epoch and a file name. Journals
+//! hold a session's conversation, and git packs hold its files.
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};

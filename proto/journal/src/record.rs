@@ -1,6 +1,5 @@
-//! The records of a journal, each one line of JSON. A journal stores what happened during one start (epoch) of a session: the coding
-//! agent's transcript and the checkpoints, which are snapshots of the session's files. A turn is one message to the coding agent and all
-//! the work that follows from it.
+//! The records of a journal, each one line of JSON. A journal stores what happened during one epoch of a session: the coding
+//! agent's transcript and the checkpoints.
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::Checkpoint;

@@ -1,5 +1,5 @@
-//! Transfers checkpoints (snapshots of a session's files, as git packs) between a `Vault`, the local git repository that holds them, and
-//! the session store on the nodes.
+//! Transfers checkpoints as git packs between a `Vault`, the local git repository that holds them, and the session store on the
+//! nodes.
 
 use stratavore_checkpoint::{History, NewCheckpoint, Pack, Vault};
 

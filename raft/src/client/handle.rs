@@ -216,51 +216,32 @@ impl Handle {
 
     /// Returns the stored events up to and including `upto`, newest first. The result has at most `limit` events, and never more
     /// than [`crate::EVENTS_READ_MAX`].
-    ///
-    /// # Errors
-    /// When the database cannot be read.
     pub fn events_upto(&self, upto: EventId, limit: usize) -> Result<Vec<RecordedEvent>, EventError> {
         events::read_upto(&self.shared.state.db(), upto, limit)
     }
 
     /// The id of the oldest stored event.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
     pub fn oldest_event(&self) -> Result<Option<EventId>, EventError> {
         Ok(events::oldest_id(&self.shared.state.db())?)
     }
 
     /// The id of the newest event.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
     pub fn newest_event(&self) -> Result<Option<EventId>, EventError> {
         Ok(events::newest_id(&self.shared.state.db())?)
     }
 
     /// The id of the newest stored event at or before `id`. If there is none, returns the id of the newest trimmed event,
     /// provided that it is at or before `id`. Otherwise returns `None`.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
     pub fn newest_event_upto(&self, id: EventId) -> Result<Option<EventId>, EventError> {
         Ok(events::newest_id_upto(&self.shared.state.db(), id)?)
     }
 
     /// The id of the newest trimmed event. All later events are still stored.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
     pub fn events_trimmed_upto(&self) -> Result<Option<EventId>, EventError> {
         Ok(self.shared.state.db().trimmed_upto()?)
     }
 
-    /// Returns the newest events about a runner (a program that the cluster runs), newest first: at most `limit`, and never more
-    /// than [`crate::EVENTS_READ_MAX`].
-    ///
-    /// # Errors
-    /// When the database cannot be read.
+    /// Returns the newest events about a runner, newest first: at most `limit`, and never more than [`crate::EVENTS_READ_MAX`].
     pub fn runner_events(&self, runner: RunnerId, limit: usize) -> Result<Vec<RecordedEvent>, EventError> {
         events::read_for_runner(&self.shared.state.db(), runner, limit)
     }

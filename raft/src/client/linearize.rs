@@ -3,8 +3,6 @@
 //! This node's copy of the replicated state is *confirmed* when the leader has checked with a quorum which log entries are
 //! committed, and this node has applied them all. The state is *fresh* for two seconds from the start of that check. A node that
 //! is cut off from the cluster loses freshness, and so stops acting on an outdated state (rule P17 in docs/protocol.md).
-//!
-//! A *host* is a machine that connects to one of the Raft nodes and runs commands for the cluster.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -86,9 +84,8 @@ impl Handle {
     /// Checks with a quorum that this node is the leader, and waits until everything committed earlier is applied here. The check
     /// begins after the call.
     ///
-    /// A host's *lease* is the time for which the host counts as present. Only the leader may renew a lease, so a node must call
-    /// this function before it renews one (rule P5). [`Self::linearize`] is not enough for that, because it also succeeds when
-    /// another node has become leader.
+    /// Only the leader may renew a host's lease, so a node must call this function before it renews one (rule P5).
+    /// [`Self::linearize`] is not enough for that, because it also succeeds when another node has become leader.
     ///
     /// # Errors
     /// Fails if this node is not the leader, or if no quorum answers in time.

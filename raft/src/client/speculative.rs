@@ -1,6 +1,6 @@
 //! Writes two proposals to the Raft log with one append and one disk sync. The second proposal is speculative: the caller
 //! computed it from a guess at the result of the first. If the guess was wrong, the state machine refuses the second. The leader
-//! uses such a pair to create a runner (a program that the cluster runs) and assign it to a host in one step.
+//! uses such a pair to create a runner and assign it to a host in one step.
 
 use std::sync::Arc;
 use std::time::Instant;

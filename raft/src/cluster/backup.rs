@@ -60,9 +60,9 @@ pub struct BackupHeader {
     pub reserved: Option<ReservedNode>,
 }
 
-/// The identity that the first node of a restored cluster takes. Host agents (the daemons on the hosts) connect only to nodes
-/// whose public keys they have received from the cluster (rule P18). So this identity is registered in the cluster before the
-/// backup is made, and the host agents already know its key when the backup is restored.
+/// The identity that the first node of a restored cluster takes. Host agents connect only to nodes whose public keys they have
+/// received from the cluster (rule P18). So this identity is registered in the cluster before the backup is made, and the host
+/// agents already know its key when the backup is restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReservedNode {
     pub node: NodeId,

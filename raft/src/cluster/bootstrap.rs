@@ -1,5 +1,5 @@
 //! Creates the data directory of a new node before the node first runs. The node either becomes the only member of a new cluster,
-//! or joins an existing cluster as a learner (a member without a vote).
+//! or joins an existing cluster as a learner.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -7,8 +7,8 @@
 //!
 //! This is safe because no step of the election is skipped. A quorum must grant the pre-vote, and each node does so only if it
 //! has detected the exit too or its own leader lease has expired. Cancelling the lease early cannot cause stale answers either,
-//! because a leader never takes the lease as proof that it still leads. Instead, the leader checks with a quorum before it answers
-//! a read or a host's keep-alive message (rule P5 in docs/protocol.md). A host is a machine on which the cluster runs commands.
+//! because a leader never takes the lease as proof that it still leads. Instead, the leader checks with a quorum before it
+//! answers a read or a host's keep-alive message (rule P5 in docs/protocol.md).
 //!
 //! A leader that is cut off, frozen or without power does not refuse connections. The ordinary timeouts handle those cases.
 

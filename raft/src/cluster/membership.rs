@@ -1,6 +1,5 @@
 //! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/protocol.md): each change takes the
-//! [`MembershipView`] that the caller last read, and fails if the membership has changed since. A *learner* is a member that
-//! copies the Raft log but has no vote.
+//! [`MembershipView`] that the caller last read, and fails if the membership has changed since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,9 +100,6 @@ impl Handle {
     }
 
     /// Tells all members the new address of the member `node` (rule P21).
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
     pub async fn set_address(
         &self,
         expected: &MembershipView,
@@ -117,9 +113,6 @@ impl Handle {
     /// Makes exactly these members the voters, in a single change. The leader uses this to promote two learners at once, which
     /// keeps the number of voters odd, and to replace a dead voter with a learner. Voters that are left out become learners;
     /// removing them is a separate step.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
     pub async fn set_voters(
         &self,
         expected: &MembershipView,
@@ -130,9 +123,6 @@ impl Handle {
     }
 
     /// Removes a learner. Its id is never reused.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
     pub async fn remove_learner(
         &self,
         expected: &MembershipView,

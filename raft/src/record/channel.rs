@@ -1,5 +1,5 @@
-//! Maps notification channels to and from protobuf. A channel holds a person's settings for being notified by e-mail or chat.
-//! `stratavore_model::channel` documents the fields, and `fields.rs` defines the macros.
+//! Maps notification channels to and from protobuf. `stratavore_model::channel` documents the fields, and `fields.rs` defines the
+//! macros.
 //!
 //! `message!(A as B { x, y: z })` maps the model's type `A` to the protobuf message `B`. The field `x` has the same name in both,
 //! and the field `y` of `A` is called `z` in `B`.

@@ -3,7 +3,7 @@
 //!
 //! In the field lists below, a plain `a` is a field with the same name in the Rust struct and in the message. `a: b` is the
 //! struct's field `a`, which the message calls `b`. This file only pairs up names. Their meanings are documented with the
-//! commands, in `model/src/command/`. Many commands concern *runners*, the programs that the cluster runs on its hosts.
+//! commands, in `model/src/command/`.
 //!
 //! [`Stored`] converts a value to its protobuf form (`store`) and back (`load`). [`Field`] does the same for a field of a
 //! message (`put` and `take`). The macro `message!` implements the conversions for a struct, and `choice!` for an enum that is
@@ -32,7 +32,7 @@ commands! {
         cluster: cluster_id, nonce, lease, ca_cert_der, ca_key_der, node: node_id, node_addresses, node_spki,
         node_version, admin, admin_spki, version, node_max_version
     }
-    // The cluster's *incarnation* is a number that each restore from a backup or forced recovery raises. `n` is its new value.
+    // `n` is the new incarnation.
     RaiseIncarnation { n, nonce, reason }
     CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone }
     SetQuota { project, max_runners }
@@ -69,8 +69,8 @@ commands! {
     CreateToken { id, role, ttl_ms, labels, secret_sha256, roles }
     RevokeToken { id }
     CreateBearer { key, roles, ttl_ms, name }
-    // Signs in a browser (a *device*) that has opened a one-time link. `link` and `key` are the hashes of the link's secret and of
-    // the browser's new secret.
+    // Signs in a browser that has opened a one-time link. `link` and `key` are the hashes of the link's secret and of the
+    // browser's new secret.
     AdmitDevice { link, key }
     RevokeBearer { key }
     RedeemToken { token, secret_sha256, spki, joiner }
@@ -78,7 +78,6 @@ commands! {
     SetNodeAddress { node: node_id, addresses, version, max_version }
     Trim { elapsed_ms, events }
     ResetClock { to: to_ms }
-    // To *fence* a silent host is to establish that its `--on-disconnect stop` runners are dead, so they can start elsewhere.
     FenceHost { host, host_epoch, waited_ms, runners }
     ConfirmReboot { host, host_epoch, waited_ms, runners }
     DeclareRunnerDead { runner, seen }
@@ -114,14 +113,12 @@ commands! {
     // These commands have another name in protobuf, which follows `as`.
     StopWaitingForHost as ForgoList { host, waited_ms }
     RevokeKeys as CutKeys { keys }
-    // A host's lease is *bounded* if its runners have deadlines, at which they are stopped if the host has lost contact. This command
-    // records a host's confirmation that the normal deadlines are in force. It is needed after a second host joins (a cluster's only
-    // host has no deadlines), and after a maintenance window ends (deadlines are extended during the window).
+    // This command records a host's confirmation that the normal deadlines are in force. It is needed after a second host joins
+    // (a cluster's only host has no deadlines), and after a maintenance window ends (deadlines are extended during the window).
     MarkLeaseBounded as LeaseBounded { host, host_epoch, maintenance: maintenance_index }
     InitStore as OpenStore {}
     RecordDelivery as NoteDelivery { channel, done, sending, delivered, failure }
-    // A host is *forgotten* if the cluster was restored from a backup that was made before the host joined, and so does not know
-    // it. `spki` is the hash of the host's public key.
+    // `spki` is the hash of the host's public key.
     RecordForgottenHost as NoteForgotten { host, spki }
     RecordExportProgress as NoteHistory { upto, at: at_ms, bytes_max, relay }
     RecordListenerProgress as NoteListening { channel, last_answer_id: heard, failure }

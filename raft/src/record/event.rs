@@ -1,5 +1,5 @@
-//! Maps events, the records of changes in the cluster, to and from protobuf. Each event stores a `link`: a hash over its own
-//! content and the previous event's link. The links make it possible to detect that a stored event was altered.
+//! Maps events to and from protobuf. Each event stores a `link`: a hash over its own content and the previous event's link. The
+//! links make it possible to detect that a stored event was altered.
 
 use stratavore_model as model;
 use stratavore_proto::raft as pb;

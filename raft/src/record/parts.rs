@@ -46,8 +46,7 @@ message!(model::Epoch as Epoch { incarnation, index });
 message!(model::EventId as EventId { incarnation, index, ordinal });
 message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
-// `god` holds an operator's reason for letting the runner exceed quotas and budgets. `together` means that all runners of one
-// request must get their hosts at the same time.
+// `together` means that all runners of one request must get their hosts at the same time.
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
@@ -67,7 +66,7 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
 });
 message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
 // A coding agent's session can start as a copy of another session, or of a directory tree that a user has uploaded. `scope` is
-// that source's name in the session store. `end` is the position in the source's journals (stored logs) where the copy stops.
+// that source's name in the session store. `end` is the position in the source's journals where the copy stops.
 message!(model::session::Origin as Origin { scope, end, turn });
 message!(model::session::JournalPosition as Point { epoch, offset });
 // `has_side_data` says whether the session store holds work that the session does not continue from. For example, a disconnected
@@ -87,8 +86,6 @@ message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail
 });
 message!(model::HostFacts as HostFacts { slots, cpu_milli, memory_bytes, features, kill_mechanism: fence });
-// An *epoch* identifies one run of a runner. It is *covered* once the cluster is sure that the processes of that run are dead,
-// even though their host is silent.
 message!(model::FencedRun as Covered { runner, epoch });
 // `RelayCursor` records which events RabbitMQ has received: all up to `upto`, except those with a held key. An event's *key* names
 // the runner, host or project that the event is about. A key is *held* while RabbitMQ does not accept the events with that key.
@@ -121,8 +118,7 @@ impl Stored for (String, String) {
     }
 }
 
-/// Maps each runner to an epoch, which identifies one run of that runner. The map is stored as a list of `Covered` messages,
-/// each holding one runner and its epoch.
+/// Maps each runner to an epoch. The map is stored as a list of `Covered` messages, each holding one runner and its epoch.
 impl Field for BTreeMap<model::RunnerId, model::Epoch> {
     type Pb = Vec<pb::Covered>;
 

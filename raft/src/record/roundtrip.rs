@@ -1,6 +1,5 @@
-//! Tests that every Raft command, row and event is unchanged after encoding and decoding. A row is one record in a table of the
-//! replicated state. A runner is a program that the cluster runs on a host. The cluster's incarnation is a number that
-//! each restore or forced recovery raises. The field values are arbitrary and mean nothing.
+//! Tests that every Raft command, row and event is unchanged after encoding and decoding. The field values are arbitrary and mean
+//! nothing.
 
 mod channel;
 mod host;
@@ -72,7 +71,7 @@ fn runner_spec() -> model::RunnerSpec {
         constraints: Some(placement::sample_constraints()),
         priority: -3,
         together: true,
-        god: "why".into(), // The reason for letting the runner exceed its quotas.
+        god: "why".into(),
         isolation: model::Isolation::User,
         max_runtime_ms: 4,
         token_limit: 5,
@@ -167,7 +166,7 @@ fn cluster_commands() -> Vec<Command> {
         }),
         Command::DropHistory(DropHistory { end: true }), // `end` turns the export of events off.
         Command::ChangeCa(ChangeCa {
-            exposed_at_index: 13, // The log index at which a node that knew the CA's key was removed.
+            exposed_at_index: 13,
             ca_cert_der: vec![14],
             ca_key_der: model::SecretBytes::new(vec![15]),
         }),
@@ -252,10 +251,9 @@ fn host_and_token_commands() -> Vec<Command> {
     ]
 }
 
-/// To *fence* a silent host is to declare its runners dead. `MarkLeaseBounded` records that a host will kill its runners if it
-/// loses contact for too long, so that fencing it is safe. It is refused for a cluster's only host, which keeps its runners running.
-/// Its field `maintenance` is the log index at which the latest maintenance (planned downtime of the nodes) began, as of the
-/// time when the host confirmed its deadlines for killing the runners.
+/// `MarkLeaseBounded` records that a host will kill its runners if it loses contact for too long, so that fencing it is safe. It
+/// is refused for a cluster's only host, which keeps its runners running. Its field `maintenance` is the log index at which the
+/// latest maintenance began, as of the time when the host confirmed its deadlines for killing the runners.
 fn host_failure_commands() -> Vec<Command> {
     let runners = vec![model::FencedRun { runner: runner_id(), epoch: EPOCH }];
     let later = Epoch { index: 78, ..EPOCH };
@@ -357,7 +355,7 @@ fn miscellaneous_rows() -> Vec<Row> {
                 ca_key_der: model::SecretBytes::new(vec![10]),
                 until: Millis(11),
             }],
-            ca_exposed_at_index: 12, // The log index at which a node that knew the CA's key was removed.
+            ca_exposed_at_index: 12,
             has_store: false,
             resources: [("licence".into(), 5)].into(),
             began_with_roles: true,

@@ -1,5 +1,4 @@
-//! Maps the rows of the replicated state to and from protobuf. A *row* is one stored record, such as a host or a user. The types
-//! and their fields are documented in the `model` crate.
+//! Maps the rows of the replicated state to and from protobuf. The types and their fields are documented in the `model` crate.
 //!
 //! The macros are defined in `fields.rs`. `choice!` maps an enum to a protobuf `oneof`; its string argument names the `oneof` in
 //! errors. `message!(Struct as Message { … })` maps a struct to a protobuf message, and lists the fields in these forms:
@@ -72,8 +71,7 @@ message!(model::ProjectRecord as ProjectRow {
     max_cpu_milli, max_memory_bytes, time_zone, file, isolation
 });
 
-// The cluster *fences* a host that has stopped responding: it declares runners on that host dead. `covered` lists those runners.
-// Fencing ends the *host epoch*, which began when the cluster accepted the host's connection.
+// `covered` lists the runners that a fence has declared dead.
 message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, kill_mechanism: fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version,
@@ -114,7 +112,7 @@ message!(model::SegmentRecord as SegmentRow { first, last, count, bytes, newest:
 message!(model::ChainRecord as Chain { before, head });
 message!(model::ExportRecord as HistoryRow { upto, at: at_ms, bytes_max, alarmed, dropped, relay });
 
-/// `Want` says whether a runner (a program that the cluster runs) should run or stop. An absent field means that it should run.
+/// `Want` says whether a runner should run or stop. An absent field means that it should run.
 impl Field for Want {
     type Pb = Option<pb::StopWanted>;
 

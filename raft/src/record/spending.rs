@@ -39,9 +39,6 @@ impl Stored for Spending {
     }
 }
 
-// A *grant* is a part of a budget that a host is allowed to spend without asking again. A *ledger* is a host's local count of
-// usage, and a *reading* is a running total from a ledger. A *charge* is a line of the bill. A *meter* holds the readings and
-// grants of one *epoch*, which is one run of a session's coding agent. Each new start of the agent begins a new epoch.
 message!(spending::Usage as Usage { requests, input, output, cache_read, cache_write, micro_usd });
 message!(spending::Cost as Cost { tokens, micro_usd });
 message!(spending::Item as UsageItem { model, account, subscription, estimated, unpriced });

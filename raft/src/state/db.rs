@@ -1,7 +1,6 @@
-//! The RocksDB database that stores the replicated state on disk. It holds the state's *rows* (records such as a host or a user),
-//! the *event log* (a list of what has happened in the cluster), and a few single values called *cells*, such as the id of the
-//! last applied Raft entry. One cell holds the *digest*, a hash over all rows. It reveals rows that were changed by a disk fault
-//! or by another program (rule P24 in docs/protocol.md).
+//! The RocksDB database that stores the replicated state on disk. It holds the state's rows, the event log, and a few single
+//! values called *cells*, such as the id of the last applied Raft entry. One cell holds the digest, which reveals rows that were
+//! changed by a disk fault or by another program (rule P24 in docs/protocol.md).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,7 @@
-//! Compares the nodes' copies of the replicated state by their digests (rule P24 in docs/protocol.md). A digest is a hash over
-//! all rows of the state. Digests are comparable only at the same Raft log index, so each node remembers its digests at some
-//! recent indexes.
+//! Compares the nodes' copies of the replicated state by their digests (rule P24 in docs/protocol.md). Digests are comparable
+//! only at the same Raft log index, so each node remembers its digests at some recent indexes.
 //!
-//! This module only reports the result. A node that learns that it differs from a majority of the voters then quarantines itself:
-//! it serves nothing until it has copied another node's state.
+//! This module only reports the result. A node that learns that it differs from a majority of the voters then quarantines itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -2,8 +2,7 @@
 //! state, and an event is written in the same batch as the change that caused it. A Raft entry can order that old events be
 //! deleted (*trimmed*).
 //!
-//! The RocksDB column family `EVENTS` holds the events. `RUNNER_EVENTS` indexes them by the runner (a program that the cluster
-//! runs) that they concern.
+//! The RocksDB column family `EVENTS` holds the events. `RUNNER_EVENTS` indexes them by the runner that they concern.
 
 use std::io;
 
@@ -20,8 +19,8 @@ use crate::state::db::{StateDb, put_trimmed_upto};
 pub const EVENTS_READ_MAX: usize = 1024;
 
 /// The length of an event's key. The key holds the three numbers of the event's id in big-endian order, so that keys sort like
-/// ids. The numbers are the incarnation (raised by each restore or forced recovery of the cluster), the index of the Raft entry
-/// that caused the event, and the event's ordinal within that entry.
+/// ids. The numbers are the incarnation, the index of the Raft entry that caused the event, and the event's ordinal within that
+/// entry.
 const KEY_BYTES: usize = 20;
 
 pub(crate) fn event_key(id: EventId) -> [u8; KEY_BYTES] {

@@ -29,9 +29,6 @@ impl Handle {
 
     /// *Scrubs* the state: reads every stored row and recomputes the digest, which is slow. Returns a description of the
     /// damage, if any.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
     pub async fn scrub(&self) -> Result<Option<String>, RebuildError> {
         let store = self.shared.state.clone();
         let scrubbing = tokio::task::spawn_blocking(move || {

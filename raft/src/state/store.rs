@@ -37,10 +37,8 @@ const BATCH_CHANNEL_CAPACITY: usize = 4096;
 pub struct AppliedBatch {
     /// The index of the batch's last entry. The state has reached at least this index when a subscriber gets the batch.
     pub index: u64,
-    /// A runner is a program that the cluster runs on a host.
     pub runners: Vec<RunnerId>,
     pub hosts: Vec<HostId>,
-    /// A session is one conversation of a coding agent, such as Claude Code.
     pub sessions: Vec<uuid::Uuid>,
     pub events: Vec<Arc<RecordedEvent>>,
     /// Whether a snapshot replaced the whole state. The lists are then empty, and the subscriber must read the state again (rule

@@ -1,8 +1,7 @@
 //! Tests that a node detects altered rows in its state database and rebuilds its state from a peer (rule P24 in docs/protocol.md). The
 //! digest is a hash over all rows, and a scrub rereads the rows from disk to check it.
 //!
-//! Also tests backups, restores and the recovery from a lost quorum. Each restore or recovery raises the incarnation, the number that
-//! tells the new cluster from the old (rule P1).
+//! Also tests backups, restores and the recovery from a lost quorum. Each restore or recovery raises the incarnation (rule P1).
 //!
 //! `cluster()` starts three voters with ten projects, and node 1 leads. `propose` creates one project for each number in a range, and
 //! returns the index of the last entry.

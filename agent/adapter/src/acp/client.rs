@@ -27,8 +27,8 @@ const BUFFERED_TEXT_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct Client {
-    /// Stratavore's id of the session, which is a conversation together with its files. What ACP calls a session, as in
-    /// `session/new`, is only the conversation.
+    /// Stratavore's id of the session. What ACP calls a session, as in `session/new`, is only the conversation, without the
+    /// files.
     session: String,
     cwd: String,
     /// The agent's id of the conversation.
@@ -70,8 +70,8 @@ fn describe_tool_call(call: &Value) -> Option<String> {
         .or_else(|| call["title"].as_identifier())
 }
 
-/// Converts a permission request to a question for the inbox, the cluster's list of questions that wait for a person. A
-/// question names a tool, but ACP has no tool names. Shell commands get the name `Bash`, and other calls get their ACP `kind`.
+/// Converts a permission request to a question for the inbox. A question names a tool, but ACP has no tool names. Shell
+/// commands get the name `Bash`, and other calls get their ACP `kind`.
 fn to_inbox_question(params: &Value) -> questions::Question {
     let call = &params["toolCall"];
     let mut input = Value::Object(call["rawInput"].as_object().cloned().unwrap_or_default());
@@ -152,7 +152,7 @@ impl Client {
         }
     }
 
-    /// Ends the turn, which is the agent's work on one user message. Unanswered permission requests are withdrawn.
+    /// Ends the turn. Unanswered permission requests are withdrawn.
     fn end_turn(&mut self, result: &Value, error: Option<String>) -> Vec<Effect> {
         let mut effects = self.flush_text();
         self.announced_calls.clear();

@@ -1,7 +1,5 @@
-//! The adapter that starts a coding agent that speaks the Agent Client Protocol (ACP), and reads its transcript (the record of
-//! the conversation). ACP defines no transcript, so Stratavore writes one in its own format.
-//!
-//! A *session* is a conversation that Stratavore manages, together with its files.
+//! The adapter that starts a coding agent that speaks the Agent Client Protocol (ACP), and reads its transcript. ACP defines no
+//! transcript, so Stratavore writes one in its own format.
 
 mod client;
 mod opencode;
@@ -73,9 +71,9 @@ impl Adapter for Acp {
         if start.command.first().is_some_and(|program| files::base_name(program) == "opencode") {
             launch.dialogue = Some(Box::new(opencode::prepare(start, host, launch, client)?));
         } else {
-            // Only the session that wrote the line may load the conversation. A fork (a copy of a session, with a new id) must
-            // not. Coding agents other than OpenCode keep all conversations in the home directory of the Unix user, which
-            // sessions share, so the fork's messages would be added to the original's conversation.
+            // Only the session that wrote the line may load the conversation. A fork must not. Coding agents other than
+            // OpenCode keep all conversations in the home directory of the Unix user, which sessions share, so the fork's
+            // messages would be added to the original's conversation.
             client.can_load_conversation = last_session_line["session"] == start.session;
             launch.dialogue = Some(Box::new(client));
         }
@@ -93,7 +91,7 @@ impl Adapter for Acp {
             "usage" => {
                 thread.count_response("", [0, 1, 2, 3].map(|index| line["tokens"][index].as_count()));
             }
-            // The end of a *turn*: one message from the person, and everything that the coding agent does about it.
+            // The end of a turn.
             "end" => {
                 thread.end_turn(line["error"].as_str());
                 return vec![TranscriptEntry::note(line["error"].text())];

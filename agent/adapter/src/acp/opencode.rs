@@ -1,12 +1,11 @@
 //! What the coding agent OpenCode needs, beyond the Agent Client Protocol (ACP), to resume a conversation on another host.
 //!
-//! OpenCode stores its conversation in a local SQLite database. This module copies each message into the *transcript*,
-//! Stratavore's record of the conversation, which follows the session to other hosts. Each time OpenCode starts, this module
-//! imports those messages into a new database.
+//! OpenCode stores its conversation in a local SQLite database. This module copies each message into the transcript, which
+//! follows the session to other hosts. Each time OpenCode starts, this module imports those messages into a new database.
 //!
-//! The messages are read from the HTTP server that `opencode acp` runs anyway, because `opencode export` takes two seconds each
-//! time. That server also reports retries, and the model tokens of all requests in a *turn* (one prompt and the work on it). ACP
-//! reports only the tokens of a turn's last request.
+//! The messages are read from the HTTP server that `opencode acp` runs anyway, because `opencode export` takes two seconds
+//! each time. That server also reports retries, and the model tokens of all requests in a turn. ACP reports only the tokens
+//! of a turn's last request.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};

@@ -91,8 +91,7 @@ impl Adapter for Claude {
         !arguments.has_option(UNMANAGED_OPTIONS) && !arguments.has_subcommand(0, UNMANAGED_SUBCOMMANDS)
     }
 
-    /// Chooses whether Claude Code shows its own screen, does one task and exits, or runs as a *chat*. In a chat, Stratavore
-    /// prints the conversation as lines of text, and Claude Code waits for the next message.
+    /// Chooses whether Claude Code shows its own screen, does one task and exits, or runs as a chat.
     fn mode(&self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode {
         let arguments = GRAMMAR.parse(command);
         let wants_non_interactive = arguments.has_option("-p --print");

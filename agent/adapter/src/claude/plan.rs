@@ -1,6 +1,5 @@
-//! Builds the arguments and configuration files with which Claude Code is started for a *session* (one conversation). They make
-//! Claude Code start without setup dialogs, and keep all its processes inside the *runner*, the process tree that Stratavore
-//! supervises.
+//! Builds the arguments and configuration files with which Claude Code is started for a session. They make Claude Code start
+//! without setup dialogs, and keep all its processes inside the runner.
 //!
 //! [`Start`] describes the session: `start.dir` is the session's own directory for Claude Code's settings and transcripts, and
 //! `start.tree` is the directory that Claude Code works in. In `Mode::Terminal`, Claude Code shows its own terminal interface; in
@@ -196,8 +195,8 @@ fn has_login(settings: &Value) -> bool {
         || LOGIN_VARIABLES.iter().any(|name| !settings["env"][name].is_null())
 }
 
-/// Falls back to the login of the Unix user that the host agent (Stratavore's daemon on this host) runs as. That login can be in
-/// the user's credentials file, state file or settings.
+/// Falls back to the login of the Unix user that the host agent runs as. That login can be in the user's credentials file, state
+/// file or settings.
 fn use_host_login(host: &Host, settings: &mut Value, state: &mut Value, launch: &mut Launch) {
     // `default_home` is the directory that Claude Code uses when it is run without Stratavore, normally `~/.claude`.
     let Some(config_dir) = Claude.properties().default_home(host.env).filter(|_| !has_login(settings)) else {
@@ -236,9 +235,9 @@ fn use_host_login(host: &Host, settings: &mut Value, state: &mut Value, launch: 
     }
 }
 
-/// Whether Claude Code reaches the model provider its own way: its settings select an API URL, an HTTP proxy or
-/// certificates. If so, its requests must not go through Stratavore's model proxy, the local process that counts their cost.
-/// `env_has_url` is true if an environment variable sets the API URL.
+/// Whether Claude Code reaches the model provider its own way: its settings select an API URL, an HTTP proxy or certificates. If
+/// so, its requests must not go through Stratavore's model proxy. `env_has_url` is true if an environment variable sets the API
+/// URL.
 pub(super) fn has_own_endpoint_or_proxy(start: &Start, host: &Host, env_has_url: bool) -> bool {
     const URL_VARIABLE: &str = "ANTHROPIC_BASE_URL";
     const CERTIFICATE_VARIABLE: &str = "CLAUDE_CODE_CLIENT_CERT";

@@ -1,10 +1,9 @@
 //! When Claude Code asks a question about a tool call, the user can answer in two places: in Claude Code's dialog at the
-//! terminal, or in the *inbox* (the cluster's list of open questions). This file determines which answer took effect. The result
-//! is called a *receipt*.
+//! terminal, or in the inbox. This file determines which answer took effect. The result is called a *receipt*.
 //!
-//! For each question, Claude Code runs a *hook*, a command that waits for the inbox's answer. Claude Code shows its dialog at the
-//! same time, and does not tell the hook if the user answers the dialog first. However, the *transcript* (Claude Code's record of
-//! the conversation) has a line for the hook's decision only if that decision took effect.
+//! For each question, Claude Code runs a *hook*, a command that waits for the inbox's answer. Claude Code shows its dialog at
+//! the same time, and does not tell the hook if the user answers the dialog first. However, the transcript has a line for the
+//! hook's decision only if that decision took effect.
 
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};

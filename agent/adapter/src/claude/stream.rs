@@ -1,8 +1,7 @@
 //! Talks to the coding agent Claude Code when it runs without its terminal interface. Both sides send lines of JSON, in Claude
 //! Code's `stream-json` format. The methods here do no I/O; they return [`Effect`]s for the caller to carry out.
 //!
-//! A *turn* is one message and all the work that follows from it. [`Effect::Ready`] signals that Claude Code can take the next
-//! message, and carries the error of the last turn if there was one.
+//! [`Effect::Ready`] signals that Claude Code can take the next message, and carries the error of the last turn if there was one.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,5 @@
 //! Parses the lines of Claude Code's transcripts. Each line is a JSON object. Parsing a line updates a [`Thread`], which is the
-//! state of one conversation. It also yields [`TranscriptEntry`] values, which hold the text that is shown to people. A *turn* is
-//! one message from the user and all that Claude Code does in response.
+//! state of one conversation. It also yields [`TranscriptEntry`] values, which hold the text that is shown to people.
 //!
 //! The accessors `text`, `list`, `as_count`, `as_identifier` and `content_text` come from [`LenientJson`]. They read a JSON
 //! value, and return an empty result if it is missing or has another type.

@@ -57,7 +57,7 @@ impl Adapter for Codex {
             // The variable that sets Codex's home directory, and the default under `$HOME`. The paths below are relative to that
             // directory.
             home: Some(("CODEX_HOME", ".codex")),
-            // The folder of transcripts, the files in which Codex records its conversations.
+            // The folder of transcripts.
             transcripts: Some("sessions"),
             // These paths are saved together with the conversation.
             checkpointed: &["rules", "session_index.jsonl"],

@@ -170,7 +170,7 @@ fn add_settings(start: &Start, host: &Host, user_args: &Arguments, launch: &mut 
 }
 
 /// A command that Codex runs when a certain event occurs. Through these hooks, Codex's questions and permission requests reach
-/// the inbox, the cluster's list of everything that waits for a person.
+/// the inbox.
 struct Hook {
     event: &'static str,
     /// The event as Codex spells it in its list of trusted hooks.

@@ -1,5 +1,5 @@
-//! Configures where Codex, a coding agent, sends its model requests and which credentials (its *login*) it uses. In Codex's
-//! configuration, a *provider* is a named model endpoint.
+//! Configures where Codex sends its model requests and which credentials (its *login*) it uses. In Codex's configuration, a
+//! *provider* is a named model endpoint.
 //!
 //! Codex records the name of the provider with which a conversation began, and always resumes the conversation with that name.
 //! The right endpoint can differ between machines, so the provider of that name is defined anew on each machine.

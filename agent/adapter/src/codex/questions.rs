@@ -1,5 +1,4 @@
-//! Posts the questions and plans of the coding agent Codex to the *inbox*, the cluster's list of everything that waits for a
-//! person.
+//! Posts the questions and plans of the coding agent Codex to the inbox.
 //!
 //! This code runs in *hooks*, which are commands that Codex starts at certain events. `request` is the JSON that Codex passes to
 //! the hook, and `home` is Codex's home directory. Codex does not call its `PermissionRequest` hook for questions or plans, so
@@ -11,9 +10,9 @@
 //! | asks and keeps working (`request_user_input_async`) | `PostToolUse`, in the background | as a message, via `codex queue` |
 //! | ends a turn with a plan | `Stop`, in the background | only through the terminal, since only Codex's dialog ends plan mode |
 //!
-//! An [`Asker`] posts a question by writing it to a file. The host agent (the cluster's daemon on this machine) passes it on to
-//! the inbox, and wakes the `Asker` when an answer might have arrived. Once the question needs no answer any more, the host agent
-//! removes the file, which `is_removed` detects.
+//! An [`Asker`] posts a question by writing it to a file. The host agent passes it on to the inbox, and wakes the `Asker` when an
+//! answer might have arrived. Once the question needs no answer any more, the host agent removes the file, which `is_removed`
+//! detects.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
@@ -31,7 +30,7 @@ use crate::{Kind, conversation, files, run};
 /// The prefix of each message that carries an answer from the inbox. It distinguishes such messages from those that a person has
 /// typed.
 pub(super) const ANSWER_PREFIX: &str = "Answer to your question ";
-/// How many bytes at the end of the transcript (Codex's record of the conversation) a hook searches for its question or plan.
+/// How many bytes at the end of the transcript a hook searches for its question or plan.
 const SEARCH_BYTES: u64 = 4 << 20;
 /// How long the `Stop` hook waits for Codex to write the end of the turn to the transcript.
 const TURN_END_TIMEOUT: Duration = Duration::from_secs(60);

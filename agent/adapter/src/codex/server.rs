@@ -1,6 +1,5 @@
-//! Runs the coding agent Codex as a chat (lines of text instead of its own screen), by speaking JSON-RPC with `codex app-server`.
-//! Unlike `codex exec`, the server can ask the user questions. Codex calls a conversation a *thread*, and each message, command
-//! or edit in a thread an *item*. A *turn* is one message from the user and all that Codex does in response.
+//! Runs the coding agent Codex as a chat, by speaking JSON-RPC with `codex app-server`. Unlike `codex exec`, the server can ask
+//! the user questions. Codex calls a conversation a *thread*, and each message, command or edit in a thread an *item*.
 //!
 //! There is no I/O here: the methods return [`Effect`]s, which the caller carries out.
 

@@ -1,7 +1,7 @@
 //! Reads the log file of the coding agent Codex to learn whether it is waiting for a person, or waiting to retry a request to its
-//! model. Codex's *transcript*, the file in which it saves the conversation, shows neither.
+//! model. Codex's transcript shows neither.
 //!
-//! A *turn* is Codex's work on one message from the user. Codex's events call the conversation a *thread*.
+//! Codex's events call the conversation a *thread*.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};

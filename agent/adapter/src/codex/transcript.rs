@@ -1,6 +1,5 @@
-//! Parses transcripts, the JSON Lines files in which the coding agent Codex records its conversations. This module also parses
-//! *items* (Codex's term for a message, command or edit), which appear in the transcripts and in the output of `codex exec
-//! --json` and `codex app-server`.
+//! Parses Codex's transcripts, which are JSON Lines files. This module also parses *items* (Codex's term for a message, command
+//! or edit), which appear in the transcripts and in the output of `codex exec --json` and `codex app-server`.
 
 use serde_json::Value;
 
@@ -50,7 +49,7 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
         ("response_item", "function_call" | "custom_tool_call") => {
             thread.last_tool_call = transcript_text::one_line(&describe_tool_call(payload))
         }
-        // A task is Codex's term for a *turn*: one message from the user and all the work that follows from it.
+        // A task is Codex's term for a turn.
         ("event_msg", "task_started") => thread.begin_turn(),
         ("event_msg", "task_complete") => {
             let error = error_text(&payload["error"]);

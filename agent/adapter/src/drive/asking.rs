@@ -1,5 +1,5 @@
 //! Tracks a question that a coding agent has asked while it runs without its terminal user interface. The user answers by typing
-//! a line, or through the inbox (the cluster's list of all open questions), whichever comes first.
+//! a line, or through the inbox, whichever comes first.
 
 use serde_json::Value;
 

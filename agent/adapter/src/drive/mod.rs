@@ -1,11 +1,10 @@
-//! Runs a coding agent, such as Claude Code, as a task or a chat. In these two modes the coding agent does not show its terminal
-//! interface. A task ends when its work is done; a chat waits for the user's next message.
+//! Runs a coding agent, such as Claude Code, as a task or a chat.
 //!
-//! In this file, "the program" is the coding agent's process. A *turn* is one message together with the program's work on it.
+//! In this file, "the program" is the coding agent's process.
 //!
 //! This process talks to the program through pipes, in the protocol that a [`Dialogue`] implements. It prints the conversation on
 //! stdout, reads the user's messages and answers from stdin, and writes the program's status to a file. The program's questions
-//! are also posted to the inbox, the cluster's list of everything that waits for a person.
+//! are also posted to the inbox.
 
 mod asking;
 mod lines;

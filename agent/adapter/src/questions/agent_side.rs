@@ -1,5 +1,5 @@
-//! The functions with which the host agent (the daemon on each host) lists the questions that a coding agent, such as Claude
-//! Code, has for a person. These functions also deliver the answers, and find out how each question has ended.
+//! The functions with which the host agent lists the questions that a coding agent, such as Claude Code, has for a person. These
+//! functions also deliver the answers, and find out how each question has ended.
 //!
 //! The *asker* is the process that posts a question and waits for the answer. Usually it is a *hook*, a command that the coding
 //! agent runs when it needs a decision. Each question has an id, its *key*, and the following files. They are in the
@@ -72,8 +72,8 @@ fn find_receipt(kind: Kind, dir: &Path, key: &str) -> Option<Receipt> {
     let (is_asker_waiting, written_receipt) =
         (is_asker_waiting(dir, key), load::<Receipt>(dir, key, "receipt"));
     // Claude Code can also show the question in its own dialog, so that an answer can come from there or from the asker. In that
-    // case the lock file names the tool call that the question is about, and Claude Code's transcript (its log of the
-    // conversation) tells which answer took effect.
+    // case the lock file names the tool call that the question is about, and Claude Code's transcript tells which answer took
+    // effect.
     match load::<ToolCall>(dir, key, "lock") {
         _ if !is_asker_waiting && written_receipt.is_none() => Some(Receipt::Withdrawn),
         Some(call) => claude::receipt::find_receipt(dir, &call, written_receipt.is_some()),

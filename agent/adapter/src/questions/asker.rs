@@ -1,10 +1,9 @@
-//! Posts the questions of a coding agent, such as Claude Code, to the inbox, the cluster's list of everything that waits for a
-//! person.
+//! Posts the questions of a coding agent, such as Claude Code, to the inbox.
 //!
 //! The *asker* is the process that posts them: either a hook command that the coding agent runs, or the process that drives a
 //! coding agent without a terminal. It writes each question to a file in the coding agent's home directory, `dir`. The host agent
-//! (the cluster's daemon on this machine) writes the answer to another file there. After writing, each side sends the other a
-//! *wakeup*, a datagram that means "check the files".
+//! writes the answer to another file there. After writing, each side sends the other a *wakeup*, a datagram that means "check the
+//! files".
 
 use std::fs::File;
 use std::io::Write;

@@ -1,8 +1,8 @@
 //! The hook that the coding agents Claude Code and Codex run when they have a question for a person. The hook is not installed if
 //! Stratavore drives the coding agent through pipes, because the questions then arrive through those pipes.
 //!
-//! The hook is a process that reads the request on stdin and posts it to the inbox, the cluster's list of everything that waits
-//! for a person. It then waits for the answer and prints it. If the hook prints nothing, the coding agent asks the person itself.
+//! The hook is a process that reads the request on stdin and posts it to the inbox. It then waits for the answer and prints it.
+//! If the hook prints nothing, the coding agent asks the person itself.
 //!
 //! This file handles the hook event `PermissionRequest`, and passes Codex's other events to `codex/questions.rs`.
 

@@ -1,5 +1,4 @@
-//! Passes questions from a coding agent to the host agent (the daemon on this host). The host agent forwards them to the *inbox*,
-//! the cluster's list of everything that waits for a person.
+//! Passes questions from a coding agent to the host agent. The host agent forwards them to the inbox.
 //!
 //! Questions and answers are files in the coding agent's home directory, so they survive a restart of the host agent. KEY
 //! identifies one question:
@@ -65,7 +64,7 @@ impl Receipt {
 /// Identifies the tool call that a question is about. It is the content of `KEY.lock`.
 ///
 /// Claude Code also shows such a question at its terminal, so it can be answered there or in the inbox. To learn which answer
-/// took effect, the call is looked up in the transcript, which is Claude Code's record of the conversation.
+/// took effect, the call is looked up in Claude Code's transcript.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ToolCall {
     pub(crate) transcript: PathBuf,

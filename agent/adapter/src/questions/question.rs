@@ -1,5 +1,4 @@
-//! A question that a coding agent, such as Claude Code, asks a person. The question is in the format of the *inbox*, which is the
-//! cluster's list of questions that wait for an answer. A *policy* is a rule that answers questions in the inbox automatically.
+//! A question that a coding agent, such as Claude Code, asks a person. The question is in the format of the inbox.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

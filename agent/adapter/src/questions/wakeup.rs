@@ -1,6 +1,6 @@
 //! Wakes another process on this host by sending it a datagram. A coding agent's question, and later its answer, are passed as
-//! files between the asking process and the host agent (the daemon on this host). Each side wakes the other after writing a file.
-//! Any process can send such a datagram, and datagrams can be lost, so a datagram only ever means "check the files".
+//! files between the asking process and the host agent. Each side wakes the other after writing a file. Any process can send such
+//! a datagram, and datagrams can be lost, so a datagram only ever means "check the files".
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

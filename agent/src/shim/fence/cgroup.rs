@@ -1,6 +1,6 @@
-//! Manages the *leaf* of a runner (a program that the cluster runs). The leaf is the cgroup v2 directory that contains all the
-//! runner's processes, so that they can be killed or frozen together. Killing and freezing need no cgroup controllers. They
-//! therefore also work on hybrid systems, which mount both cgroup versions and give all controllers to cgroup v1.
+//! Manages the *leaf* of a runner. The leaf is the cgroup v2 directory that contains all the runner's processes, so that they
+//! can be killed or frozen together. Killing and freezing need no cgroup controllers. They therefore also work on hybrid
+//! systems, which mount both cgroup versions and give all controllers to cgroup v1.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

@@ -1,7 +1,5 @@
-//! The *guardian*: a process that kills a runner when its shim dies (rule P11 in docs/protocol.md). A *runner* is one program
-//! that this host runs for the cluster. The *shim* process owns the runner's terminal, and keeps running if the host
-//! agent (this host's daemon) exits. The guardian is the shim's parent. There is a guardian only if the runner has a cgroup of
-//! its own, called the *leaf*.
+//! The *guardian*: a process that kills a runner when its shim dies (rule P11 in docs/protocol.md). The guardian is the shim's
+//! parent. There is a guardian only if the runner has a cgroup of its own, called the *leaf*.
 //!
 //! When the shim exits, for any reason, the guardian kills every process in the leaf and removes the leaf. Some of the runner's
 //! processes might have moved to another cgroup. The guardian finds and kills those too: it is a subreaper

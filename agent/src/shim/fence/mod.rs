@@ -1,6 +1,5 @@
-//! A *fence* keeps together the processes of a *runner* (a program that the cluster runs), so that all of them can be found and
-//! killed. The runner's *shim* creates the fence. The shim is the process that starts the command and owns its terminal. There
-//! are three kinds of fence:
+//! A *fence* keeps together the processes of a runner, so that all of them can be found and killed. The runner's shim creates the
+//! fence. There are three kinds of fence:
 //!
 //! | fence | how all processes are killed | what kills them if the shim dies (rule P11 in docs/protocol.md) |
 //! |---|---|---|

@@ -1,6 +1,5 @@
-//! The code that runs between fork and exec of a *runner*, a program that the cluster runs on this host. The parent is the
-//! *shim*, the process that owns the runner's terminal. If the runner gets a PID namespace, the forked child becomes the
-//! namespace's *init* (pid 1) and forks the command in turn.
+//! The code that runs between fork and exec of a runner. The parent is the shim. If the runner gets a PID namespace, the
+//! forked child becomes the namespace's *init* (pid 1) and forks the command in turn.
 
 use std::ffi::{CStr, CString, c_char};
 use std::io;

@@ -1,5 +1,5 @@
-//! Low-level process operations for the *shim*: forking, timers, signals, and reaping children. A shim is a small process that
-//! starts one command for the cluster and owns that command's terminal. Only this module and its submodule `child` use `unsafe`.
+//! Low-level process operations for the shim: forking, timers, signals, and reaping children. Only this module and its submodule
+//! `child` use `unsafe`.
 //!
 //! `rustix` has no safe wrapper for `fork`, because what a process can safely do between fork and exec depends on the whole
 //! program. In the shim, forking is safe: the shim has one thread, so no other thread can hold an allocator lock, and everything

@@ -1,5 +1,5 @@
-//! The format of the log that records the output of a *runner*, a program that the cluster runs. The log is a bounded series of
-//! files, called *segments*, each of which is a sequence of frames.
+//! The format of the log that records the output of a runner. The log is a bounded series of files, called *segments*, each of
+//! which is a sequence of frames.
 //!
 //! A frame is `kind u8 | length u24 | dt_ms u32 | payload` (little endian). Most frames hold the bytes from one read of the
 //! command's output. An *offset* counts the bytes that the command has written since its start, whether they were recorded or

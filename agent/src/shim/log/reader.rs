@@ -1,4 +1,4 @@
-//! Reads the output log of a *runner* (a program that the cluster runs), even while the log is being written.
+//! Reads the output log of a runner, even while the log is being written.
 //!
 //! The log is a series of files (*segments*) made of frames; the parent module has the details. `OUT` and `ERR` frames hold
 //! output. A `HEAD` frame begins a segment and holds a timestamp, a `GAP` frame stands for output that was not recorded, and an
@@ -59,9 +59,6 @@ pub struct Frame {
 
 impl Cursor {
     /// Opens a cursor at the start of a segment. `first_offset` is the offset of the segment's first output byte.
-    ///
-    /// # Errors
-    /// When the file cannot be opened.
     pub fn open(path: &Path, first_offset: u64) -> io::Result<Self> {
         let file = File::open(path)?;
         Ok(Self {
@@ -89,9 +86,6 @@ impl Cursor {
 
     /// Returns the frame at the cursor and moves past it, or returns `None` at the end of the written data. A partly written
     /// frame is treated as not written yet.
-    ///
-    /// # Errors
-    /// When the file cannot be read.
     pub fn read_frame(&mut self) -> io::Result<Option<Frame>> {
         let Some(header) = self.complete_frame_header()? else { return Ok(None) };
         let payload_position = self.position + FRAME_HEADER_BYTES as u64;
@@ -119,9 +113,6 @@ impl Cursor {
     }
 
     /// The bytes `from..to` of a frame's payload.
-    ///
-    /// # Errors
-    /// When the file cannot be read.
     pub fn payload(&self, frame: &Frame, from: usize, to: usize) -> io::Result<Vec<u8>> {
         let length = to.min(frame.header.length).saturating_sub(from).min(PAYLOAD_MAX);
         let position = frame.payload_position + from as u64;
@@ -245,9 +236,6 @@ impl LogReader {
     }
 
     /// The next piece of output, at most `max_bytes` bytes; `None` when there is no more for now.
-    ///
-    /// # Errors
-    /// When the log cannot be read.
     pub fn read(&mut self, max_bytes: usize) -> io::Result<Option<Piece>> {
         loop {
             if self.cursor.is_none() && !self.seek()? {

@@ -1,5 +1,5 @@
-//! Appends to the output log of a *runner*, a program that the cluster runs on this host. A write error never stops the runner:
-//! output that cannot be written is counted as dropped.
+//! Appends to the output log of a runner. A write error never stops the runner: output that cannot be written is counted as
+//! dropped.
 //!
 //! The parent module describes the format. The log is a *ring* of files, called *segments*: when there are too many segments, the
 //! oldest is deleted. An *offset* is a position in the runner's output, in bytes. A segment is a sequence of *frames*. A `HEAD`

@@ -1,5 +1,5 @@
-//! A fake gateway, the node that an agent is connected to. There is no cluster behind it: the test decides which runners the
-//! agent should run, and whether its lease renewals are answered with grants.
+//! A fake gateway. There is no cluster behind it: the test decides which runners the agent should run, and whether its lease
+//! renewals are answered with grants.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};

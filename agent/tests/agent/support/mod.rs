@@ -172,7 +172,7 @@ impl Drop for Farm {
     }
 }
 
-/// Counts the processes that have `runner` in their arguments: its shim (the process that supervises it) and the shim's helpers.
+/// Counts the processes that have `runner` in their arguments: its shim and the shim's helpers.
 pub(crate) fn shim_process_count(runner: &str) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let lines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());

@@ -42,10 +42,6 @@ fn names() -> Vec<&'static str> {
 }
 
 /// Runs the command and returns whether every target passed.
-///
-/// # Errors
-///
-/// When an input or a corpus cannot be read or written.
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     if arguments.list {
         ALL.iter().for_each(|target| println!("{:<12} {}", target.name, target.about));

@@ -36,9 +36,6 @@ impl Corpus {
     }
 
     /// The names of the targets that have a directory in this corpus.
-    ///
-    /// # Errors
-    /// When it cannot be read.
     pub fn targets(&self) -> anyhow::Result<Vec<String>> {
         let mut names = Vec::new();
         for dir in self.0.read_dir().with_context(|| format!("{} cannot be read", self.0.display()))? {
@@ -49,10 +46,6 @@ impl Corpus {
     }
 
     /// The stored inputs of `target`, sorted by name; none if it has no directory.
-    ///
-    /// # Errors
-    ///
-    /// When a file cannot be read.
     pub fn of(&self, target: &Target) -> anyhow::Result<Vec<Input>> {
         let Ok(files) = self.0.join(target.name).read_dir() else { return Ok(Vec::new()) };
         let mut inputs = Vec::new();
@@ -66,19 +59,11 @@ impl Corpus {
     }
 
     /// Stores a failing input, so that every later run tries it as a regression test.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be written.
     pub fn keep_failed(&self, target: &Target, bytes: &[u8]) -> anyhow::Result<PathBuf> {
         self.write(target, &format!("{FAILED}-{:016x}", hash(bytes)), bytes)
     }
 
     /// Writes the examples of `target` again, and returns their number.
-    ///
-    /// # Errors
-    ///
-    /// When a file cannot be written.
     pub fn write_examples(&self, target: &Target) -> anyhow::Result<usize> {
         let examples = (target.examples)();
         for (number, bytes) in examples.iter().enumerate() {

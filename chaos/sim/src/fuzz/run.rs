@@ -61,9 +61,6 @@ pub struct Report {
 }
 
 /// Runs `target`. A failing input is minimised and stored in `corpus`.
-///
-/// # Errors
-/// When the corpus cannot be read or written.
 pub fn run(target: &Target, corpus: &Corpus, effort: Effort) -> anyhow::Result<Report> {
     let began = Instant::now();
     let mut fuzzing = Fuzzing::new(target, effort.seed)?;

@@ -1,7 +1,5 @@
-//! Checks that no runner runs twice (rules I1, P7, P8 in docs/protocol.md). An epoch is one start of a
-//! runner. Once the cluster considers an epoch settled (ended, with no process left), none of its processes
-//! may be running; and two epochs of one runner never run concurrently. A shim is the small process that
-//! supervises one runner and outlives the agent.
+//! Checks that no runner runs twice (rules I1, P7, P8 in docs/protocol.md). Once the cluster considers an epoch
+//! settled, none of its processes may be running; and two epochs of one runner never run concurrently.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_model::{

@@ -1,6 +1,5 @@
-//! Checks that a runner's state only moves forward (rules I5, P15 in docs/protocol.md). An epoch is one start
-//! of a runner. Epochs only grow, and within one epoch neither the state's rank in the life cycle nor the
-//! report's revision (`rev`) decreases.
+//! Checks that a runner's state only moves forward (rules I5, P15 in docs/protocol.md). Epochs only grow, and
+//! within one epoch neither the state's rank in the life cycle nor the report's revision (`rev`) decreases.
 
 use super::{CheckState, Found, Pair};
 

@@ -1,6 +1,6 @@
 //! The invariants, one file each, checked at every committed entry and every process start. The truth about
-//! processes comes from the simulated machines, not from their reports. An epoch is one start of a runner.
-//! File names and labels such as I1 and P4 are the numbers of rules in docs/protocol.md.
+//! processes comes from the simulated machines, not from their reports. File names and labels such as I1 and P4
+//! are the numbers of rules in docs/protocol.md.
 
 mod i01_fenced_is_dead;
 mod i02_launches_stay;

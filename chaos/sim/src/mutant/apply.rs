@@ -123,8 +123,7 @@ fn report_absent_as_dead(state: &State, hello: &mut HostConnect) {
     }
 }
 
-/// Makes a fence (the entry that declares a silent host's runners dead) name the current epochs instead of
-/// the epochs from when the host went silent.
+/// Makes a fence name the current epochs instead of the epochs from when the host went silent.
 fn name_present(state: &State, fence: &mut FenceHost) {
     let Some(host) = state.host(fence.host).filter(|host| host.state != HostState::Removed) else { return };
     fence.host_epoch = host.host_epoch.or(host.ended_host_epoch).unwrap_or(fence.host_epoch);

@@ -1,6 +1,5 @@
 //! Simulates the nodes for the spending simulation, as one log with a leader that comes and goes, and users'
-//! requests to them. A grant is the part of a budget that a host may spend without asking the cluster. To
-//! fence a silent host is to declare its restartable runners dead, so that they can start elsewhere.
+//! requests to them.
 
 use stratavore_model::command::{Assign, CreateSchedule, Placement, ResetBudget, SetBudget};
 use stratavore_model::{

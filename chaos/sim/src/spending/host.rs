@@ -1,7 +1,6 @@
 //! A simulated host for the spending simulation: programs that send requests to a model provider, the proxy
-//! that admits them against their budgets, and the agent that reports usage. A grant is the part of a budget
-//! that a host may spend without asking the cluster. A mutant is a bug that the simulation injects on
-//! purpose.
+//! that admits them against their budgets, and the agent that reports usage. A mutant is a bug that the
+//! simulation injects on purpose.
 
 use std::cell::Cell;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! Checks the cluster's bill, budgets and schedules as a user would, against the model provider's own count
-//! and a calendar. A grant is the part of a budget that a host may spend without asking the cluster.
+//! and a calendar.
 
 use std::collections::BTreeMap;
 

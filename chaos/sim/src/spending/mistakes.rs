@@ -1,6 +1,5 @@
 //! Injects the deliberate bugs (mutants) of `MUTANTS.md` that alter a command before it is applied, or a
-//! node's answer before a host receives it. A grant is the part of a budget that a host may spend without
-//! asking the cluster.
+//! node's answer before a host receives it.
 
 use std::sync::Arc;
 

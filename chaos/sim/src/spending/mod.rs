@@ -10,8 +10,7 @@
 //! and the proxy's admission, ledger and reports, on in-memory files. Programs, provider, network, hosts' clocks, the log
 //! and leases are simulated. The log, leases and nodes' clocks are tested by the main simulation (`--seed`).
 //!
-//! A grant is the part of a budget that a host may spend without asking the cluster. A mutant is a bug that
-//! the simulation injects on purpose.
+//! A mutant is a bug that the simulation injects on purpose.
 
 mod berlin;
 mod cluster;

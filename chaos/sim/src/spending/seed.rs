@@ -1,6 +1,5 @@
 //! Runs one seed of the spending simulation: a few minutes around the end of a budget period, with random
-//! faults. Then the faults end, and the totals have to add up. A grant is the part of a budget that a host
-//! may spend without asking the cluster.
+//! faults. Then the faults end, and the totals have to add up.
 
 use stratavore_model::spending::{Action, GLOBAL, Period, Unit, budgets};
 

@@ -1,4 +1,4 @@
-//! Compares launch latency with and without history, which is the export of events to Postgres and RabbitMQ.
+//! Compares launch latency with and without history.
 
 use stratavore_chaos::samples::Samples;
 use stratavore_chaos::services::{Consumer, Postgres, Rabbitmq};

@@ -1,5 +1,4 @@
-//! Tests that budgets limit the spending of agent sessions. Hosts enforce them through grants, which are parts of a
-//! budget that a host may spend without asking.
+//! Tests that budgets limit the spending of agent sessions. Hosts enforce them through grants.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::network::Network;

@@ -1,5 +1,5 @@
-//! Tests history, the export of events, against real Postgres and RabbitMQ servers that are stopped and killed. Each
-//! event must reach Postgres exactly once and a consumer in order, and no command may fail because a server is down.
+//! Tests history against real Postgres and RabbitMQ servers that are stopped and killed. Each event must reach
+//! Postgres exactly once and a consumer in order, and no command may fail because a server is down.
 
 mod audit;
 mod backlog;

@@ -1,5 +1,5 @@
-//! End-to-end tests of the inbox, the cluster's list of the questions that coding agents ask. The prefix `s7_` marks tests of rule
-//! S7 in docs/protocol.md: the first answer to a question wins.
+//! End-to-end tests of the inbox. The prefix `s7_` marks tests of rule S7 in docs/protocol.md: the first answer to a question
+//! wins.
 
 mod answers;
 mod claude;

@@ -1,5 +1,5 @@
-//! Tests that the permission requests of the real Codex and OpenCode reach the inbox, the cluster's list of open questions, and can
-//! be answered there. Messages such as `run: ls` tell the model stub how to respond.
+//! Tests that the permission requests of the real Codex and OpenCode reach the inbox and can be answered there. Messages such as
+//! `run: ls` tell the model stub how to respond.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};

@@ -1,5 +1,4 @@
-//! Tests that send files and conversations from a user's own machine (the laptop) to the cluster (the farm), and fetch the
-//! results back.
+//! Tests that send files and conversations from a user's own machine (the laptop) to the farm, and fetch the results back.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;

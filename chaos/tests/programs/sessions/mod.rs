@@ -13,7 +13,7 @@ mod unsaved;
 
 use stratavore_chaos::farm::Lease;
 
-/// The lease is how long a silent host counts as present. It is short, so that a dead host is noticed soon.
+/// The lease is short, so that a dead host is noticed soon.
 const LEASE: Lease = Lease { ttl_ms: 6_000, renew_ms: 1_000, kill_grace_ms: 3_000, hold_ms: 10_000 };
 /// A command that keeps running, for tests that need no coding agent.
 const IDLE: [&str; 2] = ["sleep", "100000"];

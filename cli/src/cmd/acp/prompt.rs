@@ -1,10 +1,8 @@
 //! Handles one prompt from an editor, for `stratavore acp`, which speaks the Agent Client Protocol (ACP). The prompt's message
-//! goes to a *session*, a conversation with a coding agent on one of the cluster's hosts. This module waits until the session is
-//! idle, sends the message, and shows the coding agent's work until the turn is over. A *turn* is the coding agent's work on one
-//! message.
+//! goes to a session. This module waits until the session is idle, sends the message, and shows the coding agent's work until the
+//! turn is over.
 //!
-//! A session is *live* while it has a *runner*, the cluster's job that runs the coding agent. *Resuming* a session gives it a new
-//! runner.
+//! A session is live while it has a runner. Resuming a session gives it a new runner.
 //!
 //! Progress is polled from the cluster's nodes instead of being streamed from the session's host. A prompt therefore continues if
 //! a node fails, or if the session moves to another host.
@@ -219,7 +217,7 @@ impl Prompt<'_> {
         Ok(StopReason::EndTurn)
     }
 
-    /// Handles `/diff`. The host of a live session is first asked for a checkpoint, a snapshot of the session's current files.
+    /// Handles `/diff`. The host of a live session is first asked for a checkpoint.
     async fn diff(&mut self) -> Result<StopReason> {
         let session = session::get(self.app, self.session).await?;
         if session.live

@@ -1,8 +1,8 @@
 //! Shows a coding agent's open questions in the user's editor, and sends the user's choices to the cluster. Each question is sent
 //! to the editor as a permission request of the Agent Client Protocol (ACP).
 //!
-//! The questions come from the inbox, the cluster's list of everything that coding agents ask. If someone answers a question
-//! elsewhere, such as on the cluster's web page, the permission request is withdrawn.
+//! The questions come from the inbox. If someone answers a question elsewhere, such as on the cluster's web page, the
+//! permission request is withdrawn.
 
 use std::collections::BTreeMap;
 

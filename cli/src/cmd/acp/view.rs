@@ -1,10 +1,8 @@
-//! Shows a session (one conversation with a coding agent) in an editor. This is part of `stratavore acp`, which talks to the
-//! editor in the Agent Client Protocol (ACP). This file sends new journal records to the editor, and turns checkpoints into
-//! diffs.
+//! Shows a session in an editor. This is part of `stratavore acp`, which talks to the editor in the Agent Client Protocol
+//! (ACP). This file sends new journal records to the editor, and turns checkpoints into diffs.
 //!
-//! The cluster stores a session as a *journal*, a log of its messages, tool calls and checkpoints. A *checkpoint* is a snapshot
-//! of the session's files. Each start of the session has a number, its *epoch*, and adds one *part* to the journal. A position
-//! in the journal is a [`Point`]: an epoch, and an offset into that epoch's part.
+//! Each epoch of a session adds one *part* to its journal. A position in the journal is a [`Point`]: an epoch, and an offset
+//! into that epoch's part.
 
 use std::collections::VecDeque;
 use std::path::{Component, Path, PathBuf};
@@ -209,7 +207,6 @@ impl View {
 
 /// Presents changed files as one completed tool call, which is how ACP carries diffs.
 fn diffs_as_tool_call(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
-    // "The farm" means the cluster.
     let title =
         format!("{} changed file{} on the farm", files.len(), if files.len() == 1 { "" } else { "s" });
     let (mut content, mut locations, mut names_only) = (Vec::new(), Vec::new(), Vec::new());

@@ -1,9 +1,8 @@
-//! `stratavore attach` connects the user's terminal to the terminal of a *runner*, a program that the cluster runs on a host. If
-//! stdout is not a terminal, it copies the runner's raw output to stdout instead.
+//! `stratavore attach` connects the user's terminal to the terminal of a runner. If stdout is not a terminal, it copies the
+//! runner's raw output to stdout instead.
 //!
-//! One attached user, the *driver*, can type; all others only observe. A runner is *live* until it has ended. It can be started
-//! several times, by a restart or by a move to another host, and each start has an id called its *epoch*. When one start ends,
-//! the code in this file attaches to the next.
+//! A runner can be started several times, by a restart or by a move to another host. When one start ends, the code in this file
+//! attaches to the next.
 
 mod attachment;
 mod notice;
@@ -174,8 +173,8 @@ async fn attach_across_restarts(
             .await
             .ok()
             .and_then(|answer| answer.ok()?.runner);
-        // A runner that has a *session* runs a coding agent, such as Claude Code. The coding agent's questions for the user are
-        // shown while attached. If the lookup failed, assume that the runner has a session.
+        // If the runner has a session, its coding agent's questions for the user are shown while attached. If the lookup
+        // failed, assume that the runner has a session.
         options.runner_for_questions = match &runner {
             Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
             None => Some(name.clone()),

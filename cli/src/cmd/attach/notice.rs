@@ -1,5 +1,4 @@
-//! The state of the short notices that `stratavore attach` draws over the last line of the terminal. `attach` connects the user's
-//! terminal to a runner, a program that runs in the cluster.
+//! The state of the short notices that `stratavore attach` draws over the last line of the terminal.
 
 use tokio::time::Instant;
 

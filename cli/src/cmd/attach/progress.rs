@@ -1,10 +1,8 @@
-//! `stratavore attach` connects the user's terminal to a *runner*, a program that the cluster runs on a host. This file tracks
-//! how much output has been shown and how much input the runner has received, so that a broken stream can be reopened without
-//! losing or repeating a byte. It does no I/O: it turns the stream's messages into actions, and builds the request that opens the
-//! stream.
+//! Tracks how much output `stratavore attach` has shown and how much input the runner has received, so that a broken stream can
+//! be reopened without losing or repeating a byte. This file does no I/O: it turns the stream's messages into actions, and
+//! builds the request that opens the stream.
 //!
-//! A runner can be restarted, and each start is called an *epoch*. A *snapshot* is a full picture of the runner's screen. The
-//! *driver* is the one attached user who can type; the others are *observers*.
+//! A *snapshot* is a full picture of the runner's screen.
 
 use bytes::Bytes;
 use stratavore_proto::typed::Typing;
@@ -30,8 +28,8 @@ pub(crate) struct AttachOptions {
     /// Whether stdin and stdout are a terminal. If so, that terminal can answer the queries that the runner's program sends as
     /// escape sequences, such as a request for the cursor position.
     pub(crate) can_answer_queries: bool,
-    /// Whether to suggest `stratavore fork` while the runner is unreachable. It is set only if the runner has a *session*, a
-    /// conversation of a coding agent such as Claude Code. `fork` lets the user continue in a copy of the session.
+    /// Whether to suggest `stratavore fork` while the runner is unreachable. It is set only if the runner has a session. `fork`
+    /// lets the user continue in a copy of the session.
     pub(crate) suggests_fork: bool,
     /// The id or name of the runner, used to fetch the questions that its coding agent asks the user. `None` if the runner has no
     /// session.

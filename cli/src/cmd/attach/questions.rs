@@ -41,9 +41,9 @@ pub(crate) struct Questions {
     prefix: Option<String>,
 }
 
-/// Creates a [`Questions`] and its background task, which the caller must keep polling. A *runner* is a program that the cluster
-/// runs, and `runner` is the id of the one that the user is attached to. It is `None` if that runner is not a coding-agent
-/// session, and therefore asks no questions. `prefix` is the name of the prefix key.
+/// Creates a [`Questions`] and its background task, which the caller must keep polling. `runner` is the id of the runner that the
+/// user is attached to. It is `None` if that runner is not a coding-agent session, and therefore asks no questions. `prefix` is
+/// the name of the prefix key.
 pub(super) fn open(
     client: &Client,
     runner: Option<String>,

@@ -1,4 +1,4 @@
-//! The output side of `stratavore attach`, which connects the user to a runner (a program that the cluster runs).
+//! The output side of `stratavore attach`.
 //!
 //! If both the user and the runner have a terminal, the user's terminal is "lent" to the runner: it is in raw mode and shows the
 //! runner's screen. Otherwise the output is copied to stdout and stderr unchanged.
@@ -37,9 +37,6 @@ pub(super) fn screen_size(size: WindowSize) -> Size {
 
 impl Screen {
     /// Opens stdout and stderr. This draws nothing and changes no terminal mode.
-    ///
-    /// # Errors
-    /// When stdout or stderr is closed.
     pub(super) fn open() -> Result<Self> {
         Ok(Self {
             out: UnbufferedOutput::stdout()?,
@@ -51,9 +48,6 @@ impl Screen {
     }
 
     /// Lends the terminal to the runner, until this `Screen` is dropped.
-    ///
-    /// # Errors
-    /// When the terminal's mode cannot be set.
     pub(super) fn lend(&mut self) -> Result<()> {
         self.lent_terminal = Some(RawModeGuard::new()?);
         Ok(())
@@ -65,9 +59,6 @@ impl Screen {
     }
 
     /// Sets raw mode again, because another program may have used the terminal while this process was suspended.
-    ///
-    /// # Errors
-    /// When the terminal's mode cannot be set.
     pub(super) fn restore_raw_mode(&self) -> Result<()> {
         if let Some(terminal) = &self.lent_terminal {
             terminal.enter_raw_mode()?;
@@ -77,9 +68,6 @@ impl Screen {
 
     /// Shows output of the runner. `is_stderr` is true if the runner wrote it to stderr. For a lent terminal, the data is
     /// buffered until [`Self::flush`].
-    ///
-    /// # Errors
-    /// When the data cannot be written.
     pub(super) fn show(&mut self, data: &[u8], is_stderr: bool) -> Result<()> {
         match (self.is_lent(), is_stderr) {
             (true, _) => self.display.feed_output(data),
@@ -95,9 +83,6 @@ impl Screen {
     }
 
     /// Repaints if that is due, and writes the buffered bytes to the terminal.
-    ///
-    /// # Errors
-    /// When stdout is closed.
     pub(super) fn flush(&mut self) -> Result<()> {
         // A coding agent's question can stay on top of the runner's screen for a long time. Repaint the question with every
         // write. Otherwise it would flicker when the runner shows an animation.

@@ -38,7 +38,7 @@ fn output_byte(offset: u64) -> u8 {
 struct FakeTerminalService {
     /// All open requests that the fake node has received.
     opens: Arc<Mutex<Vec<AttachOpen>>>,
-    /// Whether another user is already the driver: the one viewer who may type.
+    /// Whether another user is already the driver.
     has_other_driver: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The gRPC stream of `stratavore attach`, which carries input to a runner (a program that the cluster runs) and its output back.
-//! `ReconnectingStream` reopens the stream whenever it breaks, through any node that responds.
+//! The gRPC stream of `stratavore attach`, which carries input to a runner and its output back. `ReconnectingStream` reopens the
+//! stream whenever it breaks, through any node that responds.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -78,9 +78,6 @@ pub(crate) enum Event {
 impl<'a> ReconnectingStream<'a> {
     /// Opens the stream, and returns it together with its first message. Failed attempts are retried as for any read-only call.
     /// `operation` names this action in error messages.
-    ///
-    /// # Errors
-    /// Fails if the cluster refuses the request, or if no node responds in time.
     pub(crate) async fn open(
         client: &'a Client,
         operation: &str,

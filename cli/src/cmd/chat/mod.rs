@@ -1,10 +1,8 @@
 //! Starts sessions, sends them messages and stops them, on behalf of `stratavore mcp` and `stratavore acp`. These two commands
 //! let other programs use the cluster, through the Model Context Protocol (MCP) and the Agent Client Protocol (ACP).
 //!
-//! A *session* is one conversation of a coding agent, such as Claude Code. A *runner* is the process that currently runs the
-//! session. The sessions here run as *chats*: the coding agent shows no terminal interface, and reads messages as lines from its
-//! input. A coding agent can also ask a person questions, for example for permission. Those are answered by other means: a
-//! message that this module sends never counts as an answer.
+//! The sessions here run as chats. A coding agent can ask a person questions, for example for permission. Those are answered by
+//! other means: a message that this module sends never counts as an answer.
 //!
 //! Nothing here prints to stdout, which both commands need for their protocols.
 
@@ -38,8 +36,7 @@ pub(super) fn is_transient(failure: &Failure) -> bool {
     matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout)
 }
 
-/// Refuses `--god`, the flag that exempts a launch from quotas and spending limits. The users of `mcp` and `acp` are programs,
-/// which must stay within those limits.
+/// Refuses `--god`. The users of `mcp` and `acp` are programs, which must stay within quotas and spending limits.
 pub(super) fn refuse_god_flag(app: &App) -> Result<()> {
     match app.globals.god {
         None => Ok(()),
@@ -100,7 +97,7 @@ pub(super) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Sess
     }
 }
 
-/// Sends a message to a session, which must not be busy. This begins a *turn*: the coding agent's work on one message.
+/// Sends a message to a session, which must not be busy. This begins a turn.
 ///
 /// If `session.live` is false, the session has no runner and is resumed first. If `no_queue` is set and the new runner would have
 /// to wait for quota or for a host, the call fails instead.

@@ -1,8 +1,6 @@
-//! Detects the end of a *turn*: one message to a coding agent, and all the work that follows from it. A *session* is one
-//! conversation with a coding agent. `stratavore mcp` and `stratavore acp` fetch the `Session` repeatedly, and pass each copy to
+//! Detects the end of a turn. `stratavore mcp` and `stratavore acp` fetch the `Session` repeatedly, and pass each copy to
 //! [`Turn::is_over`].
 //!
-//! A *checkpoint* is a stored copy of the session's files. A *runner* is the process that runs the coding agent on a host.
 //! [`latest_report`] returns the summary that the host last sent about the session, which includes its number of turns.
 
 use std::time::{Duration, Instant};

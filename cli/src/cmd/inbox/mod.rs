@@ -81,9 +81,6 @@ struct AnswerArgs {
 }
 
 /// Runs `inbox` or one of its subcommands.
-///
-/// # Errors
-/// Fails if the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
     let (project, session) = (args.project.unwrap_or_default(), args.session.unwrap_or_default());
     match args.command {

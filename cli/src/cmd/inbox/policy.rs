@@ -1,5 +1,4 @@
-//! `stratavore inbox policy`: adds, lists and removes policies. A policy is a rule that automatically answers a coding agent's
-//! requests for permission to use a tool.
+//! `stratavore inbox policy`: adds, lists and removes policies.
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{AddPolicyRequest, ListPoliciesRequest, RemovePolicyRequest};

@@ -1,8 +1,7 @@
 //! `stratavore mcp`: a Model Context Protocol server on stdin and stdout. Its tools let a coding agent start other sessions, send
 //! them messages and read their results. This file handles the protocol; `tools` implements the tools.
 //!
-//! A session is one conversation with a coding agent. A runner is a program that the cluster runs, such as a session's coding
-//! agent. This server often runs inside a runner, because the coding agent starts it.
+//! This server often runs inside a runner, because the coding agent starts it.
 
 mod catalog;
 mod tools;

@@ -1,7 +1,5 @@
-//! Implements the tools of `stratavore mcp`, a Model Context Protocol server. A *session* is a conversation with a coding agent
-//! that the cluster runs. With these tools, one coding agent (the *caller*) starts other sessions, sends messages to them, reads
-//! their conversations and stops them. A *turn* is one message to a session and all the work that follows from it. A *checkpoint*
-//! is a snapshot of a session's files.
+//! Implements the tools of `stratavore mcp`, a Model Context Protocol server. With these tools, one coding agent (the *caller*)
+//! starts other sessions, sends messages to them, reads their conversations and stops them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -40,7 +38,7 @@ const SESSION_FIELDS: [&str; 13] = [
     "files_changed",
     "tokens",
     "created_by",
-    // The runner (a program that the cluster runs) that started this session, if no person did.
+    // The runner that started this session, if no person did.
     "parent_runner",
 ];
 
@@ -222,7 +220,7 @@ impl<'a> Tools<'a> {
     }
 
     /// Returns whether the session has a blocker that the caller has not been told about. Also records the blocker as reported. A
-    /// session is blocked if it is `waiting` for a person, or is `parked` (suspended for lack of budget or capacity).
+    /// session is blocked if it is `waiting` for a person, or is `parked`.
     fn is_newly_blocked(&self, session: &Session) -> bool {
         let is_blocked = matches!(session.state(), SessionState::Waiting | SessionState::Parked);
         let blocker = if is_blocked {

@@ -1,5 +1,5 @@
-//! `stratavore sessions diff`: shows how a coding-agent session has changed its files. The command fetches two checkpoints, which
-//! are stored snapshots of the files, and compares them on this machine.
+//! `stratavore sessions diff`: shows how a coding-agent session has changed its files. The command fetches two checkpoints and
+//! compares them on this machine.
 
 use std::io::{IsTerminal, Write};
 

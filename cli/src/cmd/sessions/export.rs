@@ -1,6 +1,4 @@
-//! `stratavore sessions export`: writes a session to stdout, to a new directory, or to a branch of a git repository. A session is
-//! one conversation of a coding agent, with the files that it works on. Transcripts are the files in which the coding agent
-//! records the conversation, and a checkpoint is a snapshot of the working files, stored as a git commit.
+//! `stratavore sessions export`: writes a session to stdout, to a new directory, or to a branch of a git repository.
 
 use std::fs;
 use std::io::Write;

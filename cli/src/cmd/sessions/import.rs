@@ -1,6 +1,6 @@
-//! `stratavore sessions import`: turns a Claude Code or Codex conversation on this machine into a session that can be resumed
-//! on the cluster. A session's *journal* is the log of its conversation, and is normally written by the host that runs the
-//! session. This command writes and uploads a journal, and then registers the session with the cluster.
+//! `stratavore sessions import`: turns a Claude Code or Codex conversation on this machine into a session that can be
+//! resumed on the cluster. A session's journal is normally written by the host that runs the session. This command writes
+//! and uploads a journal, and then registers the session with the cluster.
 
 use std::path::PathBuf;
 
@@ -51,7 +51,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     })?;
     let (kind, project) =
         (conversation.kind, args.project.map_or_else(|| new::project_name_for_dir(&dir), Ok)?);
-    // The session will need one runner (a program that the cluster runs), so a new project's quota must allow at least one.
+    // The session will need one runner, so a new project's quota must allow at least one.
     let min_runners = 1;
     new::create_project_if_missing(app, &project, &dir, min_runners, Some(kind)).await?;
     if conversation.files.iter().any(|(_, text)| String::from_utf8_lossy(text).contains("/tool-results/")) {
@@ -79,7 +79,6 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     Record::Begin(Box::new(begin)).write(&mut journal);
     let totals = Totals { at_ms, ..write_conversation(&conversation, &mut journal) };
     if !args.no_files {
-        // A checkpoint is a snapshot of the session's files.
         let checkpoint =
             tree::upload_first_checkpoint(app, Trees { scope: &id, project: &project }, dir, totals.turns)
                 .await?;
@@ -101,7 +100,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
 }
 
 /// Appends the conversation to the journal: the raw transcript lines, the messages in them, and a record for the end of each
-/// turn. A turn is one prompt and the coding agent's work on it. Returns the conversation's totals.
+/// turn. Returns the conversation's totals.
 fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
     // `conversation.files` are the coding agent's transcript files. `reader` parses their lines and keeps a running summary.
     let (mut reader, mut turns) = (Reader::new(conversation.kind), 0);

@@ -1,6 +1,5 @@
-//! `stratavore sessions`: lists, shows, exports, imports and deletes sessions, and shows their changes to files. A session is one
-//! conversation with a coding agent, together with its files. These commands also work for a *resting* session, whose coding
-//! agent is not running.
+//! `stratavore sessions`: lists, shows, exports, imports and deletes sessions, and shows their changes to files. These commands
+//! also work for a resting session.
 
 mod diff;
 mod export;
@@ -130,8 +129,6 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
     if with_transcript {
         let with_files = false;
         let messages = content::read_current(app, &session, with_files).await?.messages;
-        // When a session's host is disconnected, the session can continue on another host. Messages that the old host still wrote
-        // after that are called *late*.
         let late_messages: Vec<_> =
             content::read_late(app, &session).await?.into_iter().flat_map(|late| late.messages).collect();
         let with_turn_headings = true;
@@ -162,8 +159,7 @@ async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
             "Delete {} for good, with {} turns and {} changed files? [y/N] ",
             session.name, summary.turns, summary.files_changed
         );
-        // The cluster refuses to delete a live session (one that is running or about to run), so there is nothing to confirm for
-        // it.
+        // The cluster refuses to delete a live session, so there is nothing to confirm for it.
         confirm_or_abort(app, yes || session.live, &question)?;
         let call = async |channel, request_id| {
             client::sessions(channel)

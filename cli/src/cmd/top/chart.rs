@@ -1,5 +1,5 @@
 //! The bar chart of daily spending that the `stratavore top` dashboard shows below its list of budgets. The data comes from the
-//! *bill*, the cluster's report of model usage and cost. The bill's days begin at midnight UTC.
+//! bill. The bill's days begin at midnight UTC.
 
 use jiff::Timestamp;
 use stratavore_proto::v1::{BillLine, Budget};

@@ -1,8 +1,7 @@
 //! The copy of the cluster's data that the `top` dashboard displays.
 //!
-//! The dashboard lists runners and sessions. A *runner* is a program that the cluster runs on a host. A *session* is one
-//! conversation of a coding agent, such as Claude Code. A session has a runner while its coding agent runs, and gets a new runner
-//! when it is resumed.
+//! The dashboard lists runners and sessions. A session has a runner while its coding agent runs, and gets a new runner when it is
+//! resumed.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -61,8 +60,6 @@ pub(super) struct Entry {
 impl Entry {
     fn from_runner(runner: &Runner) -> Self {
         // `activity` is the state of the runner's session, such as "waiting" or "idle". It is empty if the runner has no session.
-        // "throttled" means that the model provider's rate limit holds the session up. "parked" means that the runner was taken
-        // off its host, for example because a budget is spent, and resumes automatically later.
         let (state, activity) = (runner.state(), runner.activity.as_str());
         let exit = runner.exit.as_ref();
         let exited_nonzero = exit.is_some_and(|exit| exit.reason == "exited" && exit.code != Some(0));

@@ -2,8 +2,7 @@
 //! the form that starts a session, and the choice of a host to move a session to. A dialog stays bound to the list entry that it
 //! was opened for, even if the list changes.
 //!
-//! The list shows *sessions*, which are conversations of coding agents. An `Effect` is an action, such as an API call, that a
-//! dialog asks the dashboard's event loop to carry out.
+//! An `Effect` is an action, such as an API call, that a dialog asks the dashboard's event loop to carry out.
 
 use std::rc::Rc;
 
@@ -35,7 +34,7 @@ pub(super) enum Dialog {
         text: Pager,
     },
     Question(Box<QuestionDialog>),
-    /// Asks whether to kill the runner (the running program) of this list entry.
+    /// Asks whether to kill the runner of this list entry.
     Kill(Rc<Entry>),
     /// The form that starts a session. The dashboard's `State` holds the form's values and handles its keys.
     Launch,

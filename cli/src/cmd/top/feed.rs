@@ -1,6 +1,5 @@
-//! Fetches the data of the `top` dashboard and keeps it current. A *runner* is one program that the cluster runs, and a *session*
-//! is one conversation of a coding agent. The runners arrive as a stream, and so do the questions that coding agents ask people.
-//! Everything else is polled.
+//! Fetches the data of the `top` dashboard and keeps it current. The runners arrive as a stream, and so do the questions that
+//! coding agents ask people. Everything else is polled.
 //!
 //! A stream is silent both when nothing changes and when its node has lost contact with the cluster. To tell these cases apart,
 //! the cluster status is polled over the same connection. A status that reports a quorum proves that the streams are up to date.

@@ -1,6 +1,5 @@
-//! The form in which a user of the `stratavore top` dashboard starts a *session*: one conversation of a coding agent, such as
-//! Claude Code. This file holds the form's values and handles key presses. The module `draw` shows the form, and the module
-//! `jobs` sends the launch request.
+//! The form in which a user of the `stratavore top` dashboard starts a session. This file holds the form's values and handles
+//! key presses. The module `draw` shows the form, and the module `jobs` sends the launch request.
 //!
 //! The form's *program* is a [`Kind`]: either a coding agent, or `Kind::Command` for a plain shell command.
 //!

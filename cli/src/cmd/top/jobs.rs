@@ -1,8 +1,7 @@
 //! Makes the API calls that the user triggers by pressing keys in the `top` dashboard. Each call runs concurrently with the
 //! dashboard, and sends its result back as a `Message`.
 //!
-//! A *runner* is a program that the cluster runs. A *session* is one conversation of a coding agent, which runs as a runner. A
-//! *pager* is a scrollable text view in the dashboard, and is identified by a number.
+//! A *pager* is a scrollable text view in the dashboard, and is identified by a number.
 
 use std::cell::RefCell;
 use std::time::Duration;

@@ -1,9 +1,7 @@
 //! The tables of the `top` dashboard. For each tab, this file defines the columns, which rows appear in which order, and the text
 //! of their cells.
 //!
-//! A *runner* is one program that the cluster runs on a host. A *session* is a conversation with a coding agent, such as Claude
-//! Code. A session runs in a runner, and continues to exist after that runner has ended. A runner that has not ended is *live*,
-//! and so is its session.
+//! A session is live while its runner is.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -315,7 +313,7 @@ pub(super) fn audit_details(entry: &AuditEntry) -> String {
         .join("\n")
 }
 
-/// The cells of a host's row. A host's capacity is counted in *slots*, and a runner takes one slot by default.
+/// The cells of a host's row.
 fn host_cells(host: &Host) -> Vec<String> {
     let mut labels: Vec<_> = host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     labels.sort();

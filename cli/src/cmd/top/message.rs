@@ -1,8 +1,6 @@
 //! The inputs and outputs of the state machine behind the `stratavore top` dashboard. A `Message` is an input: data from the
 //! cluster or the result of a call. An `Effect` is an output: it asks the event loop to do something.
 //!
-//! A *runner* is a program that the cluster runs, and a *session* is one conversation with a coding agent.
-//!
 //! A *pager* is a view that scrolls through a long text. Each pager has a number, so that a fetched text reaches the pager that
 //! asked for it.
 

@@ -1,9 +1,6 @@
 //! The state of the `top` dashboard and its logic. Key presses and updates from the cluster change the state. Handling a key can
 //! also return an `Effect`: an API call or CLI command for the event loop to run. This file uses no clock, terminal or
 //! connection, so tests can drive it directly.
-//!
-//! A *runner* is one program that the cluster runs. A *session* is one conversation of a coding agent such as Claude Code, and
-//! has a runner only while it is live. A coding agent can ask the user *questions*, which the inbox tab lists.
 
 use std::rc::Rc;
 
@@ -65,8 +62,8 @@ pub(super) struct State {
     /// Columns and rows of the window.
     pub(super) size: (usize, usize),
     pub(super) data: Data,
-    /// The last time (in Unix ms) at which the data was known to be current, and the id of the node (server) that supplied it.
-    /// `None` until the first complete list of runners has arrived.
+    /// The last time (in Unix ms) at which the data was known to be current, and the id of the node that supplied it. `None`
+    /// until the first complete list of runners has arrived.
     pub(super) last_confirmation: Option<(i64, u64)>,
     /// Why the connection to the cluster is lost; `None` while it works.
     pub(super) connection_error: Option<String>,

@@ -1,6 +1,5 @@
-//! Computes the bytes that `stratavore attach` writes to the user's terminal. That command connects the terminal to a *runner*, a
-//! program that the cluster runs on a host. The inputs are the runner's output, snapshots (full pictures of the runner's screen),
-//! and an *overlay* (text that covers the last rows). This module does no I/O.
+//! Computes the bytes that `stratavore attach` writes to the user's terminal. The inputs are a runner's output, snapshots (full
+//! pictures of the runner's screen), and an *overlay* (text that covers the last rows). This module does no I/O.
 //!
 //! A terminal emulator, the *mirror*, keeps a copy of the runner's screen. There are two ways to show that screen:
 //!
@@ -8,8 +7,7 @@
 //!   mirror is needed only to restore the rows under an overlay, and to undo the runner's terminal settings on detach.
 //! - *Painting*: if the sizes differ, the part of the screen that fits in the window (the *viewport*) is drawn from the mirror.
 //!
-//! Several users can be attached, but only one, the *driver*, can type. The driver always gets pass-through, because the runner's
-//! terminal is resized to match the driver's window.
+//! The driver always gets pass-through, because the runner's terminal is resized to match the driver's window.
 
 use stratavore_screen::{DEFAULT_SIZE, ERASE, Position, Screen, Size};
 

@@ -20,7 +20,7 @@ impl Attached {
             (Screen::new(runner_size), Screen::new(window), Display::new());
         runner_screen.feed(printed.as_bytes());
         terminal.feed(b"$ at\r\n");
-        // The runner's screen follows the window of the driver, the user who types.
+        // The runner's screen follows the window of the driver.
         let is_driver = runner_size == window;
         display.set_window(Some(window), is_driver);
         display.apply_snapshot(&runner_screen.snapshot(), runner_size, &runner_screen.scrollback());

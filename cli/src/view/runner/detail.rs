@@ -1,12 +1,9 @@
-//! Formats all details of one runner, for the `describe` command. A *runner* is one program that the cluster runs on a host. Some
-//! rows need an explanation:
+//! Formats all details of one runner, for the `describe` command. Some rows need an explanation:
 //!
-//! - "epoch" identifies the current start of the runner. A runner gets a new epoch each time it is restarted.
 //! - "fence" names the mechanism, such as a cgroup, with which the host can kill the runner's whole process tree.
 //! - "god" is set if an operator exempted the runner from quotas and budgets. It gives the operator's reason.
 //! - "isolation" is `user` if the runner runs under a separate Unix account, and `process` otherwise.
 //! - "leftovers" lists the runner's processes that could not be killed.
-//! - "slots" is the number of slots that the runner occupies. A slot is a unit of a host's capacity.
 
 use std::time::Duration;
 
@@ -21,9 +18,6 @@ use crate::view::table::{self, Cell, format_fields};
 use crate::view::{self, style, time};
 
 /// Prints all details of a runner, followed by `events`, the runner's newest events.
-///
-/// # Errors
-/// Fails when stdout is closed.
 pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Event]) -> Result<()> {
     if output == Output::Json {
         return json::print(&List::new("RunnerList", vec![RunnerJson::from(runner)]));

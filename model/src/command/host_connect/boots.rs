@@ -1,14 +1,11 @@
-//! A host that connects sends the list of its runners (the programs that it runs for the cluster). This file handles runners that
-//! are absent from that list, and reboots of the host (rule P8 in docs/protocol.md).
+//! A host that connects sends the list of its runners. This file handles runners that are absent from that list, and reboots of
+//! the host (rule P8 in docs/protocol.md).
 //!
 //! The host also sends its *boot id*, which the kernel generates at each boot. A new boot id suggests a reboot, which would have
 //! ended the runners. But the id might come from a clone of the machine, while the original is still running. The runners of the
-//! earlier boot are therefore only marked as *lost*, which means that nobody knows whether they run. A runner stays lost until
-//! the machine with the earlier boot id reports it, or until that machine has been silent for longer than the runner's *hold*.
-//! The hold is how long a runner is allowed to keep running while its host has no contact with the leader.
+//! earlier boot are therefore only marked as lost. A runner stays lost until the machine with the earlier boot id reports it, or
+//! until that machine has been silent for longer than the runner's hold.
 //!
-//! An *epoch* is one start of a runner. A *host epoch* begins when the cluster accepts a host's connection, and ends when the
-//! host reboots or the cluster declares its runners dead. Both kinds of epoch are identified by the Raft log position where they began.
 //! `tx.epoch()` is the position of the entry that is being applied.
 
 use std::collections::BTreeMap;
@@ -28,8 +25,8 @@ use crate::tx::Tx;
 pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, old_host: &HostRecord) {
     // The mark identifies the earlier boot by its host epoch, which might have ended already.
     let host_epoch = old_host.host_epoch.or(old_host.ended_host_epoch).unwrap_or_else(|| tx.epoch());
-    // Holds are extended during maintenance (a planned outage of the nodes). The runners of the earlier boot might have received
-    // such an extension, so the mark records it too.
+    // Holds are extended during maintenance. The runners of the earlier boot might have received such an extension, so the mark
+    // records it too.
     let boot = EarlierBoot { host_epoch, max_extension_ms: old_host.lease.max_extension_ms };
     let unmarked = tx.state().runners_on(old_host.id).filter(|runner| runner.run_details.boot.is_none());
     let unmarked: Vec<_> = unmarked.cloned().collect();

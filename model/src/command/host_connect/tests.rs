@@ -1,10 +1,5 @@
 //! Tests of how a connecting host's list of runners is reconciled with the state. `Lab` is an in-memory cluster.
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A fence is the
-//! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A
-//! runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes is
-//! left.
-//!
 //! `lab.connect` takes a host, its boot id, the number of the connection, and the runners that the host lists. `lab.connect_seen` also
 //! takes the newest log position that the host has seen. The number in `lab.build_observation` is the revision of the report.
 //! The flag of `lab.place_runner` says that the runner is known to run, and that of `lab.kill` means force.

@@ -1,11 +1,7 @@
-//! When a host connects, it sends a list of its runners (the programs that it runs for the cluster). This file handles the
-//! runners that are absent from that list. The *cluster version* selects the behaviour that all nodes share, and this file is used
-//! until an operator raises that version from 5 to 6. The file's behaviour must not change (rule P22 in docs/protocol.md).
+//! When a host connects, it sends a list of its runners. This file handles the runners that are absent from that list. It is used
+//! until an operator raises the cluster version from 5 to 6. The file's behaviour must not change (rule P22 in docs/protocol.md).
 //!
-//! - A *placement* is the Raft log entry that assigns a runner to a host.
-//! - An *epoch* is one run of a runner. It is identified by the log position of the placement.
-//! - A runner is *lost* while the cluster cannot tell whether it runs.
-//! - `self.observations` is the host's list. The host has received all placements up to the log position `self.seen`.
+//! `self.observations` is the host's list. The host has received all placements up to the log position `self.seen`.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
-//! The `GetConversation` call, which gives the web UI the messages of a session (a conversation with a coding agent), one page at
-//! a time.
+//! The `GetConversation` call, which gives the web UI the messages of a session, one page at a time.
 //!
-//! Each start of the session, called an *epoch*, writes its own *journal*: an append-only file of records. A new epoch continues
-//! from some position in an earlier journal, not always from its end. The conversation therefore consists of *parts*, each of
-//! which is a journal from its beginning up to some position.
+//! Each epoch of the session writes its own journal. A new epoch continues from some position in an earlier journal, not always
+//! from its end. The conversation therefore consists of *parts*, each of which is a journal from its beginning up to some
+//! position.
 
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Point, Record};
@@ -23,8 +22,7 @@ const MESSAGE_OVERHEAD: usize = 64;
 /// limit alone would not bound the work.
 const RECORDS_MAX: usize = 20_000;
 
-/// How far the client has read: a position in the journals, and the number of the turn there. A turn is one message to the coding
-/// agent and all the work that follows from it.
+/// How far the client has read: a position in the journals, and the number of the turn there.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
     position: Point,

@@ -1,6 +1,5 @@
 //! The `GetDiff` call, with which the web UI shows how a coding agent's session has changed its files. The node compares two
-//! *checkpoints*: snapshots of the session's files, in git format. Hosts upload checkpoints to the *session store* on the nodes.
-//! A *turn* is one message to the coding agent and the work that follows it.
+//! checkpoints, which are in git format. Hosts upload checkpoints to the session store on the nodes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -143,8 +142,8 @@ impl Api {
     /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. For turn 0, and for a turn that has not
     /// ended, the second checkpoint is the session's newest checkpoint.
     async fn find_checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
-        // Each time a session is started or resumed, it writes a new journal: a list of records in the session store. Read the
-        // session's records up to the end of the newest journal.
+        // Each time a session is started or resumed, it writes a new journal. Read the session's records up to the end of the
+        // newest journal.
         let end = conversation::journal_ends(&self.sessions, session).await?.pop();
         let mut records = Records::until(&self.sessions, session, end).await?;
         // The first checkpoint for which `covers_turn` is true has the files as of the end of the given turn.

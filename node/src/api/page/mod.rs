@@ -1,6 +1,5 @@
 //! `PageService`: the API calls that exist for the web page. They return an overview of all sessions, and one session's
-//! conversation, file changes (diff) and costs. A *session* is one conversation with a coding agent such as Claude Code, together
-//! with its files.
+//! conversation, file changes (diff) and costs.
 
 mod conversation;
 mod diff;

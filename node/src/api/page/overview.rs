@@ -1,7 +1,7 @@
-//! The `GetOverview` call, which the web page long-polls to keep its list up to date. The list has a row for each session (a
-//! conversation with a coding agent) and each other runner (a program that the cluster runs). All clients of a node share one
-//! [`Table`] of these rows, which a background task updates as long as clients keep asking. A client holds only a cursor into
-//! that table. The call uses long polling because an HTTP proxy that buffers responses could delay a stream.
+//! The `GetOverview` call, which the web page long-polls to keep its list up to date. The list has a row for each session and
+//! each other runner. All clients of a node share one [`Table`] of these rows, which a background task updates as long as clients
+//! keep asking. A client holds only a cursor into that table. The call uses long polling because an HTTP proxy that buffers
+//! responses could delay a stream.
 //!
 //! A *topic*, such as `host`, is a kind of data that the page shows outside the list. A reply also names the topics that have
 //! changed, so that the client can fetch that data again.

@@ -1,5 +1,5 @@
-//! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session. A *runner* is a
-//! program that the cluster runs. A *session* is a conversation of a coding agent, and has at most one live runner at a time.
+//! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session. A session has
+//! at most one live runner at a time.
 
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;

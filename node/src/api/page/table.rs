@@ -1,6 +1,5 @@
-//! The table behind the web page's overview of coding-agent sessions and runners (the processes that the cluster runs). Each
-//! change gets the next revision number, and rows are stored by the revision of their last change. The updates that a client
-//! needs are therefore one range of the table.
+//! The table behind the web page's overview of coding-agent sessions and runners. Each change gets the next revision number, and
+//! rows are stored by the revision of their last change. The updates that a client needs are therefore one range of the table.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,7 @@
 //! Tests of the leader's lease timers, with a fake state and explicit times.
 //!
-//! A host renews its lease for its current *host epoch*, the period since its last admission. When a host
-//! stays silent for longer than a runner's *hold*, the leader proposes a *fence*, which declares that runner
-//! dead. After a time with longer or no deadlines, the leader sends *bounding* grants, numbered by *phase*,
-//! until the host confirms the normal deadlines. Prefixes such as `p7_` name rules in docs/protocol.md.
+//! After a time with longer or no deadlines, the leader sends *bounding* grants, numbered by *phase*, until the host
+//! confirms the normal deadlines. Prefixes such as `p7_` name rules in docs/protocol.md.
 
 use super::*;
 

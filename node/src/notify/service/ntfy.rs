@@ -3,7 +3,7 @@
 //! the question and the choice. Pressing the button publishes the ticket to the reply topic `TOPIC-answers`, to which the
 //! cluster's leader subscribes.
 //!
-//! A *channel* is one person's way of being notified. Here its destination is the URL of a topic, with an optional access token.
+//! A channel's destination is the URL of a topic, with an optional access token.
 
 use std::time::Duration;
 

@@ -117,8 +117,7 @@ fn explain_refusal(_status: u16, body: &Value) -> Option<String> {
 }
 
 /// Polls one bot and handles its button presses and replies, until a call fails. `channels` are the notification channels that
-/// use this bot. Each channel sends one user's notifications to one chat. `listener.term` gives access to Raft during this
-/// node's current term as leader.
+/// use this bot. `listener.term` gives access to Raft during this node's current term as leader.
 pub(in crate::notify) async fn listen(
     listener: &Listener,
     channels: &[ChannelRecord],

@@ -1,5 +1,4 @@
-//! The *archive* is object storage, such as S3, that holds a copy of the data of coding-agent sessions. This module checks the
-//! archive's URL and options, and builds a client from them.
+//! Checks the archive's URL and options, and builds a client from them.
 
 use std::fmt;
 use std::path::PathBuf;

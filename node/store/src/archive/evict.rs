@@ -1,6 +1,5 @@
-//! Frees disk space on a node of the session store. The store keeps the data of coding-agent sessions in append-only files,
-//! called *streams*, and copies them to object storage, the *archive*. To *evict* a stream is to delete this node's copy of it. A
-//! stream is evicted only after its bytes have been read back from the archive and checked.
+//! Frees disk space on a node of the session store. To *evict* a stream is to delete this node's copy of it. A stream is evicted
+//! only after its bytes have been read back from the archive and checked.
 
 use std::sync::Arc;
 
@@ -54,9 +53,8 @@ impl Node {
         outcome
     }
 
-    /// Returns the fully archived streams that still take space on this node, or nothing if space is not short. Journals (the
-    /// sessions' transcripts) come after all other streams. Within each of the two groups, the least recently changed stream
-    /// comes first.
+    /// Returns the fully archived streams that still take space on this node, or nothing if space is not short. Journals come
+    /// after all other streams. Within each of the two groups, the least recently changed stream comes first.
     fn eviction_candidates(&self) -> Vec<Entry> {
         if !self.disk.is_nearly_full(EVICTION_PERCENT) {
             return Vec::new();

@@ -1,9 +1,8 @@
-//! One node's client for the *archive*: an encrypted copy, in object storage such as S3, of the data that the nodes keep about
-//! coding-agent sessions. The client lists, reads, writes and deletes objects, and tracks the archive's health.
+//! One node's client for the archive, which is encrypted. The client lists, reads, writes and deletes objects, and tracks the
+//! archive's health.
 //!
-//! The data consists of *streams* (append-only files), and each object holds a byte range of one stream. A *scope* is the group
-//! of streams of one session. A [`Key`] is the name of a stream or scope, and has nothing to do with encryption. A *tombstone*
-//! marks a stream or scope as deleted. A node's *catalog* is its list of the streams and their states.
+//! Each object holds a byte range of one stream. A [`Key`] is the name of a stream or scope, and has nothing to do with
+//! encryption.
 //!
 //! An [`Object`] only describes an object in the archive. A [`Chunk`] holds the decrypted bytes of a range of a stream.
 

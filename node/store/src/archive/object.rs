@@ -1,5 +1,4 @@
-//! One object in the archive. The archive is a copy, in object storage such as S3, of the data that the nodes keep about
-//! coding-agent sessions. That data consists of streams (append-only files), and a `Key` is the name of a stream.
+//! One object in the archive.
 //!
 //! An object holds a byte range of one stream, compressed and encrypted. Its name gives the start and the end of the range. Each
 //! is a `Point`: an offset, with the CRC-32 of all the stream's bytes before it. Two copies of a stream can therefore be compared

@@ -1,10 +1,6 @@
-//! Keeps the nodes in sync with the *archive*, a copy in object storage of the data that the nodes keep about coding-agent
-//! sessions.
+//! Keeps the nodes in sync with the archive.
 //!
-//! That data consists of *streams* (append-only files), each named by a `Key`. A *scope* is the group of streams of one session,
-//! and a *tombstone* marks a stream or a scope as deleted. Each node lists the streams and their states in its *catalog*, which
-//! is part of `Node::disk`. A `Point` is an offset in a stream, with a checksum of the bytes before it. In the archive, a stream
-//! is divided into *blocks* of a fixed size, and each *object* holds a byte range within one block.
+//! In the archive, a stream is divided into *blocks* of a fixed size, and each *object* holds a byte range within one block.
 //!
 //! A node *adopts* a stream that only the archive has: it adds the stream to its catalog without fetching the bytes. Only the
 //! Raft leader uploads new bytes, and removes deleted streams from the archive. Times are counted in *rounds*, which last one

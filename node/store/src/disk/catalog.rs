@@ -1,6 +1,4 @@
-//! The in-memory catalog of the *streams* on this node. A stream is an append-only file that holds data of a coding-agent
-//! session. A *scope* is the group of all streams of one session. A *tombstone* is a state that marks a stream or a scope as
-//! deleted.
+//! The in-memory catalog of the streams on this node.
 //!
 //! The catalog is indexed by [`Key`], which names a stream or a scope. It is also indexed by order of change, so that no
 //! background loop has to scan idle streams.
@@ -118,8 +116,8 @@ impl Catalog {
     /// its first non-empty stream. A scope that has neither is skipped.
     pub(crate) fn scopes_after(&self, last: &str) -> Vec<Entry> {
         let next_scope = |scope: &str| {
-            // A key consists of a scope, a number that identifies one start of the session, and a file name. This key sorts after
-            // every stream of `scope`, because `~` sorts after every character that a file name can have.
+            // A key consists of a scope, an epoch, and a file name. This key sorts after every stream of `scope`, because `~`
+            // sorts after every character that a file name can have.
             let end_of_scope = Key::new(scope, u64::MAX, "~");
             let (key, state) = self
                 .entries_after(&end_of_scope)

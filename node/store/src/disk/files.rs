@@ -1,6 +1,4 @@
-//! Reads, extends and removes the files in which this node keeps *streams*. A stream is an append-only byte sequence, such as the
-//! transcript of a coding-agent session. A `Key` names a stream, and a *scope* is a group of streams that share a directory. The
-//! *archive* is a copy of the streams in object storage.
+//! Reads, extends and removes the files in which this node keeps streams.
 //!
 //! A `Point` is an offset in a stream, with a checksum of all bytes before that offset. This node's file holds the bytes between
 //! the points `base` and `end` of the `StreamState`, and `local_length` is their number. Earlier bytes are in the archive.

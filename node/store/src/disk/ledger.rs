@@ -1,6 +1,5 @@
-//! The *ledger* is the file that makes the catalog durable. The *catalog* is this node's in-memory list of the streams
-//! (append-only byte sequences) that it stores, with their lengths. The ledger has a checksummed line for each change, and is the
-//! only file of the store that is read at startup.
+//! The *ledger* is the file that makes the catalog durable. The ledger has a checksummed line for each change, and is the only
+//! file of the store that is read at startup.
 //!
 //! With the recorded lengths, a node can tell two cases apart after a crash: an append that was half written and never
 //! acknowledged, and acknowledged bytes that were lost.

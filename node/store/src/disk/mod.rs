@@ -1,8 +1,8 @@
-//! This node's copy, on disk, of the session store: the replicated storage for the conversations and files of sessions.
+//! This node's copy, on disk, of the session store.
 //!
-//! The store consists of *streams*, which are append-only byte sequences. Each stream is one file of compressed pieces, and has a
-//! *table* that lists those pieces. The *catalog* holds the state of all streams in memory. The *ledger* is a file with one line
-//! for each change of the catalog, and makes the catalog durable. Everything here blocks, except reading the catalog.
+//! Each stream is one file of compressed pieces, and has a *table* that lists those pieces. The *catalog* holds the state of all
+//! streams in memory. The *ledger* is a file with one line for each change of the catalog, and makes the catalog durable.
+//! Everything here blocks, except reading the catalog.
 //!
 //! A node that is new or has lost data must *catch up*: it copies the missing data from the other nodes.
 //!
@@ -184,8 +184,7 @@ impl Disk {
     }
 
     /// Fails if writing `extra_bytes` would exceed the size limit, or leave too little free space in the file system. Journals
-    /// (the streams with the sessions' transcripts) have priority: they are allowed to exceed the limit by an eighth, and to
-    /// leave less free space.
+    /// have priority: they are allowed to exceed the limit by an eighth, and to leave less free space.
     pub(crate) fn check_capacity(&self, key: &Key, extra_bytes: u64) -> Result<()> {
         let (bytes, max) = (self.catalog().total_file_bytes, self.bytes_max);
         // The size limit does not apply while this node catches up. The data that it must copy might exceed the limit. If this

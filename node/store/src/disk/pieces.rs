@@ -1,5 +1,4 @@
-//! The file format of one *stream*, an append-only byte sequence. The cluster's nodes use streams to store the data of
-//! coding-agent sessions.
+//! The file format of one stream.
 //!
 //! The file is a series of *pieces*. Each piece is a header followed by a zstd frame. A [`Point`] is an offset in the stream
 //! together with the CRC-32 (`sum`) of all bytes before that offset. A [`Chunk`] is a run of uncompressed bytes that starts at a

@@ -1,6 +1,6 @@
-//! Rewrites the file of a stream to compact or repair it. A stream is an append-only byte sequence, such as the transcript of a
-//! coding agent. Its file is a series of compressed pieces, which a `PieceTable` lists. Compacting merges small pieces into large
-//! ones. Repairing replaces damaged bytes with those from another node's copy of the stream.
+//! Rewrites the file of a stream to compact or repair it. The file is a series of compressed pieces, which a `PieceTable` lists.
+//! Compacting merges small pieces into large ones. Repairing replaces damaged bytes with those from another node's copy of the
+//! stream.
 //!
 //! The new file is called the draft. While it is written, appends still go to the old file. Only one rewrite runs at a time.
 

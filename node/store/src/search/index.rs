@@ -1,6 +1,6 @@
-//! The tantivy index for searching coding-agent sessions. A session's transcript is stored in *journals*, which are append-only
-//! streams of lines. The index has one document for each line. Each document records the offset at which its line ends, so the
-//! indexing progress is committed together with the lines. All functions here block.
+//! The tantivy index for searching coding-agent sessions. A session's transcript is stored in journals, and the index has one
+//! document for each of their lines. Each document records the offset at which its line ends, so the indexing progress is
+//! committed together with the lines. All functions here block.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;

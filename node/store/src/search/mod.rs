@@ -1,10 +1,9 @@
 //! Full-text search in the transcripts of coding-agent sessions.
 //!
-//! The transcripts are kept in *journals*, which are append-only streams of lines. A background loop adds each new line to this
-//! node's search index. If an operation on the index fails, the loop deletes the index and builds it again.
+//! The transcripts are kept in journals. A background loop adds each new line to this node's search index. If an operation on the
+//! index fails, the loop deletes the index and builds it again.
 //!
-//! A node's copy of a journal sometimes lacks the beginning. That part is then read from the *archive*, a copy of the streams in
-//! object storage.
+//! A node's copy of a journal sometimes lacks the beginning. That part is then read from the archive.
 
 mod index;
 mod words;

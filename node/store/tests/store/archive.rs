@@ -1,4 +1,4 @@
-//! Tests of the archive, the session store's copy in object storage: restoring from it, freeing space with it, and its faults.
+//! Tests of the archive: restoring from it, freeing space with it, and its faults.
 
 use std::path::Path;
 

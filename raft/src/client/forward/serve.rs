@@ -1,9 +1,8 @@
 //! The leader's end of a stream over which another node forwards proposals and reads.
 //!
-//! Every proposed log entry has an actor: the user, host or node on whose behalf it is made. A node is allowed to forward entries
-//! whose actor is that node itself, any host or any user. On behalf of another node, it can forward only a change of address,
-//! because a node whose address has changed announces that through its peers. Whether the actor exists and is authorized is
-//! checked later, when the entry is applied.
+//! A node is allowed to forward entries whose actor is that node itself, any host or any user. On behalf of another node, it can
+//! forward only a change of address, because a node whose address has changed announces that through its peers. Whether the actor
+//! exists and is authorized is checked later, when the entry is applied.
 //!
 //! Entries of `Actor::System` come only from the leader's own background tasks, so they are refused here.
 

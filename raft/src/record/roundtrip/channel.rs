@@ -1,5 +1,5 @@
 //! Sample data for the test that encodes and decodes every kind of row of the replicated state. This file provides a notification
-//! channel, which describes how one user is notified. Every field is set to an arbitrary value.
+//! channel. Every field is set to an arbitrary value.
 
 use stratavore_model::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,

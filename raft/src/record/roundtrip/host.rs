@@ -33,7 +33,7 @@ pub(super) fn full_row() -> model::HostRecord {
         rebooted: Some(model::Reboot { old: Epoch { index: 75, ..EPOCH }, at: EPOCH }),
         // `Bounding`: the host has yet to confirm that it will kill its runners if it loses contact for too long.
         lease: model::HostLease { ttl_ms: 9, bound: model::LeaseBound::Bounding, max_extension_ms: 10 },
-        is_runner_list_missing: true, // The host has not sent its list of runners since a recovery.
+        is_runner_list_missing: true,
         draining: true,
         cloned: true,
         unknown_runners: 11,

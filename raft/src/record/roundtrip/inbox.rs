@@ -1,5 +1,4 @@
-//! Sample data for the test that encodes and decodes rows: a question that a coding agent has asked a person, and a policy that
-//! answers such questions automatically. Every field is set to an arbitrary value.
+//! Sample data for the test that encodes and decodes rows: a question and a policy. Every field is set to an arbitrary value.
 
 use stratavore_model::inbox::{Answer, Closed, PolicyRecord, QuestionContent, QuestionRecord};
 use stratavore_model::{Actor, Epoch, HostId, Millis, Row};

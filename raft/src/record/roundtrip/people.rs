@@ -1,6 +1,5 @@
 //! Sample rows of the replicated state, for the test that encodes rows to protobuf and decodes them again: a user with roles, and
-//! a schedule created by that user. A schedule launches *runners* (commands that the cluster runs) at set times. The values are
-//! arbitrary.
+//! a schedule created by that user. The values are arbitrary.
 
 use std::sync::Arc;
 

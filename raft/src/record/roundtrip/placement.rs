@@ -1,7 +1,5 @@
-//! Round-trip tests check that a Raft log entry is unchanged after it is encoded and decoded. This file covers *placement*, the
-//! choice of a host for a workload. It has sample constraints on that choice, and a test of the commands that set a host's
-//! taints and resources. A *taint* is a tag on a host that keeps away all workloads that do not list the tag in their
-//! `tolerations`.
+//! Round-trip tests check that a Raft log entry is unchanged after it is encoded and decoded. This file covers placement. It
+//! has sample constraints, and a test of the commands that set a host's taints and resources.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Sample runner rows for the tests that encode a value and decode it again. A *runner* is a program that the cluster runs on a
-//! host, and its *row* is its record in the replicated state. The field values are arbitrary.
+//! Sample runner rows for the tests that encode a value and decode it again. The field values are arbitrary.
 
 use std::sync::Arc;
 
@@ -52,7 +51,6 @@ pub(super) fn full_row() -> model::RunnerRecord {
             last: Some(past_run()),
             involuntary_restarts: 17,
         }),
-        // The cluster's *incarnation* is a number that each restore or forced recovery raises.
         placed_in_incarnation: Some(16),
         earlier: vec![past_run(), past_run()],
         // Facts about the runner's current run. Most of them affect what happens when that run ends.
@@ -60,8 +58,8 @@ pub(super) fn full_row() -> model::RunnerRecord {
             is_moving: true,
             killed_in_incarnation: Some(18),
             // Set if the host has reported a reboot since the runner started. The report might come from a clone of the machine,
-            // while the original still runs the runner. So the runner counts as ended only after its *hold*, the time that it may
-            // live without contact. `max_extension_ms` is the most that cluster maintenance might have added to the hold.
+            // while the original still runs the runner. So the runner counts as ended only after its hold. `max_extension_ms` is
+            // the most that cluster maintenance might have added to the hold.
             boot: Some(model::EarlierBoot { host_epoch: EPOCH, max_extension_ms: 19 }),
             deadline: Some(Millis(21)),
             overdue: true,

@@ -1,5 +1,5 @@
-//! Defines samples of sessions and secrets. Also tests that the Raft commands about them are unchanged after encoding and decoding.
-//! A *session* is one conversation of a coding agent. The field values are arbitrary, and their meaning does not matter here.
+//! Defines samples of sessions and secrets. Also tests that the Raft commands about them are unchanged after encoding and
+//! decoding. The field values are arbitrary, and their meaning does not matter here.
 
 use model::command::{
     AdoptSession, DeleteSession, DropSessions, InitStore, JoinSession, MoveSession, Preempt,
@@ -16,7 +16,7 @@ const SESSION_ID: Uuid = Uuid::from_u128(7);
 /// A position in a session's stored records.
 const POINT: JournalPosition = JournalPosition { epoch: 1, offset: 2 };
 
-/// The session settings that are part of the description of a runner (a program that the cluster runs).
+/// The session settings that are part of the description of a runner.
 pub(super) fn session_spec() -> Box<SessionSpec> {
     Box::new(SessionSpec {
         id: SESSION_ID,
@@ -62,7 +62,7 @@ fn mailbox() -> model::mailbox::Mailbox {
     mailbox
 }
 
-/// A session, its mailbox and a secret as rows, which are the records of the replicated state.
+/// A session, its mailbox and a secret as rows.
 pub(super) fn sample_rows() -> [Row; 3] {
     let secret_value = SecretBytes::new(vec![1]);
     [

@@ -2,8 +2,7 @@
 //! that proposed the entries get their replies. Third, one RocksDB write batch stores the changes. Finally, the tasks that have
 //! subscribed to state changes are notified.
 //!
-//! The state consists of *rows*, each with a key. An `Image` is the state in memory, together with its log position. A *digest*
-//! is a hash over all rows; nodes compare their digests to check that their states are equal.
+//! The state consists of *rows*, each with a key. An `Image` is the state in memory, together with its log position.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -169,8 +168,8 @@ impl StateStore {
         let (rows, events, _) = changes.into_parts();
         let mut batch = AppliedBatch { index: applied.index(), events, ..AppliedBatch::default() };
         for (key, row) in rows {
-            // A runner is a program that the cluster runs, and it can run a coding-agent session. Clients show the session's
-            // activity as part of the runner, so a change of the session also counts as a change of the runner.
+            // Clients show a session's activity as part of its runner, so a change of the session also counts as a change of the
+            // runner.
             if let Some(stratavore_model::Row::Session(session)) = row {
                 batch.runners.extend(session.runner);
             }

@@ -1,6 +1,5 @@
-//! Fuzzes messages from an agent to its gateway (the node that it is connected to), through to their effect
-//! on the cluster. An agent renews its host's lease regularly, and the leader answers with a grant. A host
-//! epoch is one period in which a host is admitted; a reboot or a long silence ends it.
+//! Fuzzes messages from an agent to its gateway, through to their effect on the cluster. An agent renews its
+//! host's lease regularly, and the leader answers with a grant.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
 //! Fuzzes frames between an agent and a shim, which may be of another version, and the shim's start request.
-//! A shim is the small process that supervises one runner and outlives the agent.
 
 use prost::Message;
 use stratavore_agent::shim::wire::{self, kind};

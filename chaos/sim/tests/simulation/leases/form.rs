@@ -1,9 +1,7 @@
 //! The canonical form of a world, with only what affects its future: how long ago something happened, not
 //! when; whether an epoch is the current one, not its number; that there is a leader, not which node it is.
 //! The checker treats worlds with the same form as one state, so time, terms and replacements need no bound.
-//! A host epoch is one period in which a host is admitted; a reboot or a long silence ends it. An agent
-//! renews its host's lease regularly, and the leader answers with a grant. To fence a silent host is to
-//! declare its restartable runners dead, so that they can start elsewhere.
+//! An agent renews its host's lease regularly, and the leader answers with a grant.
 
 use std::hash::{Hash, Hasher};
 

@@ -1,8 +1,6 @@
-//! The actions of the lease model, which can happen in any order. The leader's own `Leases` decides grants
-//! and fences; the agent's own `AcceptedGrant` decides how long a process may run. An agent renews its host's
-//! lease regularly, and the leader answers with a grant. To fence a silent host is to declare its restartable
-//! runners dead, so that they can start elsewhere. A host epoch is one period in which a host is admitted; a
-//! reboot or a long silence ends it.
+//! The actions of the lease model, which can happen in any order. The leader's own `Leases` decides grants and
+//! fences; the agent's own `AcceptedGrant` decides how long a process may run. An agent renews its host's lease
+//! regularly, and the leader answers with a grant.
 //!
 //! Every action is optional, which covers lost messages and paused processes. A crashed
 //! node is one that does nothing until it is elected, and then starts with empty timers like any other.

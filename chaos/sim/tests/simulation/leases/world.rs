@@ -1,7 +1,5 @@
 //! The state of the lease model: three nodes, two hosts, one runner, what the log records about them, and the
-//! messages in flight. An agent renews its host's lease regularly, and the leader answers with a grant. To
-//! fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. A host
-//! epoch is one period in which a host is admitted; a reboot or a long silence ends it.
+//! messages in flight. An agent renews its host's lease regularly, and the leader answers with a grant.
 //!
 //! Time advances in half leases. Each clock is as wrong as the rules allow, in the unsafe direction: two
 //! steps are 0.99 leases to a host and 1.01 to a node, so a decision that is one step early is detected.

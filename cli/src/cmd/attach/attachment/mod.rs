@@ -1,11 +1,10 @@
-//! The event loop of `stratavore attach`, which connects the user's terminal to a runner (a program that the cluster runs on a
-//! host). The loop forwards typed input, shows the runner's output, handles the detach keys and window changes, and shows notices
-//! over the last line. The loop talks to a cluster node, which relays to the runner's host. If the runner is restarted, the
-//! loop ends.
+//! The event loop of `stratavore attach`, which connects the user's terminal to a runner. The loop forwards typed input, shows
+//! the runner's output, handles the detach keys and window changes, and shows notices over the last line. The loop talks to a
+//! cluster node, which relays to the runner's host. If the runner is restarted, the loop ends.
 //!
-//! Only one attached user, the *driver*, can type. With `options.observe`, the user only watches. To *lend* the user's terminal
-//! is to put it in raw mode and show the runner's screen on it. A *snapshot* is a full copy of that screen. `options.raw` is
-//! unrelated to the terminal's raw mode: it copies the output unchanged, without snapshots.
+//! With `options.observe`, the user only watches. To *lend* the user's terminal is to put it in raw mode and show the runner's
+//! screen on it. A *snapshot* is a full copy of that screen. `options.raw` is unrelated to the terminal's raw mode: it copies
+//! the output unchanged, without snapshots.
 
 mod timers;
 
@@ -148,7 +147,7 @@ impl<'a> Attachment<'a> {
         })
     }
 
-    /// Returns the epoch, which identifies the current start of the runner. It is `None` until the host has reported it.
+    /// Returns the runner's current epoch. It is `None` until the host has reported it.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.progress.epoch()
     }

@@ -1,9 +1,8 @@
-//! The timers of `stratavore attach`, which connects the user's terminal to a program that runs on a host of the cluster.
+//! The timers of `stratavore attach`.
 //!
 //! Two timers show a *notice* on the terminal's last line: one for a lost connection, and one for input that has not been
-//! delivered. Other timers remove notices and repaint the screen. To *detach* is to disconnect and leave the program running. One
-//! timer limits the wait for the next key of the key sequence that detaches. Another limits how long detaching waits for the
-//! remaining input to be delivered.
+//! delivered. Other timers remove notices and repaint the screen. One timer limits the wait for the next key of the key
+//! sequence that detaches. Another limits how long detaching waits for the remaining input to be delivered.
 
 use std::time::Duration;
 
@@ -62,8 +61,8 @@ impl Attachment<'_> {
         }
         if is_due(self.loss_notice_at()) {
             self.is_loss_reported = true;
-            // `suggests_fork` is set if the program is a coding agent, whose session (conversation) can be copied. `runner`
-            // identifies the program to the cluster.
+            // `suggests_fork` is set if the program is a coding agent, whose session can be copied. `runner` identifies the
+            // program to the cluster.
             let fork_hint = self.options.suggests_fork.then(|| {
                 format!(
                     "; to continue in a copy of the session, run `stratavore fork {}`",

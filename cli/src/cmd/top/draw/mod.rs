@@ -1,8 +1,5 @@
 //! Draws the state of the `top` dashboard into a ratatui buffer. Drawing also updates the parts of the state that depend on what
 //! is shown: the scroll positions, and the time at which a question first became visible.
-//!
-//! A *session* is one conversation with a coding agent, such as Claude Code. A *question* is a coding agent's request that a
-//! person must answer. An *alarm* is a problem that the cluster reports and that needs action.
 
 mod form;
 
@@ -113,8 +110,8 @@ fn screen_lines(state: &mut State) -> Lines {
         Some(Dialog::Question(dialog)) => question_lines(dialog, width, free_rows, state.now_ms),
         Some(Dialog::Move { entry, hosts, selected: chosen }) => {
             let title = title_line(&format!("move {} from {} to", entry.name, entry.host), "", width);
-            // The Enter key moves the session after its current turn, which is the coding agent's work on one message. The `!`
-            // key interrupts the turn and moves the session at once.
+            // The Enter key moves the session after its current turn. The `!` key interrupts the turn and moves the session at
+            // once.
             let key_hints = "Enter after its turn  ! now, interrupting it  Esc back";
             (
                 [vec![title], host_choice_lines(hosts, *chosen, free_rows.saturating_sub(1))].concat(),
@@ -321,7 +318,7 @@ fn list_key_hints(state: &State) -> String {
     if state.is_filtering {
         return format!("/{filter}▏  Enter keeps it  Esc clears it");
     }
-    // An item is a session or a plain command. `item.entry` holds the displayed fields. A *live* item has not ended.
+    // An item is a session or a plain command. `item.entry` holds the displayed fields.
     let row_hints = match state.selected_row() {
         Some(Row::Item(item)) if item.question.is_some() => "a answer  Enter attach  l logs  K kill  ",
         Some(Row::Item(item)) if item.group == Group::Queued => "e explain  K kill  ",
