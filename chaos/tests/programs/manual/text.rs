@@ -1,6 +1,6 @@
 //! Checks of every page that need no cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::LocalFarm;
@@ -194,8 +194,20 @@ fn every_link_and_every_named_file_exists() {
 }
 
 #[test]
-fn the_readme_links_every_page() {
-    let linked: BTreeSet<_> = links("README.md").into_iter().map(|(file, _)| file).collect();
-    let missing = files("docs", ".md").into_iter().filter(|page| !linked.contains(&format!("./{page}")));
-    assert_none(&Vec::from_iter(missing.map(|page| format!("README.md: add a link to {page}"))));
+fn the_readme_or_the_architecture_links_every_page() {
+    let mut faults = Vec::new();
+    for page in files("docs", ".md") {
+        let index = if page.starts_with("docs/internals/") { "ARCHITECTURE.md" } else { "README.md" };
+        let target = format!("./{page}");
+        if !links(index).iter().any(|(file, _)| *file == target) {
+            faults.push(format!("{index}: add a link to {page}"));
+        }
+    }
+    assert_none(&faults);
+}
+
+#[test]
+fn the_architecture_stays_a_map() {
+    let words = read("ARCHITECTURE.md").split_whitespace().count();
+    assert!(words <= 2500, "ARCHITECTURE.md has {words} words: move details to docs/internals");
 }
