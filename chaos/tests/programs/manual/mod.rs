@@ -37,7 +37,8 @@ fn files(dir: &str, suffix: &str) -> Vec<String> {
 }
 
 fn pages() -> Vec<String> {
-    [vec!["README.md".to_owned(), "ARCHITECTURE.md".to_owned()], files("docs", ".md")].concat()
+    let at_the_root = ["README.md", "ARCHITECTURE.md", "SECURITY.md"];
+    at_the_root.into_iter().map(str::to_owned).chain(files("docs", ".md")).collect()
 }
 
 /// The lines of a page's `sh` blocks.
