@@ -37,7 +37,7 @@ fn files(dir: &str, suffix: &str) -> Vec<String> {
 }
 
 fn pages() -> Vec<String> {
-    let at_the_root = ["README.md", "ARCHITECTURE.md", "SECURITY.md", "CHANGELOG.md"];
+    let at_the_root = ["README.md", "ARCHITECTURE.md", "SECURITY.md", "CHANGELOG.md", "CONTRIBUTING.md"];
     at_the_root.into_iter().map(str::to_owned).chain(files("docs", ".md")).collect()
 }
 
