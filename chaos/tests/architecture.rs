@@ -57,6 +57,16 @@ const EDGES: [(&str, &[&str]); 20] = [
     ),
 ];
 
+/// The modules of `node`, from the bottom up. A module uses only those before it.
+const NODE_LAYERS: [&str; 6] = [
+    "limits tasks exit pace paged changes convert time_zone cron propose term config spending error persons data_dir storage",
+    "hub identity listen peer address hosts health project_file join",
+    "history notify leader sessions link",
+    "api",
+    "web grpc monitoring",
+    "server program sans_io",
+];
+
 /// The longest allowed source file, in lines other than comments and tests.
 const LINES_MAX: usize = 500;
 
@@ -289,6 +299,41 @@ fn files_with(word: &str) -> BTreeSet<String> {
 }
 
 #[test]
+fn a_module_of_the_node_uses_only_those_below_it() {
+    let order: Vec<_> = NODE_LAYERS.iter().flat_map(|layer| layer.split(' ')).collect();
+    let place = |module: &str| order.iter().position(|other| *other == module);
+    let mut upward = Vec::new();
+    for path in files(false).iter().filter(|path| !path.ends_with("tests.rs")) {
+        let Ok(inside) = path.strip_prefix("node/src") else { continue };
+        let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+        if ["lib", "main"].contains(&module) {
+            continue;
+        }
+        let own = place(module).unwrap_or_else(|| panic!("add {module} to NODE_LAYERS"));
+        let text = std::fs::read_to_string(root().join(path)).unwrap();
+        for code in text.split("\n#[cfg(test)]\nmod tests {").next().unwrap().lines().map(code_of) {
+            let used = code.split("crate::").skip(1);
+            let mut words = used.flat_map(|rest| match rest.strip_prefix('{') {
+                Some(list) => list.split(',').collect(),
+                None => vec![rest],
+            });
+            let is_above = |word: &str| {
+                place(
+                    word.trim()
+                        .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+                        .next()
+                        .unwrap(),
+                ) > Some(own)
+            };
+            if words.any(is_above) {
+                upward.push(format!("{}: {}", path.display(), code.trim()));
+            }
+        }
+    }
+    assert!(upward.is_empty(), "move what these need further down, or pass it in: {upward:#?}");
+}
+
+#[test]
 fn only_one_file_uses_bincode() {
     assert_eq!(files_with("bincode"), BTreeSet::from(["raft/src/codec.rs".to_owned()]));
 }
@@ -350,7 +395,7 @@ fn no_crate_or_module_has_a_vague_name() {
 }
 
 /// Counts the lines of a file without its comments and tests.
-fn lines_of_product(path: &std::path::Path, text: &str) -> usize {
+fn lines_of_product(path: &Path, text: &str) -> usize {
     if path.iter().any(|part| part == "tests" || part == "tests.rs") {
         return 0;
     }

@@ -12,6 +12,10 @@
 //! `unsafe` code. Every port uses TLS, with two exceptions: the Prometheus port on loopback, and the `web` port if it is
 //! configured to run behind a reverse proxy.
 //!
+//! The modules form layers, each of which uses only those below it: foundations; connections and identities; the services
+//! (`history`, `notify`, `leader`, `sessions`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
+//! `chaos/tests/architecture.rs` keeps that order.
+//!
 //! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends
 //! instructions to the host agents. `join` admits newcomers to the cluster, and `link` holds the connections to the host agents.
 //! `watches` are API calls that stream changes to clients. A *renewal* is a host's heartbeat.
@@ -32,18 +36,26 @@ mod changes;
 pub mod config;
 mod convert;
 mod cron;
+mod data_dir;
+mod error;
+pub mod exit;
 mod grpc;
 mod health;
 pub mod history;
 mod hosts;
+mod hub;
 mod identity;
+mod join;
 mod leader;
+mod limits;
 mod link;
 mod listen;
+mod monitoring;
 mod notify;
 mod pace;
 mod paged;
 mod peer;
+mod persons;
 pub mod program;
 mod project_file;
 mod propose;
@@ -51,6 +63,9 @@ pub mod sans_io;
 pub mod server;
 mod sessions;
 mod spending;
+mod storage;
+mod tasks;
+mod term;
 mod time_zone;
 mod web;
 

@@ -14,7 +14,7 @@ use stratavore_raft::Handle;
 use stratavore_settings::project::NAME as FILE_NAME;
 
 use crate::convert;
-use crate::link::hub::Hub;
+use crate::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::peer::terminal::HostRoute;
 

@@ -40,7 +40,7 @@ pub mod requests {
         revoke_token, set_quota,
     };
     pub use crate::convert::runner::filter_from_proto;
-    pub use crate::grpc::status::status_for_rejection;
+    pub use crate::error::status::status_for_rejection;
 }
 
 /// How a host's call for a session's messages is answered.

@@ -6,15 +6,16 @@
 
 pub(crate) mod announce;
 pub(crate) mod reachable;
+pub(crate) mod sockets;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use stratavore_model::NodeAddresses;
 
 use crate::config::{Config, daemon, metrics};
+use crate::data_dir::Ports;
+use crate::exit::{Code, Failure};
 use crate::listen;
-use crate::program::data_dir::Ports;
-use crate::program::exit::{Code, Failure};
 
 /// The longest host name that RFC 1035 allows.
 const HOST_BYTES_MAX: usize = 253;

@@ -9,13 +9,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
-use crate::api::error::ApiError;
 use crate::api::history::{EventPage, page_size};
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::history::query::{FoundEvent, Query};
 use crate::history::verify::Verification;
-use crate::server::tasks::TaskKind;
+use crate::tasks::TaskKind;
 
 impl Api {
     pub(crate) async fn list_audit(

@@ -16,11 +16,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Administer, Authorized};
-use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::id;
-use crate::program::data_dir::saved_ports;
-use crate::server::tasks::TaskKind;
+use crate::data_dir::saved_ports;
+use crate::error::ApiError;
+use crate::tasks::TaskKind;
 
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -21,8 +21,8 @@ use uuid::Uuid;
 
 use crate::api::Api;
 use crate::api::caller::{Administer, AnyUser, Authorized};
-use crate::api::error::ApiError;
 use crate::convert::{id, user};
+use crate::error::ApiError;
 use crate::identity::admission::Peer;
 
 /// A caller that has presented a valid secret.

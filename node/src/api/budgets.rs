@@ -13,8 +13,8 @@ use stratavore_proto::v1::{self, ListBudgetsResponse, PriceList};
 
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Manage, Read};
-use crate::api::error::ApiError;
 use crate::convert;
+use crate::error::ApiError;
 use crate::spending::{bill, calendar, prices};
 
 impl Api {

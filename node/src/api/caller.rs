@@ -10,7 +10,7 @@ use stratavore_model::{Actor, ProjectName, Rejected, RunnerRecord, SpkiHash, Sta
 use stratavore_proto::v1;
 
 use crate::api::Api;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 // Imported under another name, because `Peer` is a permission in this file.
 use crate::identity::admission::Peer as Caller;
 
@@ -155,7 +155,7 @@ impl<P: RequiredPermission> Authorized<P> {
         self.require_permission(state, Some(&runner.project)).map(|()| runner)
     }
 
-    /// Hides what is [personal](super::persons) to another launcher. A caller who is only a viewer in the project does not see these either:
+    /// Hides what is [personal](crate::persons) to another launcher. A caller who is only a viewer in the project does not see these either:
     /// - `activity_detail`, which says what the coding agent is waiting for;
     /// - `env`, the environment variables;
     /// - `message`, the first message to the coding agent;
@@ -170,7 +170,7 @@ impl<P: RequiredPermission> Authorized<P> {
             runner
                 .spec
                 .iter_mut()
-                .for_each(|spec| super::persons::hide(spec, &runner.created_by, &self.actor));
+                .for_each(|spec| crate::persons::hide(spec, &runner.created_by, &self.actor));
             if !caller_is_only_viewer(&runner) {
                 continue;
             }

@@ -6,7 +6,7 @@ use stratavore_model::{Actor, Rejected, SpkiHash};
 use stratavore_proto::v1::RenewCertificateResponse;
 
 use crate::api::Api;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 impl Api {
     /// Issues a new certificate for the public key with which the user authenticated this connection. `connection_key_hash` is

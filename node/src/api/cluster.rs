@@ -25,13 +25,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Administer, AnyUser, Authorized, Maintain, Peer, Read};
-use crate::api::error::ApiError;
 use crate::api::peer_status::{self, Survey, ms_until_self_stop};
 use crate::api::{Api, ResponseStream, STATUS_READ_TIMEOUT, clock_reset};
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::health::clock;
 use crate::identity::removal::format_nodes;
-use crate::server::tasks::TaskKind;
+use crate::tasks::TaskKind;
 
 impl Api {
     pub(crate) async fn export_state(

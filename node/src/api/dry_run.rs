@@ -8,8 +8,8 @@ use tokio::sync::Semaphore;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert::{command, explain};
+use crate::error::ApiError;
 
 /// The most launches in one request. `stratavore launch -f FILE` has the same limit for the launches in FILE.
 const LAUNCHES_MAX: usize = 1000;

@@ -9,11 +9,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
-use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::{event, id};
+use crate::error::ApiError;
 use crate::history::pattern;
-use crate::server::tasks::TaskKind;
+use crate::tasks::TaskKind;
 
 /// The most events in one streamed message.
 const PAGE_EVENTS_MAX: usize = 500;

@@ -9,9 +9,9 @@ use stratavore_proto::v1::ExportStateResponse;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
-use crate::server::tasks::TaskKind;
+use crate::error::ApiError;
+use crate::tasks::TaskKind;
 
 /// Buffered text is sent once it reaches this size. The size is far below any client's limit for a message, and large enough that
 /// few messages are needed.

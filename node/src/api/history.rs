@@ -17,9 +17,9 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Read};
-use crate::api::error::ApiError;
 use crate::api::events::check_types;
 use crate::convert::{event, id};
+use crate::error::ApiError;
 use crate::history::check::Finding;
 use crate::history::error::HistoryError;
 use crate::history::progress_notes::Destination;

@@ -16,9 +16,9 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Maintain, Read};
-use crate::api::error::ApiError;
 use crate::api::unsaved;
 use crate::convert::{command, constraints, host, id};
+use crate::error::ApiError;
 
 impl Api {
     /// Converts a host's record to its protobuf message, and adds whether the host is connected and how much of its lease is

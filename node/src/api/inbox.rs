@@ -22,13 +22,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
 
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream};
 use crate::convert::{id, inbox};
-use crate::link::relay::RelayError;
+use crate::error::ApiError;
+use crate::hub::relay::RelayError;
 use crate::peer::terminal::HostRoute;
-use crate::server::tasks::TaskKind;
 use crate::sessions::questions::wait_for_question_change;
+use crate::tasks::TaskKind;
 
 /// The most questions in one response, so that the response stays below the size limit of a gRPC message.
 const LISTED_MAX: usize = 500;

@@ -5,7 +5,7 @@ use stratavore_model::{Code, NodeId, Rejected};
 use stratavore_raft::ReadError;
 
 use crate::api::Api;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 /// Passed instead of a node id when it does not matter which voter becomes the leader.
 const ANY_VOTER: u64 = 0;

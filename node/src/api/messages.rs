@@ -18,9 +18,9 @@ use uuid::Uuid;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::convert::session::parse_session_id;
+use crate::error::ApiError;
 
 /// The maximum number of bytes of input in one call.
 const INPUT_BYTES_MAX: usize = 64 * 1024;

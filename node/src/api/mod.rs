@@ -13,7 +13,6 @@ mod certificate;
 pub(crate) mod clock_reset;
 mod cluster;
 mod dry_run;
-pub(crate) mod error;
 mod events;
 mod export;
 mod history;
@@ -24,7 +23,6 @@ mod messages;
 mod notify;
 pub(crate) mod page;
 mod peer_status;
-pub(crate) mod persons;
 mod projects;
 mod quotas;
 pub(crate) mod runner_calls;
@@ -50,23 +48,20 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, RequiredPermission};
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::health::clock::Clock;
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
+use crate::hub::Hub;
+use crate::identity::issuer::Issuer;
 use crate::leader::liveness::RenewalQueue;
 use crate::leader::speculative::SpeculativePlacer;
-use crate::link::certificate::Issuer;
-use crate::link::hub::Hub;
 use crate::notify::Notifier;
 use crate::peer::channels::Channels;
 use crate::project_file::ProjectFiles;
-use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
-
-/// The maximum size of an encoded request. It equals the size limit of a Raft entry (rule P23).
-pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
+use crate::tasks::{TaskKind, Tasks};
 
 /// The maximum number of messages that are queued for a slow reader of a response stream. When the queue is full, the sender
 /// waits. A call that streams changes of the state can miss some while it waits, and then sends the full state again.

@@ -11,8 +11,8 @@ use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::caller::{AnyUser, Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::notify::message::Message;
 use crate::notify::settings::{self, Settings};
 use crate::notify::{self, ticket};

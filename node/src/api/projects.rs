@@ -22,8 +22,8 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Manage, Operate, Own, Read};
-use crate::api::error::ApiError;
 use crate::convert::{command, id, project};
+use crate::error::ApiError;
 use crate::time_zone;
 
 /// How long the removal of a project waits for its data to leave the session store.

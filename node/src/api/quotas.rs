@@ -9,8 +9,8 @@ use stratavore_settings::project::NAME as PROJECT_FILE_NAME;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert;
+use crate::error::ApiError;
 use crate::project_file::{FetchedProjectFile, uses_project_dir_on_hosts};
 
 impl Api {

@@ -17,9 +17,9 @@ use stratavore_proto::v1::{self, store_request::Verb};
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::api::runners::launch_response;
 use crate::convert::{command, isolation, runner};
+use crate::error::ApiError;
 use crate::identity::admission::Peer;
 
 /// A chat treats an input line that starts with this byte as a message, and never as the answer to a question.
@@ -163,7 +163,7 @@ impl RunnerCaller {
             )));
         }
         let mut spec = runner::spec_to_proto(&record.spec);
-        super::persons::hide(&mut spec, &record.person(state).to_string(), &self.runner.created_by);
+        crate::persons::hide(&mut spec, &record.person(state).to_string(), &self.runner.created_by);
         spec.session = spec.session.map(|previous| v1::SessionSpec {
             message: session_spec.message,
             origin: None,

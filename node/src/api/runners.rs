@@ -22,9 +22,10 @@ use stratavore_proto::v1::{
 };
 
 use crate::api::caller::{Authorized, Maintain, Manage, Operate, Read};
-use crate::api::error::ApiError;
-use crate::api::{Api, ResponseStream, persons, watch};
+use crate::api::{Api, ResponseStream, watch};
 use crate::convert::{command, event, explain, id, runner};
+use crate::error::ApiError;
+use crate::persons;
 
 /// The maximum number of runners in one page of a listing. A page has fewer runners if their command lines are long.
 const PAGE_MAX: usize = 500;

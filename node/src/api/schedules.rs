@@ -10,9 +10,9 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate, Read};
-use crate::api::error::ApiError;
 use crate::convert::{command, id};
 use crate::cron;
+use crate::error::ApiError;
 
 fn to_proto(schedule: &ScheduleRecord, state: &State) -> Schedule {
     // A schedule without a command runs its project's default command.

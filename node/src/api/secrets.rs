@@ -9,8 +9,8 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 
 impl Api {
     pub(crate) async fn set_secret(

@@ -24,9 +24,9 @@ use uuid::Uuid;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
-use crate::api::persons::session_for;
 use crate::convert::session::parse_session_id;
+use crate::error::ApiError;
+use crate::persons::session_for;
 
 const PAGE_SESSIONS_MAX: usize = 500;
 /// The most found sessions in one page, since each found session costs three reads of the store.

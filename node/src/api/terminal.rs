@@ -20,13 +20,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::api::terminal_audit::TerminalAudit;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::{explain, id, runner, session};
-use crate::link::relay::{self, RelayError};
+use crate::error::ApiError;
+use crate::hub::relay::{self, RelayError};
 use crate::peer::terminal::HostRoute;
-use crate::server::tasks::TaskKind;
+use crate::tasks::TaskKind;
 
 /// How long a stream waits for its first message, which a client normally sends at once.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,7 +111,7 @@ impl Api {
             state
                 .session(id)
                 .filter(|_| runs_command)
-                .map(|row| super::persons::check_may_use_account(caller.actor(), row, state))
+                .map(|row| crate::persons::check_may_use_account(caller.actor(), row, state))
         };
         self.raft.read(check_account).transpose()?;
         let tunnel_details = self.raft.read(|state| {
@@ -121,7 +121,7 @@ impl Api {
                     state,
                     caller.actor(),
                     &row.project,
-                    &super::persons::spec_for_exec(caller.actor(), row, state),
+                    &crate::persons::spec_for_exec(caller.actor(), row, state),
                 )
             });
             let secret_names =

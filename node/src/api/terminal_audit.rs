@@ -10,7 +10,7 @@ use stratavore_proto::v1::attach_response::Message;
 use crate::api::{Api, MUTATION_TIMEOUT};
 use crate::convert::id;
 use crate::leader::speculative::SpeculativePlacer;
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::tasks::{TaskKind, Tasks};
 
 /// Records one person's use of one runner's terminal.
 pub(super) struct TerminalAudit {

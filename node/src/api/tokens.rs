@@ -17,10 +17,10 @@ use stratavore_proto::v1::{
 };
 
 use crate::api::caller::{Administer, Authorized};
-use crate::api::error::ApiError;
 use crate::api::{Api, bearers};
 use crate::convert::{command, id, token, user};
-use crate::identity::join::has_changed_ca;
+use crate::error::ApiError;
+use crate::join::has_changed_ca;
 
 fn token_from_reply(state: &State, reply: &Reply) -> Option<TokenInfo> {
     let Reply::Token(id) = reply else { return None };

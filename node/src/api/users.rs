@@ -11,8 +11,8 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Administer, AnyUser, Authorized, Own};
-use crate::api::error::ApiError;
 use crate::convert::{id, user};
+use crate::error::ApiError;
 
 impl Api {
     pub(crate) async fn list_users(

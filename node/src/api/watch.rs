@@ -12,10 +12,10 @@ use tokio::sync::{broadcast, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
-use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::runner;
-use crate::server::tasks::TaskKind;
+use crate::error::ApiError;
+use crate::tasks::TaskKind;
 
 /// The most runners in one message of the full list.
 const PAGE_RUNNERS_MAX: usize = 500;

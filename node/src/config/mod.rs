@@ -31,7 +31,7 @@ pub use raft::Raft;
 pub use sessions::Sessions;
 pub use web::Web;
 
-use crate::program::exit::{Code, Failure};
+use crate::exit::{Code, Failure};
 
 /// The whole configuration of a node.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -1,19 +1,27 @@
 //! Handles gRPC calls from runners. A runner has no credentials for the API. It sends its calls to the host agent, which
 //! forwards them to a node and states which runner made them. A runner can reach only the methods that [`dispatch`] lists.
 
+use futures::future::BoxFuture;
 use prost::Message;
 use stratavore_model::{HostId, Rejected};
 use stratavore_proto::v1::{RunnerAnswer, RunnerCall};
 use tonic::Status;
 
 use crate::api::Api;
-use crate::api::error::ApiError;
 use crate::api::runner_calls::not_allowed_for_runner;
 use crate::convert::id;
+use crate::error::ApiError;
+use crate::sessions::calls::RunnerApi;
+
+impl RunnerApi for Api {
+    fn answer(&self, host: HostId, call: RunnerCall) -> BoxFuture<'_, RunnerAnswer> {
+        Box::pin(handle_call(self, host, call))
+    }
+}
 
 /// Executes a call that the host agent of `host` has forwarded. The answer carries the gRPC status as HTTP trailers, which are
 /// pairs of name and value strings.
-pub(crate) async fn handle_call(api: &Api, host: HostId, call: RunnerCall) -> RunnerAnswer {
+async fn handle_call(api: &Api, host: HostId, call: RunnerCall) -> RunnerAnswer {
     let (response, status) = match Box::pin(dispatch(api, host, call)).await {
         Ok(response) => (Some(response.into()), Status::ok("")),
         Err(error) => (None, error.into()),

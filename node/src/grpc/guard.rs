@@ -8,7 +8,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 use crate::identity::admission::Peer;
 use crate::listen::stream::ConnectionInfo;
 

@@ -4,10 +4,8 @@
 pub(crate) mod from_runner;
 mod guard;
 mod not_grpc;
+pub(crate) mod peer_service;
 mod services;
-pub(crate) mod status;
-
-use std::time::Duration;
 
 use stratavore_model::Actor;
 use stratavore_proto::v1::join_service_server::JoinServiceServer;
@@ -23,24 +21,18 @@ use self::guard::GuardLayer;
 pub(crate) use self::guard::caller;
 use self::not_grpc::GrpcOrRest;
 pub(crate) use self::services::routes;
-use crate::identity::join::{self, JoinHandler};
+use crate::join::{self, JoinHandler};
+use crate::limits::HEADERS_BYTES_MAX;
+use crate::limits::KEEPALIVE_INTERVAL;
+use crate::limits::KEEPALIVE_TIMEOUT;
+use crate::limits::RESETS_PENDING_MAX;
+use crate::limits::STREAMS_MAX;
 use crate::listen::accept::Incoming;
 use crate::listen::stream::ConnectionInfo;
 use crate::web::Web;
 
-/// The most concurrent calls on one connection. Each call is one HTTP/2 stream. Further calls wait in the client.
-pub(crate) const STREAMS_MAX: u32 = 256;
 /// The same limit for the join port, whose clients are not authenticated and need only one call.
 const JOIN_STREAMS_MAX: u32 = 2;
-/// The size limit for the headers of one call. Normal headers take less than 1 KiB. The details of an error are also sent in a
-/// header, and take less than 12 KiB.
-pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
-/// The time between HTTP/2 pings. With [`KEEPALIVE_TIMEOUT`], this detects a dead client within half a minute.
-pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client can reset a stream before the server has accepted it. If more than this many such streams are pending, the server
-/// closes the connection. This is a defence against the "rapid reset" attack on HTTP/2.
-pub(crate) const RESETS_PENDING_MAX: usize = 64;
 
 /// Returns a server builder with the HTTP/2 limits that all three ports share. `streams_max` limits the concurrent calls on one
 /// connection.

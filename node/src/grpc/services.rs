@@ -11,9 +11,10 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::service::{Routes, RoutesBuilder};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::{Api, REQUEST_BYTES_MAX, ResponseStream};
+use crate::api::{Api, ResponseStream};
 use crate::grpc::guard::caller;
-use crate::peer::service::PeerServiceImpl;
+use crate::grpc::peer_service::PeerServiceImpl;
+use crate::limits::REQUEST_BYTES_MAX;
 
 /// Wraps [`Api`] to implement the generated gRPC service traits.
 #[derive(Clone)]
@@ -78,7 +79,7 @@ pub(crate) async fn routes(api: Arc<Api>, peer_service: PeerServiceImpl) -> Rout
     let mut routes = Routes::builder();
     // Runners can call the API too. Their hosts forward those calls to `api.sessions`, which needs a reference back to `api`
     // to answer them.
-    api.sessions.api.get_or_init(|| Arc::downgrade(&api));
+    api.sessions.runner_api.get_or_init(|| Arc::<Api>::downgrade(&api));
     add_services(&mut routes, &GrpcApi(api));
     routes.add_service(
         PeerServiceServer::new(peer_service).max_decoding_message_size(crate::sessions::MESSAGE_BYTES_MAX),

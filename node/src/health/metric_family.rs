@@ -12,12 +12,12 @@ pub(crate) fn u64_to_f64(value: u64) -> f64 {
 }
 
 /// Converts a flag to the sample value 0 or 1.
-pub(super) fn bool_to_f64(value: bool) -> f64 {
+pub(crate) fn bool_to_f64(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
 /// Converts a number of items to a sample value.
-pub(super) fn usize_to_f64(value: usize) -> f64 {
+pub(crate) fn usize_to_f64(value: usize) -> f64 {
     u64_to_f64(u64::try_from(value).unwrap_or(u64::MAX))
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn label_pairs(pairs: &[(&str, &str)]) -> Vec<LabelPair> {
     pairs.iter().map(to_pair).collect()
 }
 
-pub(super) fn build_family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
+pub(crate) fn build_family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
     let mut family = MetricFamily::default();
     family.set_name(name.to_owned());
     family.set_help(help.to_owned());
@@ -45,7 +45,7 @@ pub(crate) fn single_gauge(name: &str, help: &str, value: f64) -> MetricFamily {
     gauge_family(name, help, [(Vec::new(), value)])
 }
 
-pub(super) fn gauge_family(
+pub(crate) fn gauge_family(
     name: &str,
     help: &str,
     samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,
@@ -76,7 +76,7 @@ pub(crate) fn counter_family(
 }
 
 /// A histogram of latencies, in seconds.
-pub(super) fn latency_histogram(name: &str, help: &str, snapshot: &LatencySnapshot) -> MetricFamily {
+pub(crate) fn latency_histogram(name: &str, help: &str, snapshot: &LatencySnapshot) -> MetricFamily {
     let to_bucket = |(bound_us, cumulative_count): (&u64, &u64)| {
         let mut bucket = Bucket::default();
         bucket.set_upper_bound(Duration::from_micros(*bound_us).as_secs_f64());

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::notes::NodeNotes;
-use crate::link::hub::{CloseReason, Hub};
+use crate::hub::{CloseReason, Hub};
 
 /// The interval between comparisons. Corruption is rare, so there is no need to compare more often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -36,10 +36,10 @@ pub(crate) struct EventMetrics {
     /// How many events of each kind this node has applied since it started.
     events: Arc<Mutex<BTreeMap<EventKind, u64>>>,
     /// The number of runners that ran so briefly that they got a `RunnerStopped` event but no `RunnerStarted` event.
-    pub(super) brief_runs: Arc<AtomicU64>,
+    pub(crate) brief_runs: Arc<AtomicU64>,
     /// The time from a runner's placement to its start.
-    pub(super) start_durations: Histogram,
-    pub(super) heartbeat_round_trips: Histogram,
+    pub(crate) start_durations: Histogram,
+    pub(crate) heartbeat_round_trips: Histogram,
 }
 
 impl EventMetrics {
@@ -114,7 +114,7 @@ impl EventMetrics {
     }
 
     /// The number of events of this kind, as the float that Prometheus needs.
-    pub(super) fn event_count(&self, kind: EventKind) -> f64 {
+    pub(crate) fn event_count(&self, kind: EventKind) -> f64 {
         let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         u64_to_f64(events.get(&kind).copied().unwrap_or(0))
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use stratavore_raft::Handle;
 
 use crate::config::Config;
+use crate::exit::{Code, Failure};
 use crate::history::History;
 use crate::history::broker::Broker;
 use crate::history::database::{Database, OperationError};
@@ -18,7 +19,6 @@ use crate::history::error::HistoryError;
 use crate::history::projector::Projector;
 use crate::history::schema::{self, NEWEST_VERSION};
 use crate::history::store;
-use crate::program::exit::{Code, Failure};
 
 /// The time limit of a check. It is short because a caller is waiting.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);

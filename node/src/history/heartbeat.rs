@@ -18,7 +18,7 @@ use crate::history::envelope::format_rfc3339;
 use crate::history::error::HistoryError;
 use crate::history::progress::Backoff;
 use crate::history::{History, broker};
-use crate::link::hub::Hub;
+use crate::hub::Hub;
 
 /// Pause between two checks for new load reports, which come every `daemon.heartbeat_interval_seconds`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

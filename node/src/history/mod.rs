@@ -61,7 +61,7 @@ use crate::history::progress_notes::Destination;
 use crate::history::projector::Projector;
 use crate::history::relay::Relay;
 use crate::history::retention::KeepWindow;
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::tasks::{TaskKind, Tasks};
 
 /// The size limit of the cluster's event log when Postgres is not configured.
 const EVENT_LOG_BYTES_MAX: u64 = 1 << 30;

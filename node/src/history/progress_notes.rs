@@ -17,7 +17,7 @@ use stratavore_model::{Backlog, Command, EventId, ExportRecord, Millis, RelayCur
 use crate::history::History;
 use crate::history::crash_point::{self, CrashPoint};
 use crate::history::retention::PostgresCursor;
-use crate::leader::Term;
+use crate::term::Term;
 
 /// The interval between notes when events go only to RabbitMQ. It is short because a new leader publishes all events after the
 /// last note a second time.

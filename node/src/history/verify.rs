@@ -17,8 +17,8 @@ use stratavore_proto::v1;
 use stratavore_raft::Handle;
 use tokio::sync::mpsc;
 
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::history::chain::{Break, ChainVerifier};
 use crate::history::cursor::{self, CursorRow};
 use crate::history::database::{self, Database, statement};

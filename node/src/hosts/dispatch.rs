@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::hosts::sent_state::{ChangedRunners, NewConnection, SentState};
 use crate::hosts::welcome::MessageIntervals;
-use crate::link::hub::LinkHandle;
+use crate::hub::LinkHandle;
 
 /// The capacity of the queue of connect and disconnect requests. The dispatcher handles each in microseconds.
 const REQUEST_QUEUE_CAPACITY: usize = 256;

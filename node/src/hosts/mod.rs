@@ -3,6 +3,5 @@
 //! When a forgotten host connects, this module records it, because commands might still be running on it.
 
 pub(crate) mod dispatch;
-pub(crate) mod forgotten;
 pub(crate) mod sent_state;
 pub(crate) mod welcome;

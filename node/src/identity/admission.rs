@@ -22,9 +22,9 @@ use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::convert;
-use crate::hosts::forgotten::ForgottenHosts;
 use crate::identity::first_nodes::TrustedKeys;
-use crate::listen::bounds::CONNECTIONS_MAX;
+use crate::identity::forgotten::ForgottenHosts;
+use crate::limits::CONNECTIONS_MAX;
 
 /// The shortest time between two checks of the open connections. It is well within the two seconds in which a
 /// removed peer must be disconnected.
@@ -35,7 +35,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const USER_CLOSE_DELAY: Duration = Duration::from_millis(500);
 
 /// The limit on the total number of connections, from API clients and from host agents.
-const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + crate::link::LINKS_MAX;
+const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + crate::limits::LINKS_MAX;
 
 /// Who is at the other end: an identity and the key that proved it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use stratavore_proto::v1;
 
-use crate::program::exit::{Code, Failure};
+use crate::exit::{Code, Failure};
 
 const FILE: &str = "trust.json";
 

@@ -2,7 +2,8 @@
 
 pub(crate) mod admission;
 pub(crate) mod first_nodes;
-pub(crate) mod join;
+pub(crate) mod forgotten;
+pub(crate) mod issuer;
 pub(crate) mod own_certificate;
 pub(crate) mod removal;
 pub(crate) mod removed_keys;

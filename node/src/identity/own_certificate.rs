@@ -21,10 +21,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::changes;
 use crate::convert::id;
+use crate::data_dir::NodeFile;
+use crate::exit::Failure;
 use crate::identity::admission::{NodeRegistry, Registry};
-use crate::link::certificate::{Issuer, server_names};
-use crate::program::data_dir::NodeFile;
-use crate::program::exit::Failure;
+use crate::identity::issuer::{Issuer, server_names};
 
 /// How often to check whether a renewal is due. Certificates last for days, but a machine's clock might jump by years when it is
 /// corrected just after boot, and the certificates then become invalid at once.

@@ -6,6 +6,8 @@
 //! replicated state, and refuses their keys. But those nodes are still a working cluster (rule P1 in docs/protocol.md). A node
 //! therefore ignores reports for as long as it is part of a quorum.
 
+use crate::data_dir::{DataDir, node_was_removed_failure};
+use crate::exit::{Code, Failure};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -131,6 +133,34 @@ pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, reporters: &BTreeSet<
 pub(crate) fn format_nodes(nodes: &BTreeSet<NodeId>) -> String {
     let list: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     format!("node{} {}", if list.len() == 1 { "" } else { "s" }, list.join(", "))
+}
+
+/// Builds the error with which this node exits when it learns that it was removed from the cluster.
+///
+/// If the removal is certain, this also writes the marker in the data directory. With `LeftBehind`, the removal is uncertain: some nodes report
+/// it, but this node cannot reach a quorum to confirm it. The reporting nodes might have lost their quorum, and then been
+/// *recovered*: forced to continue as a smaller cluster, without this node.
+pub(crate) fn removal_failure(node: NodeId, source: &RemovalReason, dir: &DataDir) -> Failure {
+    match source {
+        RemovalReason::Removed(reason) => {
+            DataDir::mark_removed(dir.path(), reason);
+            node_was_removed_failure(node.0, reason)
+        }
+        RemovalReason::LeftBehind(reporting_nodes) => Failure::from_message(
+            Code::Removed,
+            format!(
+                "node {node} has no quorum: according to {}, it was removed when the cluster was recovered, and no other member answers",
+                format_nodes(reporting_nodes)
+            ),
+            format!(
+                "if you want to use the recovered cluster, join again with a new token and an empty --data-dir. Do not delete \
+                 this directory, because it might hold data that the recovered cluster lacks. To use that data, start the \
+                 former members, or recover this node alone by running \
+                 `stratavored recover --accept-loss --lost-quorum --data-dir {}`",
+                dir.path().display()
+            ),
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::changes;
-use crate::program::exit::{Code, Failure};
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::exit::{Code, Failure};
+use crate::tasks::{TaskKind, Tasks};
 
 /// The file's name in the data directory.
 pub(crate) const FILE_NAME: &str = "removed-keys";

@@ -7,7 +7,7 @@ use stratavore_model::command::RecordNodePresence;
 use stratavore_model::{Command, NodeId, State, VERSION_7};
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
+use crate::term::Term;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// A restart is over before a node has missed this many checks.

@@ -7,8 +7,8 @@ use stratavore_model::Command;
 use stratavore_model::command::TrimSpending;
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
 use crate::spending::calendar;
+use crate::term::Term;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Deciding whether to trim means reading the whole table, so the loop decides only once in this many checks.

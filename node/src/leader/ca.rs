@@ -9,7 +9,7 @@ use stratavore_model::command::ChangeCa;
 use stratavore_model::{Command, NodeId, SecretBytes, State};
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
+use crate::term::Term;
 
 /// The time between checks. A removed node might still have open connections, over which it could fetch the replicated state and
 /// thus the new key. To give those connections time to close, the CA is replaced only after two checks in a row have found that

@@ -15,14 +15,14 @@ use stratavore_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
 use crate::leader::judge::{RenewalDecision, RenewalReply, decide_renewal};
 use crate::leader::lease::{Leases, Moment};
 use crate::pace::Pacer;
 use crate::peer::reply_to::ReplyTo;
+use crate::term::Term;
 
 /// The most renewals that can wait for a quorum round: two for each host agent that a node can serve.
-const QUEUE_CAPACITY: usize = 2 * crate::link::LINKS_MAX;
+const QUEUE_CAPACITY: usize = 2 * crate::limits::LINKS_MAX;
 
 /// The most renewals that one round serves.
 const BATCH_MAX: usize = 4096;

@@ -12,7 +12,7 @@ use stratavore_model::command::SetMaintenance;
 use stratavore_model::{Command, State};
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
+use crate::term::Term;
 
 /// The interval is short so that maintenance ends promptly. During maintenance, the cluster waits longer before it restarts the
 /// runners of a dead host elsewhere.

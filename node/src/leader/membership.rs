@@ -8,7 +8,7 @@ use stratavore_model::{NodeId, State};
 use stratavore_raft::{MemberInfo, MembershipError};
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
+use crate::term::Term;
 
 /// A cluster has 1, 3 or 5 voters. More voters would slow every write, and five already survive two failed nodes, which is enough
 /// for a cluster in one location.

@@ -15,8 +15,8 @@ use stratavore_scheduler::Plan;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
 use crate::leader::planning_input::{ClusterClock, QueuePlan, plan_queue};
+use crate::term::Term;
 
 /// Fallback in case a wake-up is ever missed.
 const FALLBACK_INTERVAL: Duration = Duration::from_secs(5);

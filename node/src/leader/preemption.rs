@@ -9,7 +9,7 @@ use stratavore_model::Command;
 use stratavore_scheduler::{View, preempt};
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Term;
+use crate::term::Term;
 
 /// The loop polls, because a session can become preemptible merely through the passing of time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,8 +11,8 @@ use stratavore_settings::quotas::Quota;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Quotas;
-use crate::leader::Term;
 use crate::spending::calendar;
+use crate::term::Term;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::convert::id;
 use crate::cron;
-use crate::leader::Term;
 use crate::project_file::{ProjectFiles, uses_project_dir_on_hosts};
+use crate::term::Term;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

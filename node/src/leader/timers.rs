@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::history::History;
 use crate::history::progress_notes::ProgressNotes;
-use crate::leader::Term;
 use crate::leader::trimming::TrimSchedule;
+use crate::term::Term;
 
 /// The state of the loop, for one term in which this node is the leader.
 pub(crate) struct TrimLoop {

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::changes;
 use crate::hosts::welcome;
-use crate::link::hub::Hub;
+use crate::hub::Hub;
 
 /// The contents of a bundle: the addresses of the nodes, and all public keys that are registered for nodes. Some keys belong to
 /// no node yet. Each backup of the cluster reserves one key. If that backup is restored, the first node of the restored cluster

@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::health::recorded_metrics::EventMetrics;
 use crate::hosts::dispatch::{DispatchHandle, NewLink};
+use crate::hub::{CloseReason, Frame, Hub, LinkHandle};
 use crate::identity::admission::{ConnectionGuard, Peer};
-use crate::link::certificate::Issuer;
-use crate::link::hub::{CloseReason, Frame, Hub, LinkHandle};
+use crate::identity::issuer::Issuer;
 use crate::link::ingest::IngestHandle;
+use crate::link::renewals::RenewalHandle;
 use crate::link::{CLOSE_TIMEOUT, close};
-use crate::peer::renewals::RenewalHandle;
 
 /// QUIC sends control frames before terminal data on the same connection.
 const CONTROL_PRIORITY: i32 = 10;

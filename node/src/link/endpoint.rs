@@ -11,12 +11,12 @@ use quinn::{Endpoint, Incoming, MtuDiscoveryConfig, ServerConfig, TransportConfi
 use stratavore_proto::window;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use crate::exit::{Code, Failure};
 use crate::link::driver::DriverThreadRuntime;
 use crate::link::handshake::Handshaker;
 use crate::link::reset;
 use crate::listen::bounds::HANDSHAKE_TIMEOUT;
-use crate::program::exit::{Code, Failure};
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::tasks::{TaskKind, Tasks};
 
 /// The most handshakes in progress at once. quinn processes a connection's first packet under the endpoint's lock, so too many
 /// handshakes would stall the connected agents.

@@ -14,17 +14,18 @@ use crate::convert::id;
 use crate::health::quarantine::Quarantine;
 use crate::health::recorded_metrics::EventMetrics;
 use crate::hosts::dispatch::DispatchHandle;
+use crate::hub::Hub;
 use crate::identity::admission::{Connections, Peer};
-use crate::link::certificate::Issuer;
+use crate::identity::issuer::Issuer;
+use crate::limits::LINKS_MAX;
 use crate::link::control::{AcceptedAgent, AgentLink, MessageHandlers};
 use crate::link::hello::{
     Refusal, already_started_runners, check_cluster, hello_entry, interpret_hello_reply,
 };
-use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
-use crate::link::{HELLO_TIMEOUT, LINKS_MAX, close};
-use crate::peer::renewals::RenewalHandle;
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::link::renewals::RenewalHandle;
+use crate::link::{HELLO_TIMEOUT, close};
+use crate::tasks::{TaskKind, Tasks};
 
 /// The size limit for the agent's version string and the host's boot id, which are both stored in the replicated state. The
 /// limit is generous: a typical version has 5 characters, and a boot id has 36.

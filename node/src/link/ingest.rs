@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::convert::{agent, id};
-use crate::link::hub::{CloseReason, LinkHandle};
+use crate::hub::{CloseReason, LinkHandle};
 use crate::propose::{is_transient, propose_until_committed};
 
 /// The maximum number of reports that wait to be proposed. When the queue is full, the node stops reading from any agent that

@@ -18,22 +18,16 @@
 //! ```
 
 pub(crate) mod bundle;
-pub(crate) mod certificate;
 pub(crate) mod control;
 mod driver;
 pub(crate) mod endpoint;
 pub(crate) mod handshake;
 pub(crate) mod hello;
-pub(crate) mod hub;
 pub(crate) mod ingest;
-pub(crate) mod relay;
+pub(crate) mod renewals;
 mod reset;
 
 use std::time::Duration;
-
-/// The maximum number of messages in the send queue for one agent. A full queue means that the agent has not read for seconds,
-/// and the node then closes the link. When the agent reconnects, the node sends it the full list of its runners again.
-pub(crate) const SEND_QUEUE_CAPACITY: usize = 1024;
 
 /// The time limit for a newly connected agent to send its first message, the `Hello`.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,12 +35,6 @@ pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the node waits for an agent to read the message that says why its connection is being closed. This is short because a
 /// host that is removed from the cluster must be disconnected within two seconds (rule P18 in docs/protocol.md).
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The time limit for an agent to accept a new stream or to answer on it. A healthy agent needs one round trip.
-pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The most agents that one node serves.
-pub(crate) const LINKS_MAX: usize = 20_000;
 
 /// The codes with which the node closes a QUIC connection. They help a person who reads a packet trace.
 pub(crate) mod close {

@@ -20,8 +20,7 @@ use crate::identity::admission::{Connections, Peer};
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, JoinRateLimiter};
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 use crate::listen::stream::{AcceptedConnection, ConnectionInfo, JoinPortLimits};
-use crate::server::tasks::{TaskKind, Tasks};
-use crate::web::Web;
+use crate::tasks::{TaskKind, Tasks};
 
 /// How many connections can wait for the gRPC server after their handshake. The server takes them at once, so the queue can be
 /// short.
@@ -30,6 +29,11 @@ const ACCEPTED_QUEUE_CAPACITY: usize = 16;
 /// The pause after an accept error, such as running out of file descriptors, so that the loop does not spin.
 pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 
+/// Takes over the connections that are not for gRPC.
+pub(crate) trait WebServer: std::fmt::Debug + Send + Sync {
+    fn take_over(&self, stream: TlsStream<TcpStream>, peer: Option<Peer>, slot: PreauthSlot);
+}
+
 /// Who is allowed to connect.
 #[derive(Debug, Clone)]
 pub(crate) enum AdmissionPolicy {
@@ -37,7 +41,7 @@ pub(crate) enum AdmissionPolicy {
     Certified,
     /// Like `Certified`, but a peer without a certificate or without HTTP/2 is passed to the web server, which
     /// offers no gRPC.
-    CertifiedOrWeb(Web),
+    CertifiedOrWeb(Arc<dyn WebServer>),
     /// Any peer. This is the policy of the *join port*, on which new nodes, hosts and users get their first certificate.
     /// `rate_limiter` limits the rate of new connections, and `lifetime` limits how long each stays open.
     Unauthenticated { lifetime: Duration, rate_limiter: Arc<Mutex<JoinRateLimiter>> },
@@ -186,7 +190,7 @@ impl Handshake {
         let (peer, join_port_limits) = match &self.admission_policy {
             AdmissionPolicy::CertifiedOrWeb(web) if certificates.is_none() || !is_http2 => {
                 let peer = certificates.and_then(Peer::from_certificates);
-                web.serve(stream, peer, slot);
+                web.take_over(stream, peer, slot);
                 return None;
             }
             AdmissionPolicy::Certified | AdmissionPolicy::CertifiedOrWeb(_) => {

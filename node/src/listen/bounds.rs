@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// The maximum number of established API connections. Each takes up to about 100 KiB of memory.
-pub(crate) const CONNECTIONS_MAX: usize = 8192;
 /// A TLS handshake takes two round trips; five seconds allow for a slow network and a busy machine.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of handshakes in progress. Each port applies this limit twice: to the networks from which a peer has

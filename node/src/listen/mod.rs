@@ -4,7 +4,6 @@
 pub(crate) mod accept;
 pub(crate) mod bounds;
 pub(crate) mod preauth;
-pub(crate) mod sockets;
 pub(crate) mod stream;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
-use crate::program::exit::{Code, Failure};
+use crate::exit::{Code, Failure};
 
 /// The number of connections that the kernel queues until they are accepted. It allows for many clients connecting at once.
 const BACKLOG: u32 = 1024;

@@ -23,11 +23,11 @@ use crate::propose;
 /// How long the proposal of an answer is retried. This is long enough for several leader elections.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The reason for refusing an expired ticket.
-pub(super) const EXPIRED: &str = "this message is too old; run `stratavore inbox` to see the open questions";
+pub(crate) const EXPIRED: &str = "this message is too old; run `stratavore inbox` to see the open questions";
 
 /// The result of an attempt to answer. It does not reveal the question's text, so it is safe to send over any channel.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// Holds the label of the chosen option, or "with your text" if the person answered with free text.
     Answered(String),
     /// Holds the reason.
@@ -35,7 +35,7 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    pub(super) const fn is_answered(&self) -> bool {
+    pub(crate) const fn is_answered(&self) -> bool {
         matches!(self, Self::Answered(_))
     }
 }
@@ -51,15 +51,15 @@ impl fmt::Display for Outcome {
 
 /// A ticket with a valid signature, and the channel that it names. The expiry time has not been checked.
 #[derive(Debug)]
-pub(super) struct VerifiedTicket {
-    pub(super) channel: ChannelRecord,
-    pub(super) ticket: Ticket,
+pub(crate) struct VerifiedTicket {
+    pub(crate) channel: ChannelRecord,
+    pub(crate) ticket: Ticket,
 }
 
 impl VerifiedTicket {
     /// Verifies a ticket. Returns `None` if the ticket is forged, if its channel was removed or replaced, or if the channel's
     /// owner no longer has access to the cluster.
-    pub(super) fn verify(state: &State, encoded: &str) -> Option<Self> {
+    pub(crate) fn verify(state: &State, encoded: &str) -> Option<Self> {
         // Each channel has its own key for signing tickets.
         let ticket = Ticket::verify(encoded, |id| Some(state.channel(id)?.secret_key.reveal()))?;
         let channel = state.channel(&ticket.channel)?.clone();
@@ -67,11 +67,11 @@ impl VerifiedTicket {
     }
 
     /// Whether the ticket belongs to a button, and therefore stands for one fixed choice.
-    pub(super) const fn is_button(&self) -> bool {
+    pub(crate) const fn is_button(&self) -> bool {
         self.ticket.choice.is_some()
     }
 
-    pub(super) fn has_expired(&self, raft: &Handle) -> bool {
+    pub(crate) fn has_expired(&self, raft: &Handle) -> bool {
         // `leader_time_or` reads a corrected clock (`health::clock`). It shows the node's wall clock time, or the median of the
         // Raft voters' clocks if the wall clock is far off. The node installs the corrected clock at startup. Until it has done so,
         // the plain wall clock (`id::now`) is used.
@@ -81,13 +81,13 @@ impl VerifiedTicket {
     /// Returns the label of the question's choice number `number`, counted from 1. The command `AnswerQuestion` accepts a
     /// label or a number, but looks for a matching label first. A number can therefore select the wrong choice: if the labels are
     /// "2" and "4", then "2" selects the first choice and not the second. So the command is always given the label.
-    pub(super) fn choice_label(&self, raft: &Handle, number: u8) -> Option<String> {
+    pub(crate) fn choice_label(&self, raft: &Handle, number: u8) -> Option<String> {
         let index = usize::from(number).checked_sub(1)?;
         raft.read(|state| state.question(&self.ticket.question)?.asked.choices.get(index).cloned())
     }
 
     /// Handles the press of a button: calls [`Self::answer`] with the choice that the button stands for.
-    pub(super) async fn answer_question(
+    pub(crate) async fn answer_question(
         &self,
         notifier: &Notifier,
         raft: &Handle,
@@ -102,7 +102,7 @@ impl VerifiedTicket {
     /// `press_id` is the id that the messaging service gave to the button press or reply. The Raft entry's request id is derived
     /// from it, and entries with the same request id take effect only once. The service can deliver the same press again, for
     /// example after a change of leader. The second delivery then has the same outcome as the first.
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         &self,
         notifier: &Notifier,
         raft: &Handle,

@@ -20,7 +20,7 @@ use super::http::ServiceError;
 use super::message::{Composer, Message};
 use super::outbox::{Batch, Outbox, QueuedEvent, SendContext};
 use super::{Notifier, service};
-use crate::leader::Term;
+use crate::term::Term;
 
 /// The pause between two rounds of the loop. Events that occur during the same pause can go into one message.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::Notifier;
 use super::outbox::backoff;
 use super::service::{ntfy, telegram};
-use crate::leader::Term;
+use crate::term::Term;
 
 /// How often the loop checks for added and removed channels.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,18 +9,17 @@
 //! module submits the answer on behalf of the channel's owner.
 
 mod address;
-mod answer;
+pub(crate) mod answer;
 mod classify;
 pub(crate) mod deliver;
 mod http;
-pub(crate) mod links;
 pub(crate) mod listen;
 pub(crate) mod message;
 mod metrics;
 mod outbox;
 mod service;
 pub(crate) mod settings;
-mod text;
+pub(crate) mod text;
 pub(crate) mod ticket;
 
 use std::sync::{Arc, OnceLock};

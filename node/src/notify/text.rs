@@ -43,7 +43,7 @@ pub(super) fn escape_tags(text: &str) -> String {
 }
 
 /// Escapes text for the content of an HTML element or attribute.
-pub(super) fn escape_html(text: &str) -> String {
+pub(crate) fn escape_html(text: &str) -> String {
     escape_tags(&escape_hidden(text)).replace('"', "&quot;").replace('\'', "&#39;")
 }
 

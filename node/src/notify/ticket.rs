@@ -18,11 +18,11 @@ const SIGNATURE_BYTES: usize = 16;
 const ENCODED_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     /// The channel's id.
     pub(super) channel: String,
     /// The question's id.
-    pub(super) question: String,
+    pub(crate) question: String,
     /// The position of the chosen answer among the question's choices, counted from 1. `None` for a link, where the person
     /// chooses on the web page.
     pub(super) choice: Option<u8>,

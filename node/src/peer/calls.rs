@@ -8,9 +8,9 @@ use stratavore_proto::v1::{
     ReadOptions,
 };
 
-use crate::api::REQUEST_BYTES_MAX;
-use crate::api::error::ApiError;
-use crate::grpc::status;
+use crate::error::ApiError;
+use crate::error::status;
+use crate::limits::REQUEST_BYTES_MAX;
 use crate::peer::channels::Channels;
 
 /// The size limit of a status response. It is 16 MiB, which leaves room: a response with 20,000 hosts is under 10 MiB.

@@ -15,7 +15,7 @@ use stratavore_proto::window;
 use stratavore_raft::Handle;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::grpc;
+use crate::limits::STREAMS_MAX;
 use crate::peer::dial::Dialer;
 
 /// The interval between HTTP/2 pings. It is short, so that this node notices an unresponsive peer before a viewer times out.
@@ -91,10 +91,8 @@ impl Channels {
         self.channel(node)?;
         let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let cached = by_node.get_mut(&node).ok_or(PeerError::Unknown(node))?;
-        if let Some(with_capacity) = cached
-            .viewer_channels
-            .iter()
-            .find(|channel| Arc::strong_count(channel) < grpc::STREAMS_MAX as usize)
+        if let Some(with_capacity) =
+            cached.viewer_channels.iter().find(|channel| Arc::strong_count(channel) < STREAMS_MAX as usize)
         {
             return Ok(Arc::clone(with_capacity));
         }
@@ -115,7 +113,7 @@ impl Channels {
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(false)
             .initial_stream_window_size(window::STREAM_BYTES)
-            .initial_connection_window_size(window::connection_bytes(grpc::STREAMS_MAX))
+            .initial_connection_window_size(window::connection_bytes(STREAMS_MAX))
             .connect_with_connector_lazy(connector)
     }
 }

@@ -9,7 +9,7 @@ use stratavore_proto::v1::{self, node_message};
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::link::hub::Hub;
+use crate::hub::Hub;
 
 /// How often the contact is checked. This is short compared with the three election timeouts after which a node counts as out of
 /// contact.

@@ -15,8 +15,6 @@ pub(crate) mod channels;
 pub(crate) mod contact;
 pub(crate) mod dial;
 pub(crate) mod discovery;
-pub(crate) mod renewals;
 // Routes the leader's answer to a renewal back to the host agent.
 pub(crate) mod reply_to;
-pub(crate) mod service;
 pub(crate) mod terminal;

@@ -4,7 +4,7 @@
 use stratavore_proto::v1::{self, node_message, relayed_answer};
 use tokio::sync::mpsc;
 
-use crate::link::hub::LinkHandle;
+use crate::hub::LinkHandle;
 
 /// Where to send the answer to a renewal.
 pub(crate) enum ReplyTo {
@@ -38,7 +38,7 @@ impl ReplyTo {
 
 /// Queues an answer for the other node. If the queue is full because that node is not reading, the answer is dropped. That is
 /// harmless, because the agent sends its next renewal within two seconds.
-pub(super) fn queue_for_peer(
+pub(crate) fn queue_for_peer(
     ticket: u64,
     answers: &mpsc::Sender<v1::RelayedAnswer>,
     answer: relayed_answer::Answer,

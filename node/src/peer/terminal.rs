@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::link::OPEN_TIMEOUT;
-use crate::link::hub::{Hub, LinkHandle};
-use crate::link::relay::{self, RelayError, Replies, Requests};
+use crate::hub::relay::{self, RelayError, Replies, Requests};
+use crate::hub::{Hub, LinkHandle};
+use crate::limits::OPEN_TIMEOUT;
 use crate::peer::channels::Channels;
 
 /// The most messages that are queued for the gateway. When the queue is full, the user's client has to wait.

@@ -12,10 +12,10 @@ use stratavore_settings::context::{Context, Contexts};
 use crate::address::{self, Advertise};
 use crate::config::Config;
 use crate::convert::id;
-use crate::link::certificate::server_names;
-use crate::program::data_dir::{DataDir, NodeFile, Ports};
-use crate::program::exit::{Code, Failure};
-use crate::program::storage;
+use crate::data_dir::{DataDir, NodeFile, Ports};
+use crate::exit::{Code, Failure};
+use crate::identity::issuer::server_names;
+use crate::storage;
 
 /// The first node's id.
 const FIRST_NODE: NodeId = NodeId(1);

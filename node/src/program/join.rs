@@ -15,11 +15,11 @@ use stratavore_settings::format_error_chain;
 
 use crate::address::{self, Advertise};
 use crate::config::Config;
+use crate::data_dir::{DataDir, NodeFile};
+use crate::exit::{Code, Failure};
 use crate::identity::first_nodes::TrustedKeys;
-use crate::program::data_dir::{DataDir, NodeFile};
-use crate::program::exit::{Code, Failure};
 use crate::program::init::refuse_port_zero;
-use crate::program::storage;
+use crate::storage;
 
 /// What was asked for on the command line.
 #[derive(Debug)]

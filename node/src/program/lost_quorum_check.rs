@@ -13,11 +13,11 @@ use stratavore_proto::v1::GetStatusRequest;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::convert::id;
+use crate::data_dir::{self, DataDir, NodeFile};
+use crate::exit::{Code, Failure};
+use crate::identity::issuer::node_credentials;
 use crate::identity::removal::{RemovalDetector, format_nodes, no_quorum_is_left};
-use crate::link::certificate::node_credentials;
 use crate::peer::dial;
-use crate::program::data_dir::{self, DataDir, NodeFile};
-use crate::program::exit::{Code, Failure};
 
 /// How long to wait for another node's answer. The timeout is long because a node that has no leader waits for a leader before
 /// answering.

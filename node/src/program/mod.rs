@@ -5,15 +5,12 @@
 //! one core for the binary.
 
 pub mod args;
-pub(crate) mod data_dir;
-pub mod exit;
 pub mod init;
 pub mod join;
 pub(crate) mod lost_quorum_check;
 pub mod recover;
 pub mod restore;
 pub mod run;
-pub(crate) mod storage;
 
 use std::io::Write;
 use std::path::Path;
@@ -25,9 +22,9 @@ use stratavore_settings::{Loaded, format_error_chain, log, owner, threads, tilde
 
 use crate::address::reachable::warn_if_loopback;
 use crate::config::{Config, check_host_agent_config};
+use crate::exit::{Code, Failure};
 use crate::history::check;
 use crate::program::args::{Args, Command, CommonOptions, ConfigCommand};
-use crate::program::exit::{Code, Failure};
 use crate::server::Options;
 
 /// Runs the process.

@@ -10,9 +10,10 @@ use stratavore_model::NodeId;
 use stratavore_raft::RecoverParams;
 
 use crate::convert::id;
-use crate::program::data_dir::DataDir;
-use crate::program::exit::Failure;
-use crate::program::{lost_quorum_check, storage};
+use crate::data_dir::DataDir;
+use crate::exit::Failure;
+use crate::program::lost_quorum_check;
+use crate::storage;
 
 /// What the recovery kept and dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]

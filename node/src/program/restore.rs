@@ -24,12 +24,12 @@ use stratavore_settings::format_error_chain;
 use crate::address::{self, Advertise};
 use crate::config::{Config, daemon};
 use crate::convert::id;
+use crate::data_dir::{DataDir, NodeFile, Ports};
+use crate::exit::{Code, Failure};
+use crate::identity::issuer::server_names;
 use crate::identity::removed_keys::{self, RemovedKey};
-use crate::link::certificate::server_names;
-use crate::program::data_dir::{DataDir, NodeFile, Ports};
-use crate::program::exit::{Code, Failure};
 use crate::program::init::{ADMIN_FILE, generate_credentials, refuse_port_zero};
-use crate::program::storage;
+use crate::storage;
 
 /// The lifetime of the join tokens that the restore creates. It can be short, because each token is redeemed by the
 /// next Raft log entry.

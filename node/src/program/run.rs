@@ -3,7 +3,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::program::exit::Failure;
+use crate::exit::Failure;
 use crate::server::{Options, Server};
 
 /// Runs a node until SIGTERM or SIGINT.

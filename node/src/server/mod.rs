@@ -3,7 +3,6 @@
 pub(crate) mod hand_over;
 mod parts;
 pub(crate) mod planned_stop;
-pub(crate) mod tasks;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,8 +13,11 @@ use stratavore_raft::Handle;
 use tokio::sync::mpsc;
 
 use self::parts::{NodeParts, TaskGroups};
+use crate::address::sockets::Sockets;
 use crate::address::{self, Advertise};
 use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::exit::{Code, Failure};
 use crate::health::clock::Clock;
 use crate::history::History;
 use crate::hosts::welcome::MessageIntervals;
@@ -23,18 +25,16 @@ use crate::identity::admission::Registry;
 use crate::identity::first_nodes::TrustedKeys;
 use crate::identity::own_certificate::{CertificateRenewer, TlsPorts};
 use crate::identity::removal::RemovalDetector;
+use crate::identity::removal::removal_failure;
 use crate::identity::removed_keys;
 use crate::link::endpoint::EndpointCloser;
-use crate::listen::sockets::Sockets;
 use crate::peer::dial::Dialer;
-use crate::program::data_dir::{self, DataDir};
-use crate::program::exit::{Code, Failure};
-use crate::program::storage;
 use crate::server::hand_over::hand_over_leadership;
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::storage;
+use crate::tasks::{TaskKind, Tasks};
 use crate::web::listener::Listener;
 
-pub use crate::listen::sockets::Addresses;
+pub use crate::address::sockets::Addresses;
 
 /// The time limit of each step of a graceful shutdown. Abandoning a step is safe, because the node must
 /// survive a crash anyway.
@@ -189,7 +189,7 @@ impl Server {
         let reason = tokio::select! {
             reason = raft.wait_for_fatal_error() => reason,
             Some(reason) = fatal_errors.recv() => reason,
-            source = removal.wait_until_removed(raft.clone()) => return data_dir::removal_failure(self.node, &source, &self.data_dir),
+            source = removal.wait_until_removed(raft.clone()) => return removal_failure(self.node, &source, &self.data_dir),
         };
         Failure::from_message(
             Code::Fatal,

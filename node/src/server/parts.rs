@@ -13,43 +13,43 @@ use crate::address::announce::Announcer;
 use crate::address::{self, Advertise};
 use crate::api::Api;
 use crate::config::{self, daemon};
+use crate::data_dir::NodeFile;
+use crate::exit::Failure;
 use crate::grpc;
+use crate::grpc::peer_service::PeerServiceImpl;
 use crate::health::clock::{Clock, ClockWatch};
-use crate::health::http::{self, HealthSources};
-use crate::health::metrics::MetricSources;
 use crate::health::quarantine::{Quarantine, QuarantineMonitor};
 use crate::health::recorded_metrics::EventMetrics;
 use crate::history::History;
 use crate::hosts::dispatch::Dispatcher;
-use crate::hosts::forgotten;
 use crate::hosts::welcome::MessageIntervals;
+use crate::hub::Hub;
 use crate::identity::admission::{Connections, Registry};
-use crate::identity::join::{self, JoinHandler};
+use crate::identity::forgotten;
+use crate::identity::issuer::Issuer;
 use crate::identity::own_certificate::TlsPorts;
+use crate::join::{self, JoinHandler};
 use crate::leader::Leader;
 use crate::leader::liveness::RenewalQueue;
 use crate::leader::placement::PlacementCounters;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::link::bundle::TrustUpdates;
-use crate::link::certificate::Issuer;
 use crate::link::endpoint::{AgentEndpoint, EndpointCloser};
 use crate::link::handshake::Handshaker;
-use crate::link::hub::Hub;
 use crate::link::ingest::Ingest;
+use crate::link::renewals::RenewalRelay;
 use crate::listen::accept::{Acceptor, AdmissionPolicy};
 use crate::listen::bounds::JoinRateLimiter;
+use crate::monitoring::http::{self, HealthSources};
+use crate::monitoring::metrics::MetricSources;
 use crate::notify::Notifier;
 use crate::peer::channels::Channels;
 use crate::peer::contact::LeaderContactWatch;
 use crate::peer::dial::Dialer;
 use crate::peer::discovery::Discovery;
-use crate::peer::renewals::RenewalRelay;
-use crate::peer::service::PeerServiceImpl;
-use crate::program::data_dir::NodeFile;
-use crate::program::exit::Failure;
 use crate::project_file::ProjectFiles;
-use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
+use crate::tasks::{TaskKind, Tasks};
 use crate::web::Web;
 use crate::web::listener::Listener;
 
@@ -362,7 +362,7 @@ impl NodeParts {
         let web = Web::new(api.clone(), self.connections.clone(), groups.serve.clone());
         if let Some(web_listener) = web_listener {
             // These routes serve the page on which a person answers a coding agent's question. Notifications link to that page.
-            let answer_routes = crate::notify::links::router(api.clone());
+            let answer_routes = crate::web::answer_links::router(api.clone());
             groups
                 .accept
                 .spawn(TaskKind::Accept, web_listener.run(web.clone(), answer_routes, groups.accept.clone()));
@@ -372,7 +372,7 @@ impl NodeParts {
             "grpc",
             listener,
             self.tls.grpc(),
-            AdmissionPolicy::CertifiedOrWeb(web.clone()),
+            AdmissionPolicy::CertifiedOrWeb(Arc::new(web.clone())),
             groups,
         );
         let serve_task =

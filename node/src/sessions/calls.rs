@@ -10,6 +10,7 @@
 //! journals of its own runs. After a restore, it can also upload the journals of earlier runs, which might have been lost.
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use stratavore_journal::{Remote, conversation, names};
 use stratavore_model::command::{RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote};
@@ -19,12 +20,13 @@ use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{self, HostAnswer, HostCall, StoreRequest};
+use stratavore_proto::v1::{RunnerAnswer, RunnerCall};
 use stratavore_store::Error;
 use uuid::Uuid;
 
 use super::{Sessions, check_version};
-use crate::api::error::{ApiError, Kind, Refusal};
 use crate::convert::{id, session};
+use crate::error::{ApiError, Kind, Refusal};
 
 /// The most concurrent calls of a host. Each call uses one QUIC stream, and QUIC reserves memory for each allowed stream. Most
 /// hosts of a large cluster are idle, so a connection starts with a lower stream limit. The host's first call raises the limit to
@@ -65,6 +67,11 @@ struct StoreAccess {
     project: String,
     /// The user whose *memory files* the session uses. Memory files are the notes that a coding agent keeps across sessions.
     person: String,
+}
+
+/// Answers the API calls of runners, which their hosts forward.
+pub(crate) trait RunnerApi: Send + Sync {
+    fn answer(&self, host: HostId, call: RunnerCall) -> BoxFuture<'_, RunnerAnswer>;
 }
 
 impl Sessions {
@@ -163,8 +170,8 @@ impl Sessions {
             Some(Call::Runner(call)) => {
                 let unavailable =
                     || stratavore_raft::ReadError::Unavailable("this node is starting or stopping".into());
-                let api = self.api.get().and_then(std::sync::Weak::upgrade).ok_or_else(unavailable)?;
-                answer.runner = Some(crate::grpc::from_runner::handle_call(&api, host, call).await);
+                let api = self.runner_api.get().and_then(std::sync::Weak::upgrade).ok_or_else(unavailable)?;
+                answer.runner = Some(api.answer(host, call).await);
             }
             // The host reports the current summary of each of its sessions.
             Some(Call::Notes(notes)) => {

@@ -22,8 +22,8 @@ use stratavore_store::Error;
 
 use super::calls::SessionRun;
 use super::{Sessions, store_key_from_proto};
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::peer::terminal::HostRoute;
 
 /// A *sibling* is another session with the same project and directory. At most this many siblings, newest first, are searched for

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -33,10 +33,10 @@ use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use stratavore_raft::Handle;
 use stratavore_store::{Config, DiskShortage, Error, Key, Status, Store};
 
-use crate::api::error::ApiError;
 use crate::config;
 use crate::convert::id;
-use crate::link::hub::Hub;
+use crate::error::ApiError;
+use crate::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::propose::propose_until_committed;
 
@@ -55,9 +55,8 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Sessions {
     pub(crate) store: Store,
     pub(crate) config: Arc<config::Sessions>,
-    /// The node's API. Hosts forward the API calls of their coding agents, and this module passes those calls to the API. The API
-    /// itself holds this struct, so the reference is weak and is set after construction.
-    pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
+    /// Whatever answers runners holds this struct, so the reference is weak and is set after construction.
+    pub(crate) runner_api: Arc<OnceLock<Weak<dyn calls::RunnerApi>>>,
     node: NodeId,
     raft: Handle,
     /// The connections to this node from host agents.
@@ -94,7 +93,7 @@ impl Sessions {
         Ok(Self {
             store,
             config: Arc::new(config.clone()),
-            api: Arc::default(),
+            runner_api: Arc::default(),
             node,
             raft,
             hub,

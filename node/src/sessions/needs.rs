@@ -10,7 +10,7 @@ use stratavore_proto::v1::StoreKey;
 use stratavore_store::{Error, Key, StreamInfo};
 
 use super::Sessions;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 /// A session or an upload, whose checkpoints can name shared packs.
 pub(super) struct PackUser {

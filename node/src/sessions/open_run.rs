@@ -16,9 +16,9 @@ use stratavore_store::Error;
 
 use super::calls::SessionRun;
 use super::{Sessions, store_key_from_proto};
-use crate::api::error::ApiError;
-use crate::api::persons;
 use crate::convert::id;
+use crate::error::ApiError;
+use crate::persons;
 
 impl Sessions {
     /// Commits the run's resume point, starts the run's journal and returns the journal's first record. Repeating the call is

@@ -15,7 +15,7 @@ use super::Sessions;
 use super::needs::{Offer, PackUser, session_choosing_packs, unless_deleted};
 use super::share::project_of;
 use super::upkeep::origin_scopes;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 const PAUSE: Duration = Duration::from_secs(3);
 const UPLOAD: &str = "upload";

@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::Sessions;
 use super::calls::SessionRun;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 /// The time limit of one long poll, after which the host polls again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);

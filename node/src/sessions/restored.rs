@@ -18,8 +18,8 @@ use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 
 /// How long a report waits for the journal of its run, which the host is sending at the same time.
 const JOURNAL_WAIT: Duration = Duration::from_secs(20);

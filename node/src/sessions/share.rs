@@ -12,7 +12,7 @@ use stratavore_model::{Code, ProjectName, Rejected, State, VERSION_7};
 use stratavore_store::{Error, Key, StreamInfo};
 
 use super::Sessions;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 /// The name of an announcement begins with this, and ends with the time at which the project was created.
 const REMOVAL_PREFIX: &str = "removal.";

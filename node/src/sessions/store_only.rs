@@ -15,8 +15,8 @@ use stratavore_store::Error;
 use uuid::Uuid;
 
 use super::Sessions;
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 
 /// How many bytes at the end of a journal are searched for the latest `Totals` record. That record holds the session's title,
 /// token counts and other statistics, and is written each time the coding agent has finished working on a message.

@@ -11,7 +11,7 @@ use stratavore_store::StreamInfo;
 use super::needs::session_choosing_packs;
 use super::share::{check_may_free, project_of};
 use super::{Sessions, was_store_used};
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// A whole pack that no history object offers may belong to an upload that goes on with other packs, so it stays for this many sweeps.

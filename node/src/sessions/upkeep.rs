@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{Sessions, was_store_used};
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between two calls of [`Sessions::delete_scopes_without_rows`].

@@ -5,8 +5,8 @@ use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};
 
 use super::Sessions;
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 use crate::spending::reports::HostUsageReports;
 
 impl Sessions {

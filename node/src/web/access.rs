@@ -20,8 +20,8 @@ use super::connection::{Connection, sleep_until_optional, too_many_connections};
 use super::reply::{JSON, Problem};
 use super::{Web, files, header_text};
 use crate::api::bearers::SecretHolder;
-use crate::api::error::{ApiError, Kind};
 use crate::convert::{id, user};
+use crate::error::{ApiError, Kind};
 use crate::identity::admission::{ConnectionGuard, Peer};
 
 /// Prefix of an API token, so that people and scanners recognize one.

@@ -12,8 +12,8 @@ use stratavore_proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream};
+use crate::error::ApiError;
 use crate::identity::admission::Peer;
 
 /// A call's responses, encoded as protobuf. The bytes are the common format between [`Api`], which uses the generated message

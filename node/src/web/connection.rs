@@ -19,11 +19,15 @@ use tokio::time::{Duration, Instant};
 use super::Web;
 use super::access::Caller;
 use super::reply::Problem;
-use crate::api::error::Kind;
-use crate::grpc::{HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, RESETS_PENDING_MAX};
+use crate::error::Kind;
 use crate::identity::admission::{ConnectionGuard, Connections, Peer};
+use crate::limits::HEADERS_BYTES_MAX;
+use crate::limits::KEEPALIVE_INTERVAL;
+use crate::limits::KEEPALIVE_TIMEOUT;
+use crate::limits::RESETS_PENDING_MAX;
+use crate::listen::accept::WebServer;
 use crate::listen::preauth::PreauthSlot;
-use crate::server::tasks::TaskKind;
+use crate::tasks::TaskKind;
 
 /// The longest wait for the next request. It is longer than the idle timeout of reverse proxies, so that the proxy closes an idle
 /// connection first.
@@ -157,6 +161,17 @@ fn http_server_builder() -> Builder<TokioExecutor> {
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
     builder
+}
+
+impl WebServer for Web {
+    fn take_over(
+        &self,
+        stream: tokio_rustls::server::TlsStream<tokio::net::TcpStream>,
+        peer: Option<Peer>,
+        slot: PreauthSlot,
+    ) {
+        self.serve(stream, peer, slot);
+    }
 }
 
 impl Web {

@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 use super::reply::Problem;
 use super::routes::RouteMatch;
-use crate::api::REQUEST_BYTES_MAX;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
+use crate::limits::REQUEST_BYTES_MAX;
 
 /// Query parameters that do not name a field of the protobuf request. `request` holds the whole request as JSON, `key` is a
 /// secret that the web UI sends to the local proxy of `stratavore ui`, and `channel` names a stream to which the client will post

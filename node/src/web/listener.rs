@@ -16,12 +16,12 @@ use tokio_rustls::TlsAcceptor;
 use super::Web;
 use super::access::BrowserPort;
 use crate::config;
+use crate::exit::{Code, Failure};
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 use crate::listen::{self, PortLabels};
-use crate::program::exit::{Code, Failure};
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::tasks::{TaskKind, Tasks};
 
 /// How error messages name this port and its setting. The port has no command-line flag, so `flag` names an environment variable.
 const PORT: PortLabels = PortLabels { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };

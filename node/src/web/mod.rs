@@ -5,6 +5,7 @@
 //! are derived from the .proto files. Each REST call is handled by the same method of [`Api`] as the corresponding gRPC call.
 
 mod access;
+pub(crate) mod answer_links;
 mod call;
 mod connection;
 mod files;
@@ -29,10 +30,11 @@ use self::access::{BrowserPort, Caller};
 use self::connection::Connection;
 use self::reply::Problem;
 use self::streams::Streams;
-use crate::api::error::Kind;
-use crate::api::{Api, REQUEST_BYTES_MAX};
+use crate::api::Api;
+use crate::error::Kind;
 use crate::identity::admission::{Connections, Peer};
-use crate::server::tasks::Tasks;
+use crate::limits::REQUEST_BYTES_MAX;
+use crate::tasks::Tasks;
 
 /// The prefix of all API paths.
 const PREFIX: &str = "/api/v1/";

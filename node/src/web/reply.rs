@@ -12,7 +12,7 @@ use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
 use stratavore_model::Rejected;
 
-use crate::api::error::{ApiError, Kind, Refusal};
+use crate::error::{ApiError, Kind, Refusal};
 
 pub(super) const JSON: &str = "application/json";
 

@@ -30,10 +30,10 @@ use super::access::{AuthMethod, Caller};
 use super::call::{Call, EncodedResponses};
 use super::reply::Problem;
 use super::{BODY_BYTES_MAX, Web, json};
-use crate::api::error::{ApiError, Kind};
 use crate::convert::id;
+use crate::error::{ApiError, Kind};
 use crate::identity::admission::ConnectionGuard;
-use crate::server::tasks::TaskKind;
+use crate::tasks::TaskKind;
 
 /// The interval between heartbeats. They keep proxies from closing the connection as idle, which typically happens after a
 /// minute. They also let a client detect a proxy that buffers events, because the heartbeats then fail to arrive.

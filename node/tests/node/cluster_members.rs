@@ -5,7 +5,7 @@ use stratavore_certs::{Credentials, KeyPair, Role};
 use stratavore_model::command::RemoveNode;
 use stratavore_model::{Actor, Command, Entry, Millis, NodeId};
 use stratavore_node::config;
-use stratavore_node::program::exit::Code;
+use stratavore_node::exit::Code;
 use stratavore_node::program::join;
 use stratavore_node::server::Server;
 use stratavore_proto::v1;

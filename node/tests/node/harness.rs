@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use stratavore_certs::{Credentials, Role};
 use stratavore_node::config::Config;
-use stratavore_node::program::exit::{Code, Failure};
+use stratavore_node::exit::{Code, Failure};
 use stratavore_node::program::{init, join};
 use stratavore_node::server::{Addresses, Options, Server};
 use stratavore_raft::Handle;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use stratavore_model::command::{Finalize, RemoveHost, SetNodeAddress};
 use stratavore_model::{Actor, Command, Entry, HostState, Millis, NEWEST_CLUSTER_VERSION, NodeId, Reply};
-use stratavore_node::program::exit::{Code, Failure};
+use stratavore_node::exit::{Code, Failure};
 use stratavore_node::program::restore::{self, Request, Restored};
 use stratavore_node::server::Server;
 

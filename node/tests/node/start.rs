@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use stratavore_certs::Credentials;
 use stratavore_node::config::Config;
-use stratavore_node::program::exit::Code;
+use stratavore_node::exit::Code;
 use stratavore_node::program::init;
 use stratavore_node::server::Server;
 use stratavore_settings::{Environment, Sources};

@@ -100,7 +100,7 @@ fn exit_codes() {
     let page = read("docs/exit-codes.md");
     for (program, file, start) in [
         ("stratavore", "cli/src/errors.rs", "enum Exit {"),
-        ("stratavored", "node/src/program/exit.rs", "enum Code {"),
+        ("stratavored", "node/src/exit.rs", "enum Code {"),
         ("stratavore-agent", "agent/src/failure.rs", "enum Code {"),
     ] {
         let source = read(file);

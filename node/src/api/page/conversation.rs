@@ -10,7 +10,7 @@ use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, GetConve
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 /// The maximum length of a message's text. Longer text is truncated.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;

@@ -19,8 +19,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert::id;
+use crate::error::ApiError;
 
 // Limits on the response. What exceeds them is cut off.
 const PATCH_BYTES_MAX: usize = 1 << 20;

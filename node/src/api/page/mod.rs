@@ -16,8 +16,8 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::error::ApiError;
 use crate::convert;
+use crate::error::ApiError;
 
 pub(crate) use diff::DiffDir;
 pub(crate) use overview::OverviewCache;

@@ -23,9 +23,9 @@ use super::rows::Key;
 use super::table::{Position, Table};
 use crate::api::Api;
 use crate::api::caller::{Authorized, Read};
-use crate::api::error::ApiError;
 use crate::convert::id;
-use crate::server::tasks::TaskKind;
+use crate::error::ApiError;
+use crate::tasks::TaskKind;
 
 /// The longest time for which a request waits for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);

@@ -4,6 +4,8 @@
 //! A host has at most one link. Each agent numbers its connections in increasing order, and a connection with a higher number
 //! replaces one with a lower number (rule P14 in docs/protocol.md).
 
+pub(crate) mod relay;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -13,6 +15,10 @@ use stratavore_model::host::HostRecord;
 use stratavore_proto::v1::{LoadReport, NodeMessage, node_message};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+/// The maximum number of messages in the send queue for one agent. A full queue means that the agent has not read for seconds,
+/// and the node then closes the link. When the agent reconnects, the node sends it the full list of its runners again.
+const SEND_QUEUE_CAPACITY: usize = 1024;
 
 /// Why this node closes a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +139,7 @@ impl Hub {
         connection_number: u64,
         quic: quinn::Connection,
     ) -> (LinkHandle, mpsc::Receiver<Frame>) {
-        let (outgoing, queue) = mpsc::channel(super::SEND_QUEUE_CAPACITY);
+        let (outgoing, queue) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let serial = self.next_serial.fetch_add(1, Ordering::Relaxed);
         let inner = Inner {
             host,

@@ -1,6 +1,8 @@
 //! The errors of API calls, and their conversion to a [`Refusal`], the form in which a caller receives any error. For programs, a
 //! refusal has a kind and a stable reason code. For people, it has a message and a suggested next step.
 
+pub(crate) mod status;
+
 use std::borrow::Cow;
 
 use stratavore_model::{Code as Reason, Millis, Rejected};

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, UdpSocket};
 use tokio::net::TcpListener;
 
 use crate::address::BindAddresses;
+use crate::exit::Failure;
 use crate::listen;
-use crate::program::exit::Failure;
 
 /// Where a node listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

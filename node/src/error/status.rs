@@ -7,7 +7,7 @@ use stratavore_model::{Millis, Rejected};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::api::error::{ApiError, Kind, Refusal};
+use crate::error::{ApiError, Kind, Refusal};
 
 /// The `ErrorInfo.domain` of all errors of this project.
 const DOMAIN: &str = "stratavore";

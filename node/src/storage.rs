@@ -7,8 +7,8 @@ use stratavore_model::NodeId;
 use stratavore_raft::{Connector, Handle, OpenError, OpenParams, RaftServer, RaftTimings};
 use stratavore_settings::format_error_chain;
 
-use crate::program::data_dir::NodeFile;
-use crate::program::exit::{Code, Failure};
+use crate::data_dir::NodeFile;
+use crate::exit::{Code, Failure};
 
 /// Opens the databases of a node and starts Raft on it. `node` holds the ids of the node and its cluster, as read from
 /// `node.json`. `connector` opens connections to the other nodes.

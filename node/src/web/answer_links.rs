@@ -19,12 +19,12 @@ use stratavore_model::Actor;
 use stratavore_model::inbox::{DENY, OPTIONS, PLAN};
 use stratavore_proto::v1;
 
-use super::answer::{EXPIRED, VerifiedTicket};
-use super::text::escape_html;
 use crate::api::Api;
 use crate::api::caller::Operate;
-use crate::api::error::{ApiError, Refusal};
+use crate::error::{ApiError, Refusal};
 use crate::identity::admission::Peer;
+use crate::notify::answer::{EXPIRED, VerifiedTicket};
+use crate::notify::text::escape_html;
 
 /// Large enough for an answer of 4 KiB in which every byte is percent-encoded.
 const FORM_BYTES_MAX: usize = 16 * 1024;

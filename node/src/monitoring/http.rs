@@ -21,11 +21,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::health::metrics::MetricSources;
 use crate::health::quarantine::Quarantine;
-use crate::link::hub::Hub;
+use crate::hub::Hub;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
+use crate::monitoring::metrics::MetricSources;
 
 /// With less free disk space than this, the node is not ready, because a database write might fail. The node keeps a
 /// placeholder file to reserve space for emergencies. That space does not count as free.

@@ -35,7 +35,7 @@ pub(crate) fn is_personal(name: &str, value: &str) -> bool {
 }
 
 /// Hides what only `person` may see of a spec, unless that is the `viewer`.
-pub(super) fn hide(spec: &mut v1::RunnerSpec, person: &str, viewer: &Actor) {
+pub(crate) fn hide(spec: &mut v1::RunnerSpec, person: &str, viewer: &Actor) {
     if person != viewer.to_string() {
         spec.env.iter_mut().for_each(|var| var.value = HIDDEN.into());
         spec.session.iter_mut().for_each(|session| session.home.clear());
@@ -43,14 +43,14 @@ pub(super) fn hide(spec: &mut v1::RunnerSpec, person: &str, viewer: &Actor) {
 }
 
 /// A session as `viewer` sees it.
-pub(super) fn session_for(viewer: &Actor, row: &SessionRecord, state: &State) -> v1::Session {
+pub(crate) fn session_for(viewer: &Actor, row: &SessionRecord, state: &State) -> v1::Session {
     let mut session = crate::convert::session::to_proto(row, state);
     session.spec.iter_mut().for_each(|spec| hide(spec, &row.person(state).to_string(), viewer));
     session
 }
 
 /// The spec under which `caller` runs a command beside a session.
-pub(super) fn spec_for_exec(caller: &Actor, row: &SessionRecord, state: &State) -> RunnerSpec {
+pub(crate) fn spec_for_exec(caller: &Actor, row: &SessionRecord, state: &State) -> RunnerSpec {
     let mut spec = (*row.spec).clone();
     spec.env.retain(|(name, value)| row.person(state) == caller || !is_personal(name, value));
     spec
@@ -58,7 +58,7 @@ pub(super) fn spec_for_exec(caller: &Actor, row: &SessionRecord, state: &State) 
 
 /// An isolated session runs under its person's account, which holds their sessions of all projects. So a colleague may run commands there
 /// only if they are a developer wherever that person is.
-pub(super) fn check_may_use_account(
+pub(crate) fn check_may_use_account(
     caller: &Actor,
     row: &SessionRecord,
     state: &State,
@@ -87,7 +87,7 @@ pub(super) fn check_may_use_account(
 }
 
 /// Completes the spec of a resume or fork. Returns what `caller` must be told.
-pub(super) fn inherit(
+pub(crate) fn inherit(
     state: &State,
     caller: &Actor,
     project: &str,

@@ -30,16 +30,16 @@ use crate::api::caller::{Authorized, Peer};
 use crate::convert::id;
 use crate::grpc::caller;
 use crate::health::quarantine::Quarantine;
+use crate::hub::Hub;
+use crate::hub::relay::{self, RelayError, Replies, Requests};
 use crate::leader::liveness::{self, RenewalQueue};
-use crate::link::hub::Hub;
-use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::dial::Dialer;
 use crate::peer::reply_to::ReplyTo;
-use crate::server::tasks::{TaskKind, Tasks};
+use crate::tasks::{TaskKind, Tasks};
 
 /// How many answers to renewals can wait to be sent to one gateway. This allows one answer for each host that a gateway can
 /// serve.
-const ANSWER_QUEUE_CAPACITY: usize = crate::link::LINKS_MAX;
+const ANSWER_QUEUE_CAPACITY: usize = crate::limits::LINKS_MAX;
 
 const ANSWERS_PER_MESSAGE_MAX: usize = 512;
 

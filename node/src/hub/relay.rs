@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Streaming;
 
-use crate::link::OPEN_TIMEOUT;
-use crate::link::hub::LinkHandle;
+use crate::hub::LinkHandle;
+use crate::limits::OPEN_TIMEOUT;
 
 /// The QUIC priority of an attached terminal's stream. It is above the default, so terminal data is sent before log downloads
 /// on the same connection.

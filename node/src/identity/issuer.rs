@@ -17,7 +17,7 @@ use stratavore_proto::v1::{self, node_message};
 use stratavore_raft::{Handle, ProposeError};
 
 use crate::convert::{self, id};
-use crate::link::hub::LinkHandle;
+use crate::hub::LinkHandle;
 
 /// Why no certificate was issued.
 #[derive(Debug, thiserror::Error)]

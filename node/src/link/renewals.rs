@@ -18,15 +18,15 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use crate::hub::LinkHandle;
 use crate::leader::liveness::{RenewalQueue, RenewalRequest};
-use crate::link::hub::LinkHandle;
 use crate::pace::Pacer;
 use crate::peer::channels::Channels;
 use crate::peer::reply_to::ReplyTo;
 
 /// The maximum number of renewals that wait while no stream to the leader is open. It equals the maximum number of connected
 /// agents. A longer queue would be useless, because agents keep sending new renewals.
-const QUEUE_CAPACITY: usize = crate::link::LINKS_MAX;
+const QUEUE_CAPACITY: usize = crate::limits::LINKS_MAX;
 
 /// The maximum number of renewals in one message. Even with the longest host ids, such a message is less than half of the gRPC
 /// message size limit.
@@ -42,7 +42,7 @@ const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 /// The maximum number of forwarded renewals that await an answer. This limit is reached only if the leader does not answer. The
 /// relay then forgets the oldest renewals.
-const UNANSWERED_MAX: usize = 2 * crate::link::LINKS_MAX;
+const UNANSWERED_MAX: usize = 2 * crate::limits::LINKS_MAX;
 
 /// The pause between two attempts to open a stream.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

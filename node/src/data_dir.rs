@@ -12,8 +12,7 @@ use stratavore_certs::Credentials;
 use stratavore_model::{ClusterId, NodeId};
 use stratavore_settings::format_error_chain;
 
-use crate::identity::removal::{RemovalReason, format_nodes};
-use crate::program::exit::{Code, Failure};
+use crate::exit::{Code, Failure};
 
 /// Format of `node.json` that this program writes and the newest it reads.
 const FORMAT: u32 = 1;
@@ -75,34 +74,6 @@ impl NodeFile {
     ) -> Self {
         let nonce = data_encoding::HEXLOWER.encode(nonce);
         Self { format: FORMAT, cluster_id, node_id: node.0, nonce, advertise, ports }
-    }
-}
-
-/// Builds the error with which this node exits when it learns that it was removed from the cluster.
-///
-/// If the removal is certain, this also writes [`REMOVED_MARKER`]. With `LeftBehind`, the removal is uncertain: some nodes report
-/// it, but this node cannot reach a quorum to confirm it. The reporting nodes might have lost their quorum, and then been
-/// *recovered*: forced to continue as a smaller cluster, without this node.
-pub(crate) fn removal_failure(node: NodeId, source: &RemovalReason, dir: &DataDir) -> Failure {
-    match source {
-        RemovalReason::Removed(reason) => {
-            DataDir::mark_removed(dir.path(), reason);
-            node_was_removed_failure(node.0, reason)
-        }
-        RemovalReason::LeftBehind(reporting_nodes) => Failure::from_message(
-            Code::Removed,
-            format!(
-                "node {node} has no quorum: according to {}, it was removed when the cluster was recovered, and no other member answers",
-                format_nodes(reporting_nodes)
-            ),
-            format!(
-                "if you want to use the recovered cluster, join again with a new token and an empty --data-dir. Do not delete \
-                 this directory, because it might hold data that the recovered cluster lacks. To use that data, start the \
-                 former members, or recover this node alone by running \
-                 `stratavored recover --accept-loss --lost-quorum --data-dir {}`",
-                dir.path().display()
-            ),
-        ),
     }
 }
 

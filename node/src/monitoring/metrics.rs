@@ -24,9 +24,9 @@ use crate::health::metric_family::{
 use crate::health::quarantine::Quarantine;
 use crate::health::recorded_metrics::EventMetrics;
 use crate::history::History;
+use crate::hub::Hub;
 use crate::identity::admission::Connections;
 use crate::leader::placement::PlacementCounters;
-use crate::link::hub::Hub;
 use crate::notify::Notifier;
 
 /// The parts of the node from which the metrics are read.

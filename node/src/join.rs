@@ -15,11 +15,11 @@ use stratavore_raft::{Handle, ReadError};
 use tonic::{Request, Response, Status};
 
 use crate::address::reachable;
-use crate::api::error::ApiError;
 use crate::convert::{command, id};
+use crate::error::ApiError;
 use crate::health::quarantine::Quarantine;
 use crate::hosts::welcome;
-use crate::link::certificate::{IssueError, Issuer, server_names};
+use crate::identity::issuer::{IssueError, Issuer, server_names};
 use crate::listen::stream::ConnectionInfo;
 
 /// The size limit of a join request. It is small, because a request holds little more than a certificate signing request.
