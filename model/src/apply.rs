@@ -1,23 +1,29 @@
 //! The entry point of the state machine, which every node calls for each committed Raft entry. It runs the checks that all
 //! entries share, then calls the command's own code.
 
+pub(crate) mod changes;
+pub mod dedup; // Makes a retried request take effect only once.
+pub(crate) mod entry;
+pub(crate) mod reply;
+pub(crate) mod tx; // The transaction in which one entry is applied.
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::audit;
-use crate::canonical::Format;
-use crate::changes::Changes;
+use crate::apply::changes::Changes;
+use crate::apply::dedup::{DedupRecord, StoredReply, uuid_creation_time};
+use crate::apply::entry::{Entry, LogPosition};
+use crate::apply::reply::{Code, Outcome, Rejected, Reply};
+use crate::apply::tx::{Counters, Tx};
 use crate::command::{BATCH_MAX, Command, NEWEST_CLUSTER_VERSION, Success, VERSION_6};
-use crate::dedup::{self, DedupRecord, StoredReply, uuid_creation_time};
-use crate::entry::{Entry, LogPosition};
 use crate::event::EventKind;
-use crate::history;
+use crate::event::audit;
+use crate::event::history;
 use crate::host::HostState;
 use crate::identity::Actor;
-use crate::reply::{Code, Outcome, Rejected, Reply};
-use crate::row::Row;
 use crate::state::State;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 use crate::time::Millis;
-use crate::tx::{Counters, Tx};
 
 /// Applies one committed entry, deterministically. It never unwinds: after a panic the entry is rolled back and refused with
 /// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/protocol.md). Any other refused entry is rolled back
@@ -148,7 +154,7 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Accepted, Rejected>
     }
     history::check_backlog(tx, &entry.command)?;
     // `check_actor` has checked the kind of sender. If the sender is a user, the user's roles must allow the command too.
-    crate::role::check(tx.state(), &entry.actor, &entry.command)?;
+    crate::identity::role::check(tx.state(), &entry.actor, &entry.command)?;
     // `stored` is the short form of the reply that is remembered for retries.
     let Success { reply, stored } = entry.command.apply(tx)?;
     if let Some((request_id, payload)) = dedup_identity {

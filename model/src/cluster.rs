@@ -128,7 +128,7 @@ pub struct ClusterRecord {
     pub former_cas: Vec<FormerCa>,
     /// A removed node might still know the CA's private key, so the CA is then *exposed* and must be replaced (rule P18). This is
     /// the log index of the latest entry that marked the current CA as exposed, or 0 if none has.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     #[serde(rename = "ca_lost_at")]
     pub ca_exposed_at_index: u64,
     /// Whether the session store has ever been used.
@@ -143,7 +143,7 @@ pub struct ClusterRecord {
     #[serde(skip_serializing_if = "Amounts::is_empty")]
     pub resources: Amounts,
     /// Cluster-wide limits on the runners that are assigned to hosts.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub quotas: crate::Quotas,
     /// The `quotas` section of the nodes' configuration file, as a leader last applied it. The section is applied again only when
     /// it differs from this text, so limits that were set with `stratavore quotas set` stay in force until someone edits the
@@ -230,7 +230,7 @@ pub struct NodeRecord {
     pub joined_at: Millis,
     pub removed: bool,
     /// Whether the leader has announced that it does not answer.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_unreachable: bool,
 }
 

@@ -3,12 +3,15 @@
 //!
 //! The *reason* is an event's text field, [`RecordedEvent::reason`]. It holds the cause or other details, such as an id.
 
+pub(crate) mod audit;
+pub mod history; // Tracks the export of the event log.
+
 use std::fmt;
 use std::str::FromStr;
 
 use serde::Serialize;
 
-use crate::audit::{AuditRecord, ChainRecord, Link};
+use crate::event::audit::{AuditRecord, ChainRecord, Link};
 use crate::id::{Epoch, EventId, HostId, HostName, ProjectName, RunnerId};
 use crate::identity::Actor;
 use crate::time::Millis;
@@ -228,7 +231,7 @@ pub struct RecordedEvent {
     pub reason: String,
     /// The audit details of a person's request. Only the first event that the request causes has them. `None` is not serialized,
     /// so that events from before this field existed keep their size and hash. No other field may be
-    /// skipped like this: see [`crate::canonical::to_bytes`].
+    /// skipped like this: see [`crate::state::canonical::to_bytes`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditRecord>>,
     /// The event's hash in the audit chain. It is set once the command that emits the event has been applied.

@@ -4,6 +4,12 @@
 //! A *host epoch* is a period that begins when the cluster *admits* a host, which means that it accepts the agent's connection.
 //! It lasts across reconnections, and ends with a reboot, a fence, a recovery or the host's removal.
 
+pub(crate) mod fit; // Whether a runner fits on a given host.
+pub(crate) mod lease;
+pub(crate) mod load; // What the runners on a host have reserved.
+pub(crate) mod recovery;
+pub(crate) mod room; // Whether the hosts have capacity for new runners. // When the runners of a silent host can be declared dead.
+
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -203,7 +209,7 @@ pub struct HostRecord {
     ///
     /// Nodes compare hashes of their serialized state. This field and the following ones are left out while they are zero or
     /// empty, so that records from before the fields existed keep their hash.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     #[serde(rename = "strangers")]
     pub unknown_runners: u32,
     /// Countable resources, such as GPUs, that an operator has declared.
@@ -213,7 +219,7 @@ pub struct HostRecord {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<String>,
     /// Whether the agent reports that the host is short of memory.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub memory_pressure: bool,
 }
 

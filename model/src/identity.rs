@@ -1,15 +1,20 @@
 //! The identities that can send commands to the cluster, and their registered public keys. A node identifies a caller by looking
 //! up the caller's key among the [`KeyRecord`]s. A TLS certificate serves only to present that key to the node.
 
+pub mod bearer;
+pub mod role;
+pub mod secret;
+pub mod token; // API tokens and browser sign-ins.
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::bearer::Bearer;
 use crate::id::{HostId, IdError, NodeId, TokenId, UserName};
-use crate::role::Roles;
+use crate::identity::bearer::Bearer;
+use crate::identity::role::Roles;
 use crate::time::Millis;
 
 /// Identifies a public key: the SHA-256 of its SubjectPublicKeyInfo (SPKI).
@@ -107,7 +112,7 @@ pub struct UserRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
     /// How many times rights were taken away from this user. Nodes close the user's connections each time.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub demotions: u32,
 }
 

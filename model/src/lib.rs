@@ -14,91 +14,63 @@
 //! needs, so the same entries in the same order give the same state and events on every node. If a command is refused, the
 //! refusal is an ordinary reply, not an error of `apply`.
 
-mod apply;
-mod audit;
-pub mod bearer; // API tokens and browser sign-ins.
-pub mod canonical; // A deterministic serialisation, for hashes and sizes.
-mod changes;
-pub mod channel; // Destinations for people's notifications.
+pub mod apply;
 pub mod cluster;
 pub mod command;
 pub mod constraints;
-pub mod dedup; // Makes a retried request take effect only once.
-mod end; // Whether a runner starts again after it has ended.
-mod entry;
 pub mod event;
-mod fit; // Whether a runner fits on a given host.
-pub mod history; // Tracks the export of the event log.
 pub mod host;
 mod id;
 pub mod identity;
 pub mod inbox; // Questions that coding agents ask people.
-pub mod invariant;
-pub mod isolation;
-mod lease; // When the runners of a silent host can be declared dead.
-mod lifecycle;
 pub mod limits;
-mod load; // What the runners on a host have reserved.
-pub mod mailbox; // Messages that wait for a chat or task.
-mod parent; // Which runner started a session.
-pub mod parking; // Sessions that must give up their host for a while.
 pub mod project;
-pub mod query;
-pub mod queue;
 pub mod quota;
-mod recovery;
-mod reply;
-pub mod restart;
-pub mod role;
-mod room; // Whether the hosts have capacity for new runners.
-mod row;
 pub mod runner;
-pub mod schedule;
-pub mod secret;
 pub mod session;
 pub mod spending;
-mod state;
+pub mod state;
 mod time;
-pub mod token;
-mod tx; // The transaction in which one entry is applied.
 
 pub use apply::apply;
-pub use audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
-pub use changes::{Change, Changes, Rows};
+pub use apply::changes::{Change, Changes, Rows};
+pub use apply::dedup::{DedupRecord, StoredReply};
+pub use apply::entry::{Entry, LogPosition};
+pub use apply::reply::{
+    Code, FenceRefusal, FencedRun, ObservedKey, Outcome, RefusedPlacement, Rejected, Reply,
+};
 pub use cluster::{
     ClockRecord, ClusterRecord, FormerCa, LeaseSettings, Maintenance, NodeAddresses, NodeRecord, SecretBytes,
 };
 pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7};
-pub use dedup::{DedupRecord, StoredReply};
-pub use entry::{Entry, LogPosition};
+pub use event::audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
+pub use event::history::{Backlog, ExportRecord, Held, RelayCursor};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};
-pub use fit::{Misfit, Need, all_misfit_reasons, first_misfit_reason, fits_nowhere};
-pub use history::{Backlog, ExportRecord, Held, RelayCursor};
+pub use host::fit::{Misfit, Need, all_misfit_reasons, first_misfit_reason, fits_nowhere};
+pub use host::lease::has_silence_outlasted;
+pub use host::load::HostLoad;
 pub use host::{HostFacts, HostLease, HostRecord, HostState, KillMechanism, Labels, LeaseBound, Reboot};
 pub use id::{
     ClusterId, Epoch, EventId, HostId, HostName, ID_ALPHABET, IdError, Incarnation, NAME_BYTES_MAX, NodeId,
     ProjectName, RunnerId, RunnerName, StatePosition, TokenId, UserName,
 };
+pub use identity::secret::SecretRecord;
+pub use identity::token::{TokenRecord, TokenState};
 pub use identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
-pub use isolation::Isolation;
-pub use lease::has_silence_outlasted;
 pub use limits::*;
-pub use load::HostLoad;
-pub use parent::Parent;
 pub use project::ProjectRecord;
 pub use quota::{ProjectFile, Quotas};
-pub use reply::{Code, FenceRefusal, FencedRun, ObservedKey, Outcome, RefusedPlacement, Rejected, Reply};
-pub use restart::{PastStart, Retry};
-pub use row::{Row, RowKey, Table};
+pub use runner::isolation::Isolation;
+pub use runner::parent::Parent;
+pub use runner::restart::{PastStart, Retry};
 pub use runner::{
     EarlierBoot, Exit, LostReason, OnDisconnect, QueuePlace, RestartPolicy, RunDetails, RunnerRecord,
     RunnerSpec, RunnerState, ShownState, Want,
 };
-pub use secret::SecretRecord;
 pub use session::{SessionRecord, SessionSpec};
+pub use state::row::{Row, RowKey, Table};
 pub use state::{EventTotals, State};
 pub use time::{DAY_MS, Millis};
-pub use token::{TokenRecord, TokenState};
 
 // `lab` holds test helpers that the unit tests share with the integration tests. The helpers refer to this crate by its external
 // name.

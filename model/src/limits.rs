@@ -3,11 +3,11 @@
 //! Some limits are higher from cluster version 6 on. Until then the lower limits apply, so that old and new nodes accept the same
 //! Raft log entries (rule P22 in docs/protocol.md).
 
+use crate::apply::reply::{Code, Rejected};
 use crate::cluster::ClusterRecord;
 use crate::command::VERSION_6;
 use crate::host::Labels;
-use crate::queue::PRIORITY_MAX;
-use crate::reply::{Code, Rejected};
+use crate::runner::queue::PRIORITY_MAX;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerSpec};
 use crate::state::State;
 

@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use crate::id::ProjectName;
-use crate::isolation::Isolation;
+use crate::runner::isolation::Isolation;
 use crate::time::Millis;
 
 /// The default for [`ProjectRecord::max_runners`].
@@ -35,18 +35,18 @@ pub struct ProjectRecord {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
     /// The project's share of a fully used cluster, relative to other projects. 0 counts as 1.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub weight: u32,
     /// When one of the project's runners was last assigned to a host, rounded down to the minute. The scheduler uses it to tell
     /// how long the project has been waiting for its next assignment. The field stays 0 until the cluster version is raised to
     /// 6.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub served_at: Millis,
     /// Quota: the total CPU of the project's runners that are assigned to hosts, in thousandths of a core. 0 means no limit.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub max_cpu_milli: u64,
     /// Quota: the total memory of the project's runners that are assigned to hosts. 0 means no limit.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub max_memory_bytes: u64,
     /// The default time zone for the project's spending budgets and scheduled launches. It is empty if none is set.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -57,6 +57,6 @@ pub struct ProjectRecord {
     pub file: Option<Box<crate::ProjectFile>>,
     /// The minimum isolation of the project's runners. It says whether runners that belong to different people must run under
     /// different Unix accounts.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub isolation: Isolation,
 }

@@ -3,7 +3,7 @@
 //!
 //! Most quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. The
 //! exception is a project's `max_runners`: it counts *admitted* runners. Admission is an earlier step, which gives a runner one
-//! of the project's `max_runners` places while it is still in the queue ([`crate::lifecycle`]).
+//! of the project's `max_runners` places while it is still in the queue ([`crate::runner::lifecycle`]).
 //!
 //! `spec.together` means that the runners of a launch must all start at once. [`Usage::exceeded_quota`] returns a quota that
 //! would be exceeded if a given number of runners were added.
@@ -18,10 +18,10 @@ use serde::Serialize;
 pub(crate) use self::file::record_launch;
 pub use self::file::{ProjectFile, project_file_scope};
 pub use self::usage::{Excess, Usage};
-use crate::fit::{Need, fits_nowhere};
+use crate::apply::reply::{Code, Rejected};
+use crate::host::fit::{Need, fits_nowhere};
 use crate::id::ProjectName;
 use crate::project::ProjectRecord;
-use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::spending::{self, Action, Budget, Period, Unit};
 use crate::state::State;
@@ -260,7 +260,7 @@ fn usage_after_queue<'a>(
     for runner in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
         if (has_global_quota || runner.project == *project)
             && runner.backoff_until(state.now()).is_none()
-            && !crate::parking::waits_for_budget(state, runner)
+            && !crate::session::parking::waits_for_budget(state, runner)
             && usage.exceeded_quota(&runner.project, &runner.spec, 1).is_none()
             && !fits_nowhere(state.hosts(), &Need::of(runner))
         {

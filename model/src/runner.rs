@@ -1,6 +1,13 @@
 //! The row of a runner in the replicated state. A *runner* is one program that the cluster runs. It keeps its id through all its
 //! restarts.
 
+pub(crate) mod end; // Whether a runner starts again after it has ended.
+pub mod isolation;
+pub(crate) mod lifecycle;
+pub(crate) mod parent; // Which runner started a session.
+pub mod queue;
+pub mod restart;
+pub mod schedule;
 mod state;
 
 use std::sync::Arc;
@@ -13,10 +20,10 @@ use crate::constraints::Constraints;
 use crate::host::{KillMechanism, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
-use crate::isolation::Isolation;
-use crate::parking::Parked;
-use crate::restart::{PastStart, Retry};
+use crate::runner::isolation::Isolation;
+use crate::runner::restart::{PastStart, Retry};
 use crate::session::SessionSpec;
+use crate::session::parking::Parked;
 use crate::time::Millis;
 
 /// What happens to a runner when its host loses contact with the leader (rule P9 in docs/protocol.md).
@@ -77,24 +84,24 @@ pub struct RunnerSpec {
     pub hold_ms: u64,
     pub restart: RestartPolicy,
     /// The initial size of the terminal, in rows and columns; 0 means the host's default.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub rows: u32,
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub cols: u32,
     /// The session that the runner starts or resumes; `None` for a plain command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Box<SessionSpec>>,
     /// Whether standard input is closed from the start. This applies only to a runner without a terminal.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub no_stdin: bool,
-    /// Runners with a higher priority start first; see [`crate::queue`].
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    /// Runners with a higher priority start first; see [`crate::runner::queue`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub priority: i32,
     /// Whether the runners of this launch must all be placed at the same time.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub together: bool,
     /// The time limit for each start, counted from when the runner is placed; 0 means no limit.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub max_runtime_ms: u64,
     /// The text of the option `--god`: an operator's reason for letting the runner exceed quotas and budgets. It is empty for an
     /// ordinary runner. The runner's usage still counts towards the quotas and budgets.
@@ -104,13 +111,13 @@ pub struct RunnerSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Arc<Constraints>>,
     /// The most language-model tokens that each new session is allowed to use in total; 0 means no limit.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub token_limit: u64,
     /// The content of the project's `.stratavore.yaml` at the launch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
     /// Which Unix user it runs as.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub isolation: Isolation,
     /// The runner that requested this launch, if the request came from a runner. The node fills this in; the client cannot set
     /// it.
@@ -254,7 +261,7 @@ pub struct RunnerRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "launched_in")]
     pub placed_in_incarnation: Option<u64>,
-    /// The runner's earlier starts, the newest last. At most [`crate::restart::EARLIER_STARTS_MAX`] are kept. Empty before
+    /// The runner's earlier starts, the newest last. At most [`crate::runner::restart::EARLIER_STARTS_MAX`] are kept. Empty before
     /// cluster version 6.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<PastStart>,
@@ -279,14 +286,14 @@ pub struct RunDetails {
     /// renewal has come from the earlier boot for the length of the hold (rule P8).
     pub boot: Option<EarlierBoot>,
     /// The time at which the runner reaches its `max_runtime_ms`.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub deadline: Option<Millis>,
     /// Whether the runner was asked to stop because `deadline` had passed.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub overdue: bool,
     /// The runner's default CPU and memory limits, derived from the quotas. Each applies only if that resource has a quota and
     /// the launch requested no amount.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub share: crate::quota::Share,
     /// Set if the runner was asked to stop in order to park its session.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,21 +4,26 @@
 //! A session outlives its runners. The runner that currently runs the session's coding agent is the session's *owner*.
 //! Each epoch appends its data to a separate journal in the store.
 
+pub mod mailbox; // Messages that wait for a chat or task.
+pub(crate) mod owner;
+pub mod parking; // Sessions that must give up their host for a while.
+mod state;
+pub mod unsaved;
+
 use std::sync::Arc;
 
 use serde::Serialize;
 use uuid::Uuid;
 
 pub use self::state::SessionState;
+use crate::apply::reply::{Code, Rejected};
 use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::truncate_text;
-use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::time::Millis;
-use crate::{mailbox, parking};
 
 /// The feature that says that a host can run sessions.
 pub const SESSIONS_FEATURE: &str = "sessions";
@@ -151,16 +156,16 @@ pub struct Summary {
     /// Whether the epoch has ended and the host has saved all of its data to the store.
     pub closed: bool,
     /// Whether a user's terminal is attached to the session.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub attached: bool,
     /// Whether the session is a task, which means that its coding agent exits after one turn.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub task: bool,
-    /// Whether the run reads its messages from the [mailbox](crate::mailbox).
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    /// Whether the run reads its messages from the [mailbox](crate::session::mailbox).
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub takes_messages: bool,
     /// What the session has lost, in the words that the model was told. Empty if nothing.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub missing: String,
 }
 
@@ -219,10 +224,10 @@ pub struct SessionRecord {
     /// Whether the session was deleted. The record stays until the store has recorded the deletion (rule S3).
     pub deleted: bool,
     /// The epoch whose unsaved work a person has given up.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub loss_accepted_for: Option<Epoch>,
     /// Who has resumed it last, if that was not its creator.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub resumed_by: Option<Actor>,
 }
 
@@ -382,8 +387,5 @@ pub(crate) fn require_session(state: &State, id: Uuid) -> Result<&SessionRecord,
     state.session(id).filter(|session| !session.deleted).ok_or_else(|| not_found(&id.to_string()))
 }
 
-pub(crate) mod owner;
-mod state;
 #[cfg(test)]
 mod tests;
-pub mod unsaved;

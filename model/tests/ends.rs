@@ -9,9 +9,10 @@ use stratavore_model::OnDisconnect::{Keep, Stop};
 use stratavore_model::command::{
     AdoptRunner, DeclareHostDead, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation, RemoveHost,
 };
+use stratavore_model::state::query;
 use stratavore_model::{
     Code, Command, Epoch, EventKind, Exit, HostId, LostReason, RestartPolicy, RunnerId, RunnerState,
-    ShownState, Want, query,
+    ShownState, Want,
 };
 
 const MINUTE: u64 = 60_000;

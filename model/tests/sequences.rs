@@ -21,10 +21,10 @@ use stratavore_model::command::{
     CordonHost, CreateToken, EventRetention, Joiner, Kill, Launch, RedeemToken, RemoveHost, RevokeToken,
     Selector, Trim,
 };
+use stratavore_model::state::invariant;
 use stratavore_model::{
     Changes, Code, Command, Entry, Epoch, EventId, HostId, HostState, KillMechanism, LeaseBound, LogPosition,
     OnDisconnect, RecordedEvent, Reply, RestartPolicy, Role, Row, RunnerState, State, TokenId, apply,
-    invariant,
 };
 use uuid::Uuid;
 

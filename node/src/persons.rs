@@ -3,8 +3,9 @@
 //! Everybody else sees [`HIDDEN`] in place of each variable's value, and no settings. A resume or fork sends that back, and gets here what
 //! its caller may have of it.
 
-pub(crate) use stratavore_model::secret::HIDDEN;
-use stratavore_model::{Actor, Code, Rejected, RunnerSpec, SessionRecord, State, role::Roles};
+use stratavore_model::identity::role::Roles;
+pub(crate) use stratavore_model::identity::secret::HIDDEN;
+use stratavore_model::{Actor, Code, Rejected, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1;
 
 /// Whether a variable is a login, says where one is sent, or says who commits.
@@ -63,7 +64,7 @@ pub(crate) fn check_may_use_account(
     row: &SessionRecord,
     state: &State,
 ) -> Result<(), Rejected> {
-    use stratavore_model::role::UserRole::Developer;
+    use stratavore_model::identity::role::UserRole::Developer;
     let person = row.person(state);
     let (ours, theirs) = (Roles::of(state, caller), Roles::of(state, person));
     let host = row.resume_point.and_then(|point| state.host(point.host));

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use stratavore_model::session::Workspace;
+use stratavore_model::state::query;
 use stratavore_model::{Actor, HostId, HostRecord, HostState, NodeId, ProjectFile, ProjectName};
-use stratavore_model::{Rejected, RunnerSpec, State, query};
+use stratavore_model::{Rejected, RunnerSpec, State};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use stratavore_raft::Handle;
 use stratavore_settings::project::NAME as FILE_NAME;

@@ -4,7 +4,7 @@
 //! host's free capacity for a large runner that has waited long.
 
 use stratavore_model::constraints::{EACH_HOST, shortages};
-use stratavore_model::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
+use stratavore_model::runner::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
     all_misfit_reasons, first_misfit_reason, fits_nowhere, quota,

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::command::{PLACEMENTS_MAX, Preempt};
 use stratavore_model::constraints::{Amounts, adjust_amounts, count_runners_that_fit};
-use stratavore_model::parking::{self, Preemptibility};
 use stratavore_model::quota::Usage;
+use stratavore_model::session::parking::{self, Preemptibility};
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
     first_misfit_reason,

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use stratavore_model::constraints::{Amounts, adjust_amounts};
-use stratavore_model::queue::RunnersInStartOrder;
+use stratavore_model::runner::queue::RunnersInStartOrder;
 use stratavore_model::{HostState, Millis, Need, QueuePlace, RunnerRecord, State, VERSION_6};
 
 use crate::plan::QUOTA_WAITERS_MAX;

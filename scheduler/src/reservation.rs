@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use stratavore_model::constraints::{NO_AMOUNTS, adjust_amounts, count_runners_that_fit};
-use stratavore_model::queue::PRIORITY_STEP_MS;
+use stratavore_model::runner::queue::PRIORITY_STEP_MS;
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, first_misfit_reason,
 };

@@ -1,6 +1,7 @@
 //! The part of the replicated state that planning and explaining work on.
 
-use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State, parking};
+use stratavore_model::session::parking;
+use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State};
 
 use crate::preempt::Nominees;
 use crate::score::Policy;

@@ -14,7 +14,8 @@ use lab::Lab;
 use proptest::prelude::*;
 use stratavore_model::command::{Assign, LabelHost, Placement, RecordPrograms, SetResources, TaintHost};
 use stratavore_model::constraints::{Constraints, Group};
-use stratavore_model::{Command, Exit, HostId, Reply, RunnerId, RunnerState, invariant};
+use stratavore_model::state::invariant;
+use stratavore_model::{Command, Exit, HostId, Reply, RunnerId, RunnerState};
 use stratavore_scheduler::{Explanation, Policy, Preview, View, explain, plan};
 
 /// The memory and cores of each host that `Lab` creates, and the licences that the whole cluster shares.

@@ -11,7 +11,7 @@ use stratavore_model::command::{
     Assign, ChargeUsage, JoinSession, Placement, RecordMemoryPressure, RecordPrograms,
     RecordSessionSummaries, SessionNote, SetBudget, SetResourceQuotas, UseTerminal,
 };
-use stratavore_model::parking::{PROTECTED_MS, QUIET_MS};
+use stratavore_model::session::parking::{PROTECTED_MS, QUIET_MS};
 use stratavore_model::session::{self, Summary};
 use stratavore_model::spending::{Cost, GLOBAL, GrantRequest, Period, Unit, UsageReport, Window};
 use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerRecord, RunnerState, SessionSpec};

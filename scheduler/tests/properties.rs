@@ -14,9 +14,9 @@ use proptest::prelude::*;
 use stratavore_model::command::{
     Assign, LabelHost, Launch, PLACEMENTS_MAX, Placement, RaiseIncarnation, RecordForgottenHost,
 };
+use stratavore_model::state::invariant;
 use stratavore_model::{
     Command, Exit, HostId, HostLoad, Need, Reply, RestartPolicy, RunnerId, RunnerState, first_misfit_reason,
-    invariant,
 };
 use stratavore_scheduler::{Plan, Policy, View, explain, plan, plan_speculatively};
 

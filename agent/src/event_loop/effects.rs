@@ -11,9 +11,9 @@ use stratavore_proto::v1::agent_message::Message;
 use tracing::debug;
 
 use super::{EventLoop, deadlines, runner};
+use crate::data_dir::ledger::Op;
 use crate::epoch::RunnerKey;
-use crate::host;
-use crate::ledger::Op;
+use crate::machine::facts;
 use crate::supervisor::Effect;
 
 impl EventLoop {
@@ -88,7 +88,7 @@ impl EventLoop {
 
     fn report_load(&mut self) {
         let data_dir = self.context.registry.data_dir().root();
-        let load = host::measure_load(data_dir);
+        let load = facts::measure_load(data_dir);
         let report = v1::LoadReport {
             runners: self.core.live_runner_count(),
             load1_milli: load.load1_milli,

@@ -7,10 +7,14 @@
 //! The *link* is the connection to a node. The agent opens it with a *hello* message, and the node accepts it with a *welcome*.
 //! The event loop sees the link as a bounded channel, and sends reports about the runners only when that channel has capacity.
 
+pub(crate) mod adopt;
 pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
+pub(crate) mod dismiss;
 mod effects;
+pub(crate) mod missing_intents;
 mod pause_detector;
+pub(crate) mod registry;
 mod runner;
 
 use std::sync::Arc;
@@ -27,11 +31,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-use crate::clock;
-use crate::dismiss::dismiss;
+use crate::data_dir::ledger::{BatchResult, Ledger, Op};
 use crate::epoch::RunnerKey;
-use crate::ledger::{BatchResult, Ledger, Op};
-use crate::registry::Registry;
+use crate::event_loop::dismiss::dismiss;
+use crate::event_loop::registry::Registry;
+use crate::machine::clock;
 use crate::runner::Launcher;
 use crate::sessions::Sessions;
 use connection_numbers::highest_used_connection;

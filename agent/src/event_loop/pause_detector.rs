@@ -19,8 +19,8 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tracing::{info, warn};
 
-use crate::clock;
-use crate::registry::Registry;
+use crate::event_loop::registry::Registry;
+use crate::machine::clock;
 use crate::runner::Launcher;
 
 /// The smallest jump that counts as a pause. Ordinary clock corrections are smaller. A shorter pause does not matter, because

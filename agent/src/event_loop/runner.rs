@@ -20,11 +20,11 @@ use tracing::{info, warn};
 
 use super::Input;
 use super::deadlines::{self, Deadlines};
-use crate::adopt::{DirectoryState, inspect};
-use crate::disk::is_no_space;
-use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
-use crate::registry::Registry;
+use crate::event_loop::adopt::{DirectoryState, inspect};
+use crate::event_loop::dismiss::dismiss;
+use crate::event_loop::registry::Registry;
+use crate::machine::disk::is_no_space;
 use crate::runner::{self, Client, ClientError, FencePreference, Launcher, StartError, StartSpec};
 use crate::sessions::Sessions;
 use crate::shim::{diagnosis, wire};

@@ -8,8 +8,8 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message;
 use tracing::{info, warn};
 
-use crate::clock;
 use crate::data_dir::DataDir;
+use crate::machine::clock;
 
 /// How often the certificate's age is checked; a refused renewal is retried at the same interval.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(600);

@@ -1,6 +1,6 @@
 //! Decides in which order the host agent tries to connect to the nodes. A [`Gateway`] holds a node's id and address.
 
-use crate::membership::Gateway;
+use crate::data_dir::membership::Gateway;
 
 /// Returns `nodes` in the order in which to try them. The caller passes them in the order that the cluster assigned to this host.
 /// That order is kept, except that the node with the id `try_last` moves to the end, so that a retry goes to another node first.

@@ -29,8 +29,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::followed::{FollowedIncarnation, proves_quorum};
+use crate::data_dir::membership::{Gateway, TrustBundle};
 use crate::event_loop::Input;
-use crate::membership::{Gateway, TrustBundle};
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
 
 /// The time limit of a handshake. Without it, dialling a dead UDP port would fail only at the idle timeout. The limit is long

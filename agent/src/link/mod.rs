@@ -27,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::data_dir::DataDir;
+use crate::data_dir::membership::TrustBundle;
 use crate::event_loop::Input;
-use crate::membership::TrustBundle;
 use crate::sessions::Sessions;
 use crate::supervisor::{FailoverCause, FailoverRequest};
 use backoff::{Backoff, STABLE_AFTER};

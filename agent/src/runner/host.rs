@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use stratavore_proto::v1::RunnerStart;
 
-use crate::host_memory::oom_counter_path;
+use crate::machine::memory::oom_counter_path;
+use crate::program::systemd::service_of_cgroup;
 use crate::shim::wire::{ControlFile, FenceSettings};
-use crate::systemd::service_of_cgroup;
 
 /// CAP_SYS_ADMIN, as a bit of `CapEff`.
 const SYS_ADMIN: u64 = 1 << 21;

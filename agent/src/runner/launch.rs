@@ -235,7 +235,7 @@ impl Launcher {
             log_segment_bytes: shared.log_limits.0,
             log_segments: shared.log_limits.1,
             lease: Some(spec.lease),
-            oom_score_adj: Some(crate::host_memory::initial_oom_score(&spec.start)),
+            oom_score_adj: Some(crate::machine::memory::initial_oom_score(&spec.start)),
             uid: spec.uid,
         })
     }

@@ -24,7 +24,7 @@ use stratavore_journal::progress::{Meter, Unit};
 use super::core::NOT_STARTED;
 use super::lock_ignoring_poison;
 use super::session_dir::{self, RunPlan, SessionDir};
-use crate::host_memory::{COMMAND_SCORE, set_oom_score};
+use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 /// As the first argument of `stratavore-agent`, this selects [`run_session`].
 pub const SESSION: &str = "session";
@@ -158,7 +158,7 @@ fn hook_program_path() -> Option<PathBuf> {
 #[must_use]
 pub fn exec_user_command(is_isolated: bool) -> ExitCode {
     if is_isolated {
-        crate::account::keep_files_private();
+        crate::isolation::account::keep_files_private();
     }
     // This process has inherited the host agent's protection from the OOM killer, which a user's command must not have.
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::{Error, Sessions, lock_ignoring_poison, now_ms, proxy, run_blocking};
-use crate::clock::boottime_ms;
+use crate::machine::clock::boottime_ms;
 
 /// The longest time between two reports. A changed budget or price reaches this host with the answer to the next report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

@@ -55,11 +55,11 @@ pub(crate) use runner_calls::RunnerAuthenticator;
 use session_dir::{RunPlan, SessionDir};
 use session_run::SessionRun;
 
-use crate::account::{Account, Accounts};
 use crate::config::AgentSection;
 use crate::epoch::RunnerKey;
-use crate::host_memory::MemoryGauge;
-use crate::registry::Registry;
+use crate::event_loop::registry::Registry;
+use crate::isolation::account::{Account, Accounts};
+use crate::machine::memory::MemoryGauge;
 
 /// Each session gets a block of ten TCP ports for its own use. All blocks lie below the kernel's range of ephemeral ports.
 const FIRST_PORT: u16 = 20_000;

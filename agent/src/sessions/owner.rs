@@ -29,7 +29,7 @@ use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::worker::{Outcome, Workers};
 use super::{Error, session_dir};
-use crate::account::Account;
+use crate::isolation::account::Account;
 
 /// The timeout for a job on a few files.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(1);

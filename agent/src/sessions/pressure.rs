@@ -20,7 +20,9 @@ use tracing::warn;
 use super::core::Event;
 use super::{Error, Sessions, lock_ignoring_poison, run_blocking};
 use crate::epoch::RunnerKey;
-use crate::host_memory::{MemoryGauge, MemoryLevel, NEXT_TO_PARK_SCORES, session_oom_score, set_oom_score};
+use crate::machine::memory::{
+    MemoryGauge, MemoryLevel, NEXT_TO_PARK_SCORES, session_oom_score, set_oom_score,
+};
 use crate::runner::Client;
 use crate::shim::fence::descendants::descendants;
 use crate::shim::identity::Identity;

@@ -24,10 +24,10 @@ use stratavore_proxy::{
 
 use super::owner::Access;
 use super::{Error, Owner, RunPlan, Sessions, lock_ignoring_poison, run_blocking};
-use crate::account::Account;
 use crate::config::ModelProxy;
+use crate::data_dir::membership::Membership;
 use crate::epoch::RunnerKey;
-use crate::membership::Membership;
+use crate::isolation::account::Account;
 use crate::runner::shim_writes_elsewhere;
 use crate::shim::{deadline, exit};
 
@@ -339,7 +339,7 @@ mod tests {
         let (dir, runner) = (Dir(data.path().join(DIRECTORY)), data.path().join("runners/r"));
         [&dir.0, &runner].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
         assert!(!must_refuse(&dir, "r") && must_refuse(&dir, "gone"));
-        for (deadline, expected) in [(u64::MAX, false), (crate::clock::boottime_ns(), true)] {
+        for (deadline, expected) in [(u64::MAX, false), (crate::machine::clock::boottime_ns(), true)] {
             fs::write(runner.join("deadline"), deadline.to_string()).unwrap();
             assert_eq!(must_refuse(&dir, "r"), expected);
         }

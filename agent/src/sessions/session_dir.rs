@@ -30,9 +30,9 @@ use stratavore_journal::{Point, names};
 use stratavore_proto::v1;
 
 use super::{Error, Owner, run_blocking};
-use crate::account::{self, Account};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
+use crate::isolation::account::{self, Account};
 
 /// A session's paths, and the Unix user who owns its working files.
 #[derive(Debug, Clone)]

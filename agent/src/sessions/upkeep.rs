@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use super::programs::VersionCache;
 use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking, session_dir};
-use crate::disk::Disk;
+use crate::machine::disk::Disk;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a host without work asks the cluster which sessions were deleted. Asking at every `POLL_INTERVAL` would cause more

@@ -25,8 +25,8 @@ use serde_json::Value;
 
 use super::entrypoint::CURRENT_EXE;
 use super::{Error, lock_ignoring_poison, owner};
-use crate::account::{self, Account};
-use crate::host_memory::{COMMAND_SCORE, set_oom_score};
+use crate::isolation::account::{self, Account};
+use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 use crate::runner::search_path;
 
 /// The first argument that makes `stratavore-agent` run as a worker.

@@ -7,7 +7,7 @@ use super::listeners::Listeners;
 use super::serve::{IDLE_CLEANUP_MS, Shim};
 use super::viewer::{Client, ViewerNeed};
 use super::wire::{self, kind};
-use crate::clock::boottime_ms;
+use crate::machine::clock::boottime_ms;
 
 /// The maximum number of concurrent connections. Up to 256 KiB of output is queued for each viewer, so this limits those queues
 /// to 64 MiB in total.

@@ -17,7 +17,7 @@ use super::countdown::Countdown;
 use super::fork::KillTimer;
 use super::program::StartFailure;
 use super::wire;
-use crate::clock::boottime_ns;
+use crate::machine::clock::boottime_ns;
 
 /// The reason that is recorded when a runner is stopped because of its deadline.
 pub const REASON: &str = "lease_expired";

@@ -14,7 +14,7 @@ use super::queries::{Driver, QueryAction};
 use super::serve::Shim;
 use super::viewer::CountedInput;
 use super::wire::{self, kind};
-use crate::clock::boottime_ms;
+use crate::machine::clock::boottime_ms;
 
 /// The error code and message with which input is refused.
 type Refusal = (&'static str, String);

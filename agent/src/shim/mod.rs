@@ -255,7 +255,7 @@ fn run_shim(
     // A terminal size in the order means that the user launched the runner from a terminal. That terminal will attach shortly,
     // and can then answer the command's terminal queries, such as a request for the cursor position.
     let expects_terminal = order.rows > 0;
-    let queries = Queries::new(expects_terminal, crate::clock::boottime_ms());
+    let queries = Queries::new(expects_terminal, crate::machine::clock::boottime_ms());
     let kill_grace_ms = order.kill_grace_ms;
     let socket = order.socket.clone();
     drop(order);

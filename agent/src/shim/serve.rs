@@ -31,7 +31,7 @@ use super::state::{Outcome, RunnerReport};
 use super::stop_sequence::{StopAction, StopSequence};
 use super::viewer::Client;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
-use crate::clock::boottime_ms;
+use crate::machine::clock::boottime_ms;
 
 /// How long a shim waits, after it starts or a viewer leaves, before it releases the memory pages that hold its own code. The
 /// delay avoids that work when the command is short, or when the viewer comes back immediately.

@@ -11,7 +11,7 @@ use super::listeners::Listeners;
 use super::program::INPUT_MAX;
 use super::serve::Shim;
 use super::wire::Stream;
-use crate::clock::boottime_ms;
+use crate::machine::clock::boottime_ms;
 
 /// Which of the polled descriptors are ready. The results are copied out of the poll set, which borrows the shim.
 #[derive(Default)]

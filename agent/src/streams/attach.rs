@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{PRIORITY_ATTACH, StreamFailure, Writer, ended, parse_runner_key};
-use crate::registry::Registry;
+use crate::event_loop::registry::Registry;
 use crate::runner::{Attachment, ClientError};
 
 /// Serves the viewer until the runner has ended or the viewer has closed its side of the stream. If the shim exits before the

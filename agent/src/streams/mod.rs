@@ -24,9 +24,9 @@ use stratavore_proto::v1::stream_header::Request;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, warn};
 
+use crate::data_dir::ledger::read_unstarted_exit;
 use crate::epoch::RunnerKey;
-use crate::ledger::read_unstarted_exit;
-use crate::registry::Registry;
+use crate::event_loop::registry::Registry;
 use crate::runner::{self, Client, ClientError};
 use crate::sessions::Sessions;
 

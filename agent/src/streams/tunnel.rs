@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{StreamFailure, Writer};
-use crate::account;
+use crate::isolation::account;
 use crate::sessions::{self, Exec, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;

@@ -5,7 +5,7 @@
 
 use stratavore_agent::sans_io::proves_quorum;
 use stratavore_agent::supervisor::{FailoverCause, LinkEvent};
-use stratavore_model::query::Admission;
+use stratavore_model::state::query::Admission;
 use stratavore_proto::v1;
 use stratavore_proto::v1::{agent_message, node_message};
 

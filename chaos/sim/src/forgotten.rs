@@ -3,7 +3,7 @@
 //! join again.
 
 use stratavore_model::command::{Joiner, RecordForgottenHost, RedeemToken};
-use stratavore_model::query::{Admission, check_admission};
+use stratavore_model::state::query::{Admission, check_admission};
 use stratavore_model::{
     Actor, Command, Entry, Epoch, HostId, Role, RunnerId, SpkiHash, State, TokenRecord, TokenState, VERSION_6,
 };

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use stratavore_cli::clock_skew::cluster_time_from_refusal;
+use stratavore_model::apply::dedup::{DEDUP_KEPT_MS, DEDUP_ROWS_MAX};
 use stratavore_model::command::{
     Assign, CordonHost, EventRetention, Kill, SETTLED_RUNNERS_MAX, Selector, SetQuota, Trim,
 };
-use stratavore_model::dedup::{DEDUP_KEPT_MS, DEDUP_ROWS_MAX};
 use stratavore_model::{
     Actor, Code, Command, DAY_MS, Entry, Epoch, HostId, Millis, Reply, Role, RunnerId, RunnerState, Table,
 };

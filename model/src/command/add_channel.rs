@@ -1,19 +1,19 @@
 //! The replicated command `AddChannel`, which implements `stratavore notify add`.
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
-use crate::channel::{
-    CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
-};
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::event::audit::Arguments;
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
+use crate::inbox::channel::{
+    CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
+};
 use crate::state::State;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// Creates a channel for the calling user. The channel receives only the events that happen from now on. The API has already
 /// checked the formats and lengths of the fields.
@@ -126,8 +126,8 @@ impl AddChannel {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::channel::{Disclosure, Priority, Service};
     use crate::command::{Command, EventRetention, Trim};
+    use crate::inbox::channel::{Disclosure, Priority, Service};
     use crate::lab::Lab;
     use crate::time::DAY_MS;
 

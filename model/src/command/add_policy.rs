@@ -2,17 +2,17 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::inbox::{ALLOW, DENY, POLICIES_MAX, PolicyRecord};
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
 
 const TOOL_BYTES_MAX: usize = 200;
 const PATTERN_BYTES_MAX: usize = 512;

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::bearer::{Bearer, BearerKind, DEVICE_LIFETIME_MS, short_id};
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
+use crate::identity::bearer::{Bearer, BearerKind, DEVICE_LIFETIME_MS, short_id};
 use crate::identity::{KeyRecord, SpkiHash};
-use crate::reply::{Code, Rejected};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Invalidates a link and registers the device's secret. The device then acts as the user who created the link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -6,20 +6,20 @@
 use serde::Serialize;
 
 use super::host_connect::ORPHANED;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::dedup::StoredReply;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request,
 };
-use crate::dedup::StoredReply;
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::{ProjectName, RunnerName};
-use crate::lifecycle::admit_waiting;
-use crate::query::{require_project, resolve_runner};
-use crate::reply::{Code, Rejected, Reply};
 use crate::runner::RunnerRecord;
+use crate::runner::lifecycle::admit_waiting;
 use crate::session::{SessionRecord, session_of_runner};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::{require_project, resolve_runner};
 
 /// Moves an orphan into a project. From then on the runner counts against that project's quota. It keeps running on its host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -7,18 +7,18 @@
 use std::sync::Arc;
 
 use super::host_connect::ORPHANED;
-use crate::audit::Arguments;
+use crate::apply::reply::{Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, CreateProject, Senders, Success, VERSION_6, VERSION_7,
 };
 use crate::event::EventKind;
-use crate::lifecycle::admit_waiting;
+use crate::event::audit::Arguments;
 use crate::limits::check_spec;
-use crate::reply::{Rejected, Reply};
+use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec};
 use crate::session::{SessionRecord, Summary};
 use crate::state::State;
-use crate::tx::Tx;
 
 /// Creates the session's row. An existing row is updated if the session store knows a later epoch of the session than the row does.
 /// From cluster version 7 on it also takes a later state of the same epoch, and makes an orphan that runs the session its owner.
@@ -131,7 +131,7 @@ fn connect(
     let RunnerSpec { command, mut env, tty, isolation, .. } = (*from_store.spec).clone();
     if *session.resumed_by.as_ref().unwrap_or(&session.created_by) == from_store.created_by {
         // A journal has no keys.
-        for (name, value) in env.iter_mut().filter(|(_, value)| value == crate::secret::HIDDEN) {
+        for (name, value) in env.iter_mut().filter(|(_, value)| value == crate::identity::secret::HIDDEN) {
             spec.env.iter().filter(|(known, _)| known == name).for_each(|(_, known)| value.clone_from(known));
         }
     } else {

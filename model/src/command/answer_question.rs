@@ -3,17 +3,17 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::inbox::{
     ALLOW, ALWAYS, Answer, DENY, EPOCH_OVER, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
     question_not_found_error, truncate_to,
 };
-use crate::mailbox;
-use crate::reply::{Code, Rejected, Reply};
-use crate::tx::Tx;
+use crate::session::mailbox;
+use crate::state::canonical::Format;
 
 const ANSWER_SOURCES: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"];
 

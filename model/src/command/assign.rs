@@ -10,20 +10,20 @@
 
 use std::collections::BTreeMap;
 
+use crate::apply::reply::{Code, RefusedPlacement, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
-use crate::fit::{Need, first_misfit_reason, fits_nowhere};
+use crate::host::fit::{Need, first_misfit_reason, fits_nowhere};
+use crate::host::lease::{hold_at_placement, policy_at_placement};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
-use crate::lease::{hold_at_placement, policy_at_placement};
-use crate::parking;
 use crate::project::ProjectRecord;
 use crate::quota::{self, Usage};
-use crate::reply::{Code, RefusedPlacement, Rejected, Reply};
-use crate::restart::RESTART_BACKOFF;
+use crate::runner::restart::RESTART_BACKOFF;
 use crate::runner::{QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState};
+use crate::session::parking;
 use crate::state::State;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// The maximum number of placements in one Raft log entry.
 pub const PLACEMENTS_MAX: usize = 1024;

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use super::raise_incarnation::revoke_unused_tokens;
+use crate::apply::reply::{Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::{ClusterRecord, FormerCa, SecretBytes};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
-use crate::reply::{Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// The most former CAs that are kept. A peer that was offline while the CA was replaced still trusts only a former CA, so nodes
 /// need certificates from former CAs too. When the limit is exceeded, the second oldest CA is dropped. The oldest always stays,

@@ -3,15 +3,15 @@
 //!
 //! If a session has exceeded a budget, the command stops or parks the session's runner.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
-use crate::parking::{Parked, Reason, park};
-use crate::reply::Reply;
 use crate::runner::Want;
+use crate::session::parking::{Parked, Reason, park};
 use crate::spending::{Budget, UsageReport, compute_report_effects};
-use crate::tx::Tx;
 
 /// Charges a host's usage reports to the budgets. The reports contain running totals, so it is safe to apply them twice or out of
 /// order.

@@ -2,14 +2,14 @@
 
 use uuid::Uuid;
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7};
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
-use crate::mailbox::{self, Collection};
-use crate::reply::{Code, Rejected, Reply};
+use crate::session::mailbox::{self, Collection};
 use crate::session::{SessionRecord, require_session};
 use crate::state::State;
-use crate::tx::Tx;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CollectMessages {

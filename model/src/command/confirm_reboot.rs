@@ -9,17 +9,17 @@
 //! its hold.
 
 use super::fence_host::check_runner_count;
+use crate::apply::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::host::HostRecord;
-use crate::id::{Epoch, HostId};
-use crate::lease::{
+use crate::host::lease::{
     earlier_boot_epoch, earlier_boot_epochs, has_silence_outlasted, might_run_on_clone, reboot_hold_ms,
     runners_of_earlier_boots,
 };
-use crate::lifecycle::{HOST_REBOOTED, end_epoch_without_report};
-use crate::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
+use crate::id::{Epoch, HostId};
 use crate::runner::RunnerRecord;
-use crate::tx::Tx;
+use crate::runner::lifecycle::{HOST_REBOOTED, end_epoch_without_report};
 
 /// Confirms the reboot for the listed runners.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use crate::OnDisconnect::{Keep, Stop};
     use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS, WAIT_JUST_TOO_SHORT_MS};
-    use crate::query::{self, RequiredHostAction};
+    use crate::state::query::{self, RequiredHostAction};
     use crate::{Command, EventKind, Exit, LostReason, RunnerId, RunnerState};
 
     /// Creates an in-memory cluster (a `Lab`) whose host "a" has the boot id "boot-a" and two running runners. Returns the

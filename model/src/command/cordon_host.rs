@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::host::HostRecord;
-use crate::query::resolve_host;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// A cordoned host gets no new runners. Its existing runners keep running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -7,30 +7,30 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::bearer::{
-    Bearer, BearerKind, DEVICES_MAX, LINK_LIFETIME_MS, TOKEN_LIFETIME_MS_DEFAULT, TOKEN_LIFETIME_MS_MAX,
-    short_id,
-};
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::{NAME_BYTES_MAX, UserName};
+use crate::identity::bearer::{
+    Bearer, BearerKind, DEVICES_MAX, LINK_LIFETIME_MS, TOKEN_LIFETIME_MS_DEFAULT, TOKEN_LIFETIME_MS_MAX,
+    short_id,
+};
+use crate::identity::role::Roles;
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::limits::USERS_MAX;
-use crate::query::require_project;
-use crate::reply::{Code, Rejected};
-use crate::role::Roles;
-use crate::row::{Row, RowKey};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
+use crate::state::row::{Row, RowKey};
 
 /// If `roles` is set, creates an API token, together with a user named `api-ID` that has these roles. ID is the token's short
 /// id. Otherwise creates a one-time link with which the caller can add a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateBearer {
-    /// The hash of the secret, computed by [`crate::bearer::key_of`]. It takes the place of the hash of a public key.
+    /// The hash of the secret, computed by [`crate::identity::bearer::key_of`]. It takes the place of the hash of a public key.
     pub key: SpkiHash,
     pub roles: Option<Arc<Roles>>,
     /// The lifetime of an API token. 0 selects the default.
@@ -150,8 +150,8 @@ mod tests {
     use super::*;
     use crate::Command;
     use crate::command::{AdmitDevice, RemoveUser};
+    use crate::identity::role::UserRole;
     use crate::lab::Lab;
-    use crate::role::UserRole;
 
     /// Returns a command that creates a link for a device. Every byte of the link's hash is `number`.
     fn create_link(number: u8) -> Command {

@@ -2,18 +2,18 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::limits::{PROJECTS_MAX, check_command, check_path, truncate_text};
 use crate::project::{MAX_RUNNERS_DEFAULT, MAX_RUNNERS_LIMIT, ProjectRecord};
-use crate::reply::{Code, Rejected};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Creates a project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -30,7 +30,7 @@ pub struct CreateProject {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
     /// The memory quota, or 0 for none. Before cluster version 6 the API refuses this field and `time_zone`.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub max_memory_bytes: u64,
     /// The time zone of the project's spending budgets and scheduled launches.
     #[serde(skip_serializing_if = "String::is_empty")]

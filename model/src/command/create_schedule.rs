@@ -1,18 +1,18 @@
 //! The replicated command `CreateSchedule`, which implements `stratavore launch --at` and `stratavore launch --cron`.
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
-use crate::schedule::{SCHEDULES_MAX, ScheduleRecord};
+use crate::runner::schedule::{SCHEDULES_MAX, ScheduleRecord};
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// Creates a schedule: a stored launch that happens later, once or repeatedly.
 #[derive(Debug, Clone, PartialEq, Eq)]

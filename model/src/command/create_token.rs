@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::bearer::BearerKind;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::host::Labels;
 use crate::id::TokenId;
 use crate::identity::Role;
+use crate::identity::bearer::BearerKind;
+use crate::identity::role::Roles;
+use crate::identity::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState};
 use crate::limits::{TOKENS_MAX, check_labels};
-use crate::query::require_project;
-use crate::reply::{Code, Rejected};
-use crate::role::Roles;
-use crate::row::Row;
-use crate::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
+use crate::state::row::Row;
 
 /// Creates a join token. The sender generates the token's secret, and the command carries only the secret's hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -26,7 +26,7 @@ pub struct CreateToken {
     pub id: TokenId,
     /// The kind of member that is allowed to join with the token: a node, a host or a user.
     pub role: Role,
-    /// How long the token is valid. 0 means [`crate::token::TTL_MS_DEFAULT`].
+    /// How long the token is valid. 0 means [`crate::identity::token::TTL_MS_DEFAULT`].
     pub ttl_ms: u64,
     /// The labels that the joining host gets. They must be empty unless the token is for a host.
     pub labels: Labels,

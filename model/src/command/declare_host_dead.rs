@@ -8,16 +8,16 @@ use serde::Serialize;
 
 use super::declare_runner_dead::check_not_placed_since;
 use super::fence_host::end_host_epoch;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, FencedRun, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::host::{HostRecord, HostState};
 use crate::id::StatePosition;
-use crate::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
-use crate::query::resolve_host;
-use crate::reply::{Code, FencedRun, Rejected};
-use crate::tx::Tx;
+use crate::runner::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// Ends the host epoch and covers the epochs of all of the host's runners. The resulting event records which operator did this.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]

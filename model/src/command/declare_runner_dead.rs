@@ -3,16 +3,16 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::StatePosition;
-use crate::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
-use crate::query::resolve_runner;
-use crate::reply::{Code, Rejected};
 use crate::runner::RunnerRecord;
-use crate::tx::Tx;
+use crate::runner::lifecycle::{DECLARED_DEAD, end_epoch_without_report};
+use crate::state::canonical::Format;
+use crate::state::query::resolve_runner;
 
 /// Ends the runner's current epoch and settles the runner. An event records which operator made the declaration.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]

@@ -4,13 +4,13 @@
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
-use crate::reply::{Code, Rejected, Reply};
+use crate::event::audit::Arguments;
 use crate::session::{SessionRecord, Summary, require_session};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
 
 /// Marks a session as deleted. The Raft leader later deletes the session's conversation and files from the session store, which
 /// is separate from the replicated state.
@@ -54,7 +54,7 @@ impl CommandHandler for DeleteSession {
                 "let the fork start, or delete the fork first",
             ));
         }
-        crate::mailbox::change(tx, session.id, |mailbox| mailbox.messages.clear());
+        crate::session::mailbox::change(tx, session.id, |mailbox| mailbox.messages.clear());
         tx.emit_session_event(EventKind::SessionDeleted, &session);
         // The record stays for now, but its summary is erased at once, because that holds details of the conversation, such as
         // the title.

@@ -4,17 +4,17 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::host::HostRecord;
-use crate::lifecycle::{AfterStop, ask_to_stop};
-use crate::query::resolve_host;
+use crate::runner::lifecycle::{AfterStop, ask_to_stop};
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
 use crate::session::unsaved::sessions_last_on;
 use crate::session::{SessionRecord, session_of_runner};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// Runners with the policy `stop` are stopped gracefully and restarted elsewhere. Runners with the policy `keep` stay until
 /// they exit. Uncordoning cancels the drain, but moves that were already requested still happen.
@@ -23,7 +23,7 @@ pub struct DrainHost {
     /// The host's name or id.
     pub host: String,
     /// Also move the sessions whose newest work only this host has.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub accept_loss: bool,
 }
 

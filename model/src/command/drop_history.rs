@@ -3,14 +3,14 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
-use crate::history::ExportRecord;
-use crate::reply::Reply;
-use crate::row::RowKey;
-use crate::tx::Tx;
+use crate::event::audit::Arguments;
+use crate::event::history::ExportRecord;
+use crate::state::canonical::Format;
+use crate::state::row::RowKey;
 
 /// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog is below half of its size limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -3,13 +3,13 @@
 
 use uuid::Uuid;
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
-use crate::reply::Reply;
-use crate::row::RowKey;
 use crate::session::SessionRecord;
 use crate::state::State;
+use crate::state::row::RowKey;
 use crate::time::DAY_MS;
-use crate::tx::Tx;
 
 /// How long a session must have been unused before its row is removed.
 const UNUSED_MS: u64 = 30 * DAY_MS;

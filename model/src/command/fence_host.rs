@@ -8,15 +8,15 @@
 //! hold is then the length of the host's lease (rule P10).
 
 use super::host_unreachable::mark_unreachable;
+use crate::apply::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
+use crate::host::lease::{effective_hold_ms, has_silence_outlasted, why_not_fenceable};
 use crate::host::{HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId};
-use crate::lease::{effective_hold_ms, has_silence_outlasted, why_not_fenceable};
-use crate::lifecycle::{HOST_FENCED, end_epoch_without_report};
 use crate::limits::DEAD_RUNNERS_PER_ENTRY_MAX;
-use crate::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
-use crate::tx::Tx;
+use crate::runner::lifecycle::{HOST_FENCED, end_epoch_without_report};
 
 /// Ends the host epoch and covers the listed runners. Runners whose holds have not expired yet are left to later `FenceHost` commands.
 /// Those commands carry the same `host_epoch`, even though that host epoch has ended by then.
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
     use crate::OnDisconnect::{Keep, Stop};
     use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS, WAIT_JUST_TOO_SHORT_MS};
-    use crate::query::{coverable_runners, desired_set};
+    use crate::state::query::{coverable_runners, desired_set};
     use crate::{Command, KillMechanism, LostReason, RunnerId, RunnerState, ShownState};
 
     /// Returns a simulated cluster and its two hosts.

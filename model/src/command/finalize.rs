@@ -7,15 +7,15 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::change_ca::mark_ca_exposed;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
-use crate::end::version_5;
 use crate::event::EventKind;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::event::audit::Arguments;
+use crate::runner::end::version_5;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Raises the cluster version. Afterwards, a release that does not support `version` refuses to open the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

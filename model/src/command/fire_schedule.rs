@@ -1,16 +1,16 @@
 //! The replicated command `FireSchedule`, which the Raft leader proposes when a schedule is due.
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::RunnerId;
+use crate::identity::role;
 use crate::quota::ProjectFile;
-use crate::reply::{Code, Rejected, Reply};
-use crate::role;
-use crate::row::RowKey;
 use crate::runner::RunnerRecord;
-use crate::schedule::ScheduleRecord;
+use crate::runner::schedule::ScheduleRecord;
+use crate::state::row::RowKey;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// Launches the schedule's runners, and advances the schedule to its next occurrence. Both happen in one step, so each occurrence
 /// fires only once, even if several successive leaders propose it.

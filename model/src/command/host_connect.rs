@@ -15,19 +15,19 @@ use std::sync::Arc;
 
 use super::host_reachable::with_maintenance_extension;
 use super::report::{ObserveResult, apply_observation, check_observation_count, require_member_host};
+use crate::apply::reply::{Code, ObservedKey, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Observation, Senders, Success, VERSION_6};
 use crate::event::EventKind;
+use crate::host::lease::{hold_at_placement, policy_at_placement, runners_of_earlier_boots};
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{HostId, NodeId, ProjectName, StatePosition};
 use crate::identity::Actor;
-use crate::lease::{hold_at_placement, policy_at_placement, runners_of_earlier_boots};
-use crate::lifecycle::mark_lost;
 use crate::limits::{SLOTS_MAX, TEXT_BYTES_MAX};
 use crate::project::{MAX_RUNNERS_LIMIT, ProjectRecord};
-use crate::reply::{Code, ObservedKey, Rejected, Reply};
-use crate::row::Row;
+use crate::runner::lifecycle::mark_lost;
 use crate::runner::{LostReason, OnDisconnect, RunDetails, RunnerRecord, RunnerSpec, RunnerState, Want};
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// The agent's hello. The node that received it proposes it to Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,14 +4,14 @@
 //! A host that merely reconnects keeps its host epoch (rule P3).
 
 use super::host_unreachable::host_with_epoch;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};
-use crate::lifecycle::clear_lost;
-use crate::reply::Reply;
 use crate::runner::LostReason;
-use crate::tx::Tx;
+use crate::runner::lifecycle::clear_lost;
 
 /// Undoes [`super::HostUnreachable`].
 #[derive(Debug, Clone, PartialEq, Eq)]

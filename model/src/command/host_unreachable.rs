@@ -2,14 +2,14 @@
 //! docs/protocol.md).
 
 use super::report::require_member_host;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::{Epoch, HostId};
-use crate::lifecycle::mark_lost;
-use crate::reply::{Code, Rejected, Reply};
 use crate::runner::LostReason;
-use crate::tx::Tx;
+use crate::runner::lifecycle::mark_lost;
 
 /// Marks the host as unreachable and its runners as lost. This does not end the host epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]

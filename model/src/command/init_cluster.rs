@@ -4,16 +4,16 @@
 use std::sync::Arc;
 
 use super::finalize::check_supports_cluster_version;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::{ClockRecord, ClusterRecord, LeaseSettings, NodeAddresses, NodeRecord, SecretBytes};
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{ClusterId, Incarnation, NodeId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::limits::truncate_text;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
+use crate::state::row::Row;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// Creates the cluster with its CA, its first node and its first user, who is an admin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +137,8 @@ fn key_in_use_error(field: &str) -> Rejected {
 #[cfg(test)]
 mod tests {
     use crate::lab::{Lab, init};
-    use crate::{Actor, Code, EventKind, query};
+    use crate::state::query;
+    use crate::{Actor, Code, EventKind};
 
     #[test]
     fn creates_the_cluster_with_its_first_node_and_admin() {

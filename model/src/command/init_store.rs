@@ -1,10 +1,10 @@
 //! The replicated command `InitStore` records that the session store is in use. The nodes skip the store's background tasks until
 //! it is in use.
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
-use crate::reply::{Code, Rejected, Reply};
-use crate::tx::Tx;
 
 /// A copy of the store can be empty because the store is new, or because the node has lost its data (rule S4 in docs/protocol.md).
 /// This command succeeds only once in a cluster, so the node whose proposal succeeds knows that the store is new.

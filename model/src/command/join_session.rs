@@ -5,12 +5,12 @@
 
 use uuid::Uuid;
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7};
 use crate::id::{Epoch, HostId};
-use crate::mailbox;
-use crate::reply::{Code, Rejected, Reply};
+use crate::session::mailbox;
 use crate::session::{JournalPosition, ResumePoint, SessionRecord, SessionState, require_session};
-use crate::tx::Tx;
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
 #[derive(Debug, Clone, PartialEq, Eq)]

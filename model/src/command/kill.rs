@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
-use crate::end::version_5;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
-use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, EpochEnd, KILLED, ask_to_stop, end_epoch};
+use crate::identity::role::{Roles, UserRole};
 use crate::limits::KILLED_MAX;
-use crate::query::{require_project, resolve_runner};
-use crate::reply::{Code, Rejected};
-use crate::restart::Retry;
-use crate::role::{Roles, UserRole};
+use crate::runner::end::version_5;
+use crate::runner::lifecycle::{AfterStop, CLOSED_WHILE_LOST, EpochEnd, KILLED, ask_to_stop, end_epoch};
+use crate::runner::restart::Retry;
 use crate::runner::{RunDetails, RunnerRecord, RunnerState, Want};
 use crate::state::State;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::{require_project, resolve_runner};
 
 /// Which runners to kill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -195,7 +195,7 @@ fn already_ended_error(runner: &RunnerRecord) -> Rejected {
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::query::{RequiredHostAction, desired_set};
+    use crate::state::query::{RequiredHostAction, desired_set};
     use crate::{Command, EventKind, HostId, RunnerId, ShownState};
 
     fn lab_with_running_runner() -> (Lab, HostId, RunnerId) {

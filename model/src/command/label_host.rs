@@ -2,14 +2,14 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::host::Labels;
 use crate::limits::check_labels;
-use crate::query::resolve_host;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// Sets and removes labels of a host. Runners that are already on the host stay there, even if they asked for a label that is now
 /// gone.

@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
-use crate::fit::{Need, fits_nowhere};
+use crate::event::audit::Arguments;
 use crate::host::KillMechanism;
+use crate::host::fit::{Need, fits_nowhere};
+use crate::host::room::{Capacity, count_fitting_after_queue, estimate_capacity, scarce_resource};
 use crate::id::{HostId, NAME_BYTES_MAX, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
-use crate::lifecycle::free_quota_places;
 use crate::limits::{LAUNCH_BYTES_MAX, check_hold, check_live_runner_count, check_spec, spec_bytes};
 use crate::project::ProjectRecord;
-use crate::query::{require_project, resolve_host};
-use crate::reply::{Code, Rejected};
-use crate::restart::Retry;
-use crate::room::{Capacity, count_fitting_after_queue, estimate_capacity, scarce_resource};
+use crate::runner::lifecycle::free_quota_places;
+use crate::runner::restart::Retry;
 use crate::runner::{OnDisconnect, QUOTA_REACHED, RunDetails, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::session::{self, SessionSpec, owner};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::{require_project, resolve_host};
 
 /// The most runners per launch. The limit keeps the database write for one launch at a moderate size.
 pub const LAUNCH_COUNT_MAX: usize = 1000;
@@ -171,7 +171,7 @@ impl Launch {
         if let Some(constraints) = &mut spec.constraints {
             *constraints = Arc::new(constraints.validated(tx.state(), &self.project)?);
         }
-        crate::queue::check_batch(project, &spec, self.ids.len())?;
+        crate::runner::queue::check_batch(project, &spec, self.ids.len())?;
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {

@@ -8,12 +8,12 @@
 //! - The deadlines were extended for maintenance.
 
 use super::host_unreachable::host_with_epoch;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, LeaseBound};
 use crate::id::{Epoch, HostId};
-use crate::reply::{Code, Rejected, Reply};
-use crate::tx::Tx;
 
 /// Marks the host's lease as bounded, which allows the host to be fenced. Outside maintenance it also clears the recorded
 /// extension of the host's deadlines, so that a fence no longer has to wait out that extra time.
@@ -68,7 +68,7 @@ mod tests {
     use crate::OnDisconnect::{Keep, Stop};
     use crate::command::RemoveHost;
     use crate::lab::{HOLD_EXPIRED_MS, Lab};
-    use crate::query::grant_terms;
+    use crate::state::query::grant_terms;
     use crate::{Command, OnDisconnect};
 
     /// An argument that makes `Lab::place_runner` also report the runner as running.
@@ -79,7 +79,7 @@ mod tests {
     }
 
     fn policy(lab: &Lab, runner: crate::RunnerId) -> OnDisconnect {
-        crate::query::effective_policy(&lab.state, lab.state.runner(runner).unwrap())
+        crate::state::query::effective_policy(&lab.state, lab.state.runner(runner).unwrap())
     }
 
     #[test]

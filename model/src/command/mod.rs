@@ -91,14 +91,14 @@ mod withdraw_message;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
-use crate::dedup::{STORED_RUNNER_IDS_MAX, StoredReply};
-use crate::entry::Entry;
+use crate::apply::dedup::{STORED_RUNNER_IDS_MAX, StoredReply};
+use crate::apply::entry::Entry;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
+use crate::event::audit::Arguments;
 use crate::id::{HostId, ProjectName, RunnerId, TokenId};
 use crate::identity::Actor;
-use crate::reply::{Code, Rejected, Reply};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
 
 /// What every command implements. The behaviour of a released command must never change, since nodes replay old entries (rule
 /// P22 in docs/protocol.md).

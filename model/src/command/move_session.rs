@@ -8,19 +8,19 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::restart::cancel_back_off;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7, hash_request,
 };
 use crate::event::EventKind;
-use crate::lifecycle::{AfterStop, ask_to_stop};
-use crate::query::resolve_host;
-use crate::reply::{Code, Rejected, Reply};
-use crate::restart::Retry;
+use crate::event::audit::Arguments;
+use crate::runner::lifecycle::{AfterStop, ask_to_stop};
+use crate::runner::restart::Retry;
 use crate::runner::{RunnerRecord, Want};
 use crate::session::{SessionState, owner, require_session};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// Moves a running session to `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -29,7 +29,7 @@ pub struct MoveSession {
     /// The name or id of the host to move to.
     pub host: String,
     /// Move even if that leaves work behind.
-    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub accept_loss: bool,
 }
 

@@ -3,6 +3,8 @@
 
 use uuid::Uuid;
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{AnswerQuestion, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
@@ -11,9 +13,7 @@ use crate::inbox::{
     ALLOW, Answer, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX, QuestionContent,
     QuestionRecord, matching_policy,
 };
-use crate::reply::{Code, Rejected, Reply};
 use crate::session::require_session;
-use crate::tx::Tx;
 
 /// Records a new question. Repeating the command for the same question changes nothing (rule S7 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]

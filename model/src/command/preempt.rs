@@ -4,13 +4,13 @@
 //! The scheduler chose the victims before this command was committed. The cluster's state might have changed since then, so the
 //! command checks them again.
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::{HostId, RunnerId};
-use crate::parking::{Parked, Preemptibility, Reason, park};
-use crate::reply::{Code, Rejected, Reply};
 use crate::runner::RunnerState;
+use crate::session::parking::{Parked, Preemptibility, Reason, park};
 use crate::spending::Cost;
-use crate::tx::Tx;
 
 /// Parks either all of the victims or none of them, and records `host` as the intended host of `runner`.
 #[derive(Debug, Clone, PartialEq, Eq)]

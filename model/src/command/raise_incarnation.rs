@@ -8,17 +8,17 @@
 use std::sync::Arc;
 
 use super::host_unreachable::mark_unreachable;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::Incarnation;
-use crate::lifecycle::reset_to_pending;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
+use crate::identity::token::{TokenRecord, TokenState};
+use crate::runner::lifecycle::reset_to_pending;
 use crate::runner::{RunnerRecord, RunnerState, Want};
-use crate::token::{TokenRecord, TokenState};
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// Raises the incarnation, so that all later epochs and event ids sort after the earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,7 +164,10 @@ mod tests {
         lab.apply_as_system(raise_to(2)).unwrap();
         lab.connect(a, "boot-a", 2, vec![]);
         // A host's *desired set* holds the cluster's orders for the runners on that host.
-        assert!(crate::query::desired_set(&lab.state, a).is_empty(), "host b might be running the runner");
+        assert!(
+            crate::state::query::desired_set(&lab.state, a).is_empty(),
+            "host b might be running the runner"
+        );
         let later_epoch = crate::Epoch { index: epoch.index + 50, ..epoch };
         lab.connect(
             b,
@@ -235,7 +238,10 @@ mod tests {
             format!("orphaned-{runner}"),
             "a newer runner has taken its old name"
         );
-        assert_eq!(crate::query::desired_set(&lab.state, a)[0].want, crate::query::RequiredHostAction::Run);
+        assert_eq!(
+            crate::state::query::desired_set(&lab.state, a)[0].want,
+            crate::state::query::RequiredHostAction::Run
+        );
     }
 
     /// Fencing is safe only if each runner has a deadline at which it stops when its host has no contact with the cluster.

@@ -2,11 +2,11 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
-use crate::reply::Reply;
-use crate::tx::Tx;
+use crate::event::audit::Arguments;
+use crate::state::canonical::Format;
 
 /// The node that has carried out the action proposes this in the admin's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -1,10 +1,10 @@
 //! The replicated command `RecordDelivery` records the progress of a notification channel. The Raft leader reads the cluster's
 //! event log in order, and sends each channel messages about the events that concern it.
 
-use crate::channel::{Cursor, Failure};
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
-use crate::reply::Reply;
-use crate::tx::Tx;
+use crate::inbox::channel::{Cursor, Failure};
 
 /// Records a channel's progress. The command emits no event, because such an event would itself have to be delivered. Applying
 /// the command twice is harmless.

@@ -1,13 +1,13 @@
 //! The replicated command `RecordExportProgress` records how far the leader has exported the event log to Postgres or RabbitMQ
 //! (rules P26, P28 in docs/protocol.md). This command emits an alert event when the backlog reaches half of its limit.
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
-use crate::history::{ExportRecord, HELD_MAX, RelayCursor};
+use crate::event::history::{ExportRecord, HELD_MAX, RelayCursor};
 use crate::id::EventId;
-use crate::reply::{Code, Rejected, Reply};
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// A report of the export's progress. The leader proposes one from time to time while the export advances, and at once if the
 /// backlog is large. It proposes none while nothing changes.

@@ -1,14 +1,14 @@
 //! The replicated command `RecordForgottenHost` records a forgotten host (rule P30 in docs/protocol.md). A node proposes the
 //! command when an unknown host presents a certificate of this cluster.
 
+use crate::apply::reply::{Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::HostRecord;
+use crate::host::lease::update_sole_host_lease;
 use crate::id::{HostId, HostName, IdError};
 use crate::identity::SpkiHash;
-use crate::lease::update_sole_host_lease;
-use crate::reply::{Rejected, Reply};
-use crate::tx::Tx;
 
 /// Records the host, but does not allow it to connect. The host might still be running runners, and those must not be started a
 /// second time. So the cluster waits until this host has joined again and has reported which runners it has. Until then, runners
@@ -67,7 +67,7 @@ mod tests {
     use crate::host::HostState;
     use crate::lab::{HOLD_EXPIRED_MS, Lab, lab_at_cluster_version};
     use crate::limits::FORGOTTEN_HOSTS_MAX;
-    use crate::query::{Admission, check_admission};
+    use crate::state::query::{Admission, check_admission};
     use crate::{Actor, Code, Command, Epoch, OnDisconnect, Role, RunnerId, RunnerState, VERSION_6};
 
     /// The hash of the forgotten host's public key.

@@ -2,11 +2,11 @@
 //! notification channel, such as the push service ntfy. The Raft leader fetches these answers from the service, and uses this
 //! command to record the last answer that it has handled.
 
-use crate::channel::Failure;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::inbox::channel::Failure;
 use crate::limits::truncate_text;
-use crate::reply::Reply;
-use crate::tx::Tx;
 
 /// Updates a channel's progress in fetching answers. Applying the command twice is safe.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! The replicated command `RecordMemoryPressure`, with which a host reports that it is short of memory, or no longer is. While a
 //! host is short of memory, the cluster starts no new runners on it.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::HostId;
 use crate::identity::Actor;
-use crate::reply::Reply;
-use crate::tx::Tx;
 
 /// Records whether a host is short of memory. The report stays in force until the host sends a new one or reconnects.
 #[derive(Debug, Clone, PartialEq, Eq)]

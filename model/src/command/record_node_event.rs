@@ -1,13 +1,13 @@
 //! The replicated command `RecordNodeEvent` lets a node record an event about itself. The event says that the node's copy of the
 //! replicated state is wrong or has been replaced (rule P24 in docs/protocol.md), or that the node's clock is wrong (rule P4).
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
 use crate::limits::truncate_text;
-use crate::reply::Reply;
-use crate::tx::Tx;
 
 /// Writes an event and changes nothing else.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! The replicated command `RecordNodePresence`, with which the leader says that another node has gone or returned.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::cluster::NodeRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7};
 use crate::event::EventKind;
 use crate::id::NodeId;
-use crate::reply::Reply;
-use crate::tx::Tx;
 
 /// Causes an event if the node's row says otherwise, so that a new leader does not repeat it. No decision depends on the row's mark.
 #[derive(Debug, Clone, PartialEq, Eq)]

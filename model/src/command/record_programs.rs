@@ -1,12 +1,12 @@
 //! The replicated command `RecordPrograms`, which records the programs that are installed on a host. Here a *program* is a coding
 //! agent, such as Claude Code. A connected host sends this command when a program was installed or removed.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
-use crate::reply::Reply;
 use crate::session::PROGRAM_FEATURE_PREFIX;
-use crate::tx::Tx;
 
 /// The most programs that are recorded for one host. Further ones are ignored.
 const PROGRAMS_MAX: usize = 128;

@@ -7,13 +7,13 @@
 
 use uuid::Uuid;
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
-use crate::reply::Reply;
 use crate::session::{SessionState, Summary, require_session};
-use crate::tx::Tx;
 
 /// A host's summary of one session, with the epoch that the summary describes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,19 +16,19 @@ use super::finalize::check_supports_cluster_version;
 use super::init_cluster::register_public_key;
 use super::reserve_node::find_reserved_key;
 use super::set_node_address::{Reach, check_addresses, find_node_with_other_reach};
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
+use crate::host::lease::update_sole_host_lease;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
 use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
+use crate::identity::token::{TokenRecord, TokenState};
 use crate::identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
-use crate::lease::update_sole_host_lease;
 use crate::limits::{HOSTS_MAX, SLOTS_MAX, check_labels, truncate_text, users_max};
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
 use crate::runner::RunnerRecord;
-use crate::token::{TokenRecord, TokenState};
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// The joining node, host or user, with its details.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -329,9 +329,9 @@ fn check_below_limit(plural_noun: &str, count: usize, max: usize) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::token::TTL_MS_DEFAULT;
     use crate::lab::Lab;
     use crate::limits::{USERS_MAX, USERS_MAX_BEFORE_VERSION_6};
-    use crate::token::TTL_MS_DEFAULT;
     use crate::{Command, NEWEST_CLUSTER_VERSION};
 
     #[test]

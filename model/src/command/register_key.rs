@@ -2,13 +2,13 @@
 //! identified by the hash of its SubjectPublicKeyInfo (`spki`).
 
 use super::init_cluster::register_public_key;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::NodeRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::HostRecord;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// Registers another key for the sender of this command. Afterwards only `current` and `new` are valid: the sender's other keys
 /// are marked as removed.
@@ -67,7 +67,7 @@ impl CommandHandler for RegisterKey {
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::query::{Admission, check_admission};
+    use crate::state::query::{Admission, check_admission};
     use crate::{Code, Command};
 
     #[test]

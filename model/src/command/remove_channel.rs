@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::event::audit::Arguments;
 use crate::id::UserName;
-use crate::reply::Reply;
-use crate::row::RowKey;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::RowKey;
 
 /// Removes a channel. Its undelivered notifications are dropped. Notifications that were already sent can contain buttons or
 /// links for answering a coding agent's question; these stop working.
@@ -34,7 +34,7 @@ impl CommandHandler for RemoveChannel {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let id = crate::channel::require_by_name(tx.state(), &self.owner, &self.name)?.id.clone();
+        let id = crate::inbox::channel::require_by_name(tx.state(), &self.owner, &self.name)?.id.clone();
         tx.remove(RowKey::Channel(id));
         Ok(Success::done(Reply::Done))
     }

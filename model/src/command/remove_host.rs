@@ -5,22 +5,22 @@
 use serde::Serialize;
 
 use super::init_cluster::register_public_key;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
-use crate::end::version_5;
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
+use crate::host::lease::{awaits_reboot_confirmation, effective_policy, update_sole_host_lease};
 use crate::host::{HostRecord, HostState};
 use crate::identity::{Actor, KeyRecord};
-use crate::lease::{awaits_reboot_confirmation, effective_policy, update_sole_host_lease};
-use crate::lifecycle::{LOST_WITH_HOST, end_epoch_without_report, mark_lost};
-use crate::query::resolve_host;
-use crate::reply::{Code, Rejected};
-use crate::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
-use crate::row::Row;
+use crate::runner::end::version_5;
+use crate::runner::lifecycle::{LOST_WITH_HOST, end_epoch_without_report, mark_lost};
+use crate::runner::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
 use crate::session::unsaved::sessions_last_on;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
+use crate::state::row::Row;
 
 /// Removes a host. The keys with which it authenticates stop working immediately.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::Command;
     use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_JUST_TOO_SHORT_MS};
-    use crate::query::{Admission, check_admission, desired_set};
+    use crate::state::query::{Admission, check_admission, desired_set};
 
     fn remove_host_a(force: bool) -> Command {
         Command::RemoveHost(RemoveHost { host: "a".into(), force })

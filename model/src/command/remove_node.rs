@@ -6,16 +6,16 @@ use serde::Serialize;
 use super::change_ca::mark_ca_exposed;
 use super::remove_host::revoke_keys;
 use super::reserve_node::is_reserved;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::NodeRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::NodeId;
 use crate::identity::Actor;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Removes a node: its keys stop working immediately, and its id is never reused.
 ///
@@ -89,7 +89,7 @@ mod tests {
     use crate::cluster::NodeAddresses;
     use crate::command::{Joiner, SetNodeAddress};
     use crate::lab::Lab;
-    use crate::query::{Admission, check_admission};
+    use crate::state::query::{Admission, check_admission};
     use crate::{Command, NEWEST_CLUSTER_VERSION, Role};
 
     fn join(lab: &mut Lab) -> NodeId {

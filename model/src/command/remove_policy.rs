@@ -1,13 +1,13 @@
 //! The replicated command `RemovePolicy`, which `stratavore inbox policy remove` sends.
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::limits::truncate_text;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::RowKey;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::RowKey;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovePolicy {

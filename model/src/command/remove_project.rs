@@ -2,17 +2,17 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::RowKey;
-use crate::secret::holder_key;
+use crate::identity::secret::holder_key;
 use crate::state::State;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
+use crate::state::row::RowKey;
 
 /// Removes a project together with its secrets, budgets and ended runners, so that a later project of the same name does not
 /// inherit them.

@@ -3,17 +3,17 @@
 use serde::Serialize;
 
 use super::set_roles::{require_user, store_roles};
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::UserName;
+use crate::identity::role::Roles;
+use crate::identity::secret::holder_key;
 use crate::identity::{Actor, KeyRecord, UserRecord};
-use crate::reply::Reply;
-use crate::role::Roles;
-use crate::row::{Row, RowKey};
-use crate::secret::holder_key;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::{Row, RowKey};
 
 /// Revokes a user's credentials (`KeyRecord`s), and deletes the user's secrets, notification channels and policies. The programs
 /// and coding agents that the user has launched are not affected. A removed user's name is never reused, so a name in the audit

@@ -2,11 +2,11 @@
 //! and end time of one period. The command carries the new window, because nodes with different time zone data might compute
 //! different windows.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
-use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
-use crate::tx::Tx;
 
 /// Resets every budget that has the given `period` and `time_zone` and whose window has ended. Applying the command a second time
 /// changes nothing.

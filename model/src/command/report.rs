@@ -7,20 +7,22 @@
 
 use std::sync::Arc;
 
+use crate::apply::reply::{Code, ObservedKey, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
-use crate::end::{self, EndDecision, version_5};
 use crate::event::EventKind;
+use crate::host::lease::{hold_at_placement, policy_at_placement};
 use crate::host::{HostRecord, HostState, KillMechanism};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::identity::Actor;
-use crate::lease::{hold_at_placement, policy_at_placement};
-use crate::lifecycle::{self, DECLARED_DEAD, EpochEnd, HOST_FENCED, HOST_REBOOTED, clear_lost, end_epoch};
 use crate::limits::truncate_text;
-use crate::reply::{Code, ObservedKey, Rejected, Reply};
-use crate::restart::PastStart;
+use crate::runner::end::{self, EndDecision, version_5};
+use crate::runner::lifecycle::{
+    self, DECLARED_DEAD, EpochEnd, HOST_FENCED, HOST_REBOOTED, clear_lost, end_epoch,
+};
+use crate::runner::restart::PastStart;
 use crate::runner::{Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// The most observations in one report. The host agent splits more than this into several reports.
 pub const OBSERVATIONS_MAX: usize = 4096;

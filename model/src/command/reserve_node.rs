@@ -5,15 +5,15 @@
 use std::sync::Arc;
 
 use super::init_cluster::register_public_key;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
 use crate::state::State;
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// How many reserved keys stay valid: enough for a month of daily backups. The host agents automatically accept a restored node
 /// that has one of these keys. A backup whose key is no longer valid can be restored too, but an operator must then tell each
@@ -80,7 +80,7 @@ mod tests {
     use crate::cluster::NodeAddresses;
     use crate::command::{Joiner, RaiseIncarnation, RedeemToken};
     use crate::lab::Lab;
-    use crate::query::{Admission, check_admission};
+    use crate::state::query::{Admission, check_admission};
     use crate::{Command, NEWEST_CLUSTER_VERSION, Role};
 
     fn reserve(lab: &mut Lab, spki: SpkiHash) -> Result<Reply, Rejected> {

@@ -3,15 +3,15 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::limits::truncate_text;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::RowKey;
 use crate::spending::{Budget, Period, Spending, Unit, budgets};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::RowKey;
 
 /// Resets the spending of a scope's budgets, or removes the budgets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

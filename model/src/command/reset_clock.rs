@@ -13,16 +13,16 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::raise_incarnation::revoke_unused_tokens;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::dedup::DEDUP_KEPT_MS;
+use crate::apply::reply::{Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::{ClockRecord, ClusterRecord};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
-use crate::dedup::DEDUP_KEPT_MS;
 use crate::event::EventKind;
-use crate::reply::{Rejected, Reply};
-use crate::row::Row;
+use crate::event::audit::Arguments;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// Sets cluster time back after a node's wrong clock has moved it into the future. This also revokes all unused join tokens,
 /// because their expiry times were computed from the wrong time.

@@ -2,21 +2,21 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::dedup::StoredReply;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
-use crate::dedup::StoredReply;
 use crate::event::EventKind;
-use crate::lifecycle::{AfterStop, ask_to_stop, requeue};
-use crate::query::resolve_runner;
-use crate::reply::{Code, Rejected, Reply};
-use crate::restart::Retry;
+use crate::event::audit::Arguments;
+use crate::runner::lifecycle::{AfterStop, ask_to_stop, requeue};
+use crate::runner::restart::Retry;
 use crate::runner::{RunnerRecord, RunnerState};
 use crate::session::owner;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_runner;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// Starts a runner again. If it is still running, it is stopped first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -129,7 +129,7 @@ fn check_restartable(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected>
 mod tests {
     use super::*;
     use crate::lab::Lab;
-    use crate::query::{RequiredHostAction, desired_set};
+    use crate::state::query::{RequiredHostAction, desired_set};
     use crate::{Epoch, Exit, HostId, RunnerId};
 
     /// Returns a test cluster with one running runner, in a project whose quota is one runner. In the tests, the number passed to

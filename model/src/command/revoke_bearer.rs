@@ -8,15 +8,15 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::RemoveUser;
-use crate::audit::Arguments;
-use crate::bearer::{self, Bearer, BearerKind, short_id};
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
+use crate::identity::bearer::{self, Bearer, BearerKind, short_id};
 use crate::identity::{Actor, KeyRecord, SpkiHash};
-use crate::reply::{Code, Rejected};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Revokes an API token, a device or a one-time link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

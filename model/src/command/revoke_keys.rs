@@ -7,14 +7,14 @@
 
 use super::RemoveHost;
 use super::change_ca::mark_ca_exposed;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::HostId;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// The most keys in one command. It limits the size of the Raft entry, in which each key takes about 60 bytes.
 pub const REVOKE_KEYS_MAX: usize = 8192;
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use crate::command::RegisterKey;
     use crate::lab::Lab;
-    use crate::query::{Admission, check_admission};
+    use crate::state::query::{Admission, check_admission};
     use crate::{Command, OnDisconnect, RunnerState};
 
     /// Applies `RevokeKeys` in `lab`, an in-memory cluster state for tests.

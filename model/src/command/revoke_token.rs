@@ -2,15 +2,15 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::TokenId;
-use crate::reply::{Code, Rejected};
-use crate::row::Row;
-use crate::token::{TokenRecord, TokenState};
-use crate::tx::Tx;
+use crate::identity::token::{TokenRecord, TokenState};
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Invalidates an unused join token. Revoking a token that is already revoked succeeds and changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

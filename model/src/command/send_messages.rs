@@ -2,15 +2,15 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::RunnerId;
-use crate::mailbox::{self, Piece};
-use crate::reply::{Code, Rejected, Reply};
+use crate::session::mailbox::{self, Piece};
 use crate::session::{SessionRecord, session_of_runner};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SendMessages {

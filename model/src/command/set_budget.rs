@@ -1,19 +1,19 @@
 //! The replicated command `SetBudget`, behind `stratavore budget set`.
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::limits::truncate_text;
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
 use crate::session;
 use crate::spending::{
     AMOUNT_MAX, Action, Bill, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets,
 };
 use crate::state::State;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
 use crate::time::DAY_MS;
-use crate::tx::Tx;
 
 const BUDGETS_MAX: usize = 10_000;
 

@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::{ClusterRecord, Maintenance};
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
 use crate::limits::MAINTENANCE_MS_MAX;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::row::Row;
 
 /// Extends every hold for a while, so that no runner stops while the nodes are away.
 ///
@@ -104,7 +104,7 @@ mod tests {
     use crate::Command;
     use crate::OnDisconnect::{Keep, Stop};
     use crate::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS};
-    use crate::query::{coverable_runners, grant_terms, would_any_runner_stop};
+    use crate::state::query::{coverable_runners, grant_terms, would_any_runner_stop};
 
     const MINUTE: u64 = 60_000;
 

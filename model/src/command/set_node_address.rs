@@ -4,14 +4,14 @@
 use std::net::IpAddr;
 
 use super::finalize::check_supports_cluster_version;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::{NodeAddresses, NodeRecord};
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::NodeId;
 use crate::identity::Actor;
 use crate::limits::truncate_text;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::Row;
-use crate::tx::Tx;
+use crate::state::row::Row;
 
 /// Records a node's addresses and version.
 #[derive(Debug, Clone, PartialEq, Eq)]

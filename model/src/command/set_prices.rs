@@ -1,13 +1,13 @@
 //! The replicated command `SetPrices`, which implements `stratavore prices set`. The price list says what each language model
 //! charges for its input and output tokens.
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
-use crate::reply::Reply;
+use crate::event::audit::Arguments;
 use crate::spending::{Prices, Spending};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
 
 /// Replaces the price list. The node that proposes this command has already parsed and checked `text`.
 #[derive(Debug, Clone, PartialEq, Eq)]

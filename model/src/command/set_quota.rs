@@ -5,19 +5,19 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use super::create_project::check_max_runners;
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
-use crate::lifecycle::admit_waiting;
 use crate::project::ProjectRecord;
-use crate::query::require_project;
-use crate::row::Row;
+use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{QUOTA_REACHED, RunnerRecord, RunnerState};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
+use crate::state::row::Row;
 
 /// Sets a project's quota. Lowering it does not stop any runner; it affects only runners that have not started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

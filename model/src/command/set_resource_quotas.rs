@@ -6,20 +6,20 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
 use crate::project::ProjectRecord;
-use crate::query::require_project;
 use crate::quota::{Quotas, Resource, check_amount};
-use crate::reply::{Code, Rejected, Reply};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
 
 /// Changes the quotas that are checked when a runner is placed on a host. For each amount, `None` leaves the quota unchanged and
 /// 0 removes the limit. Lowering a quota does not stop any runner.

@@ -2,16 +2,16 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::constraints::{Amounts, check_amounts, find_host_with_resource};
 use crate::event::EventKind;
-use crate::query::resolve_host;
-use crate::reply::{Rejected, Reply};
-use crate::tx::Tx;
+use crate::event::audit::Arguments;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// Sets the amounts of countable resources of one host, or of the cluster. Runners keep the units that they have already
 /// reserved, even if the amount is lowered. A resource name belongs either to hosts or to the cluster, never to both.

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::{ProjectName, UserName};
+use crate::identity::role::{Roles, UserRole};
+use crate::identity::token::{TokenRecord, TokenState};
 use crate::identity::{Actor, UserRecord};
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
-use crate::role::{Roles, UserRole};
-use crate::row::Row;
 use crate::state::State;
-use crate::token::{TokenRecord, TokenState};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
+use crate::state::row::Row;
 
 /// Gives a user a role, or takes one away.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

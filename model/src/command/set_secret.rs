@@ -3,17 +3,17 @@
 //! A secret belongs to a *holder*, which is a user or a project. The secret is passed as an environment variable to the holder's
 //! runners.
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
+use crate::identity::secret::{SecretRecord, holder_key};
 use crate::limits::truncate_text;
-use crate::query::require_project;
-use crate::reply::{Code, Rejected, Reply};
-use crate::row::RowKey;
-use crate::secret::{SecretRecord, holder_key};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
+use crate::state::row::RowKey;
 
 /// The maximum total size of the names and values of one holder's secrets. There is a limit because all these secrets are sent to
 /// a runner's host whenever the runner starts.

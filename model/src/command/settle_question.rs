@@ -4,6 +4,8 @@
 //! agent's terminal. The coding agent accepts the first answer that reaches it, so only the coding agent's host can report which
 //! answer was accepted (rule S7 in docs/protocol.md).
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::HostId;
@@ -11,8 +13,6 @@ use crate::identity::Actor;
 use crate::inbox::{
     Answer, Closed, EPOCH_OVER, QUESTION_BYTES_MAX, TERMINAL, WITHDRAWN, close_question, truncate_to,
 };
-use crate::reply::Reply;
-use crate::tx::Tx;
 
 /// Records the outcome and closes the question. The command changes nothing if the question is unknown or its outcome was already
 /// reported.
@@ -78,7 +78,7 @@ impl SettleQuestion {
             // The question is already closed, because the coding agent's exit was reported before this outcome. That happens
             // when the coding agent runs only briefly. Clear the reason, to record that the answer was accepted.
             Some(closed_at) if is_answer_accepted => {
-                crate::mailbox::remove(tx, question.session, &question.id);
+                crate::session::mailbox::remove(tx, question.session, &question.id);
                 question.closed = Some(Closed { because: String::new(), at: closed_at });
                 tx.put(question.into());
             }

@@ -1,10 +1,10 @@
 //! The replicated command `StopOverdue` enforces `stratavore launch --max-runtime`. The Raft leader proposes it when a runner
 //! has reached its maximum run time.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success, VERSION_6};
-use crate::lifecycle::{AfterStop, ask_to_stop};
-use crate::reply::Reply;
-use crate::tx::Tx;
+use crate::runner::lifecycle::{AfterStop, ask_to_stop};
 
 /// Permanently stops the runners that have reached their maximum run time. They are not restarted, whatever their restart policy
 /// is.

@@ -5,14 +5,14 @@
 //! one. To avoid starting it twice, the cluster starts no runner from before the recovery until every host has listed its
 //! runners. If a host stays silent for so long that all its runners must have stopped, the leader proposes this command.
 
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
+use crate::host::lease::has_silence_outlasted;
 use crate::host::{HostRecord, LeaseBound};
 use crate::id::HostId;
-use crate::lease::has_silence_outlasted;
-use crate::reply::{Code, Rejected, Reply};
 use crate::runner::OnDisconnect;
-use crate::tx::Tx;
 
 use super::report::require_member_host;
 

@@ -2,15 +2,15 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::constraints::check_names;
 use crate::event::EventKind;
-use crate::query::resolve_host;
-use crate::tx::Tx;
+use crate::event::audit::Arguments;
+use crate::state::canonical::Format;
+use crate::state::query::resolve_host;
 
 /// Adds taints to a host and removes taints from it. Runners that are already on the host stay there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -13,16 +13,16 @@
 
 use std::collections::BTreeSet;
 
+use crate::apply::dedup::{DEDUP_KEPT_MS, DEDUP_ROWS_MAX, uuid_creation_time};
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::cluster::ClockRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
-use crate::dedup::{DEDUP_KEPT_MS, DEDUP_ROWS_MAX, uuid_creation_time};
 use crate::host::{HostRecord, HostState};
-use crate::reply::Reply;
-use crate::row::RowKey;
+use crate::identity::token::{TokenRecord, TokenState};
 use crate::state::State;
+use crate::state::row::RowKey;
 use crate::time::{DAY_MS, Millis};
-use crate::token::{TokenRecord, TokenState};
-use crate::tx::Tx;
 
 /// How much of the event log to keep. Events are trimmed as soon as any limit is exceeded; 0 switches a limit off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl Trim {
                 return;
             }
             // Keep the segment for a while if a notification channel has yet to receive it.
-            if crate::channel::must_keep_for_delivery(tx.state(), &segment, trim_clock) {
+            if crate::inbox::channel::must_keep_for_delivery(tx.state(), &segment, trim_clock) {
                 return;
             }
             tx.trim_segment(segment);
@@ -203,9 +203,9 @@ fn trim_hosts(tx: &mut Tx<'_>, trim_clock: Millis) {
 mod tests {
     use super::*;
     use crate::apply::TimestampedEntry;
+    use crate::apply::tx::Counters;
     use crate::command::{LAUNCH_COUNT_MAX, RecordExportProgress, SetQuota};
     use crate::lab::Lab;
-    use crate::tx::Counters;
     use crate::{Actor, Code, Command, Entry, EventId, LogPosition, Role, RunnerState};
 
     const HOUR_MS: u64 = DAY_MS / 24;

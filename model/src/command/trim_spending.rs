@@ -8,13 +8,13 @@
 //!   coding agent has ended.
 //! - `Prices` holds the prices of models. It is never removed.
 
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
-use crate::reply::Reply;
-use crate::row::RowKey;
 use crate::spending::{Charge, Item, METER_RETENTION_MS, Spending, charges};
 use crate::state::State;
+use crate::state::row::RowKey;
 use crate::time::DAY_MS;
-use crate::tx::Tx;
 
 /// The maximum number of rows that one command removes.
 const ROWS_MAX: usize = 4096;

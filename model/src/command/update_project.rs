@@ -2,19 +2,19 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Rejected;
+use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
 };
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::limits::{check_command, check_path, truncate_text};
 use crate::project::WEIGHT_MAX;
-use crate::query::require_project;
-use crate::reply::Rejected;
 use crate::spending;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
+use crate::state::query::require_project;
 
 /// Changes a project's settings. Existing runners and sessions keep the settings that they were started with. A field that is
 /// `None` leaves its setting unchanged.

@@ -3,14 +3,14 @@
 
 use serde::Serialize;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
+use crate::event::audit::Arguments;
 use crate::id::RunnerId;
-use crate::reply::Reply;
 use crate::session::{SessionRecord, session_of_runner};
-use crate::tx::Tx;
+use crate::state::canonical::Format;
 
 /// One access to a runner. The node that allowed the access proposes this command to Raft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

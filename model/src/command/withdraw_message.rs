@@ -5,13 +5,13 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::audit::Arguments;
-use crate::canonical::Format;
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
-use crate::mailbox::{self, MessageKind};
-use crate::reply::{Code, Rejected, Reply};
+use crate::event::audit::Arguments;
+use crate::session::mailbox::{self, MessageKind};
 use crate::session::require_session;
-use crate::tx::Tx;
+use crate::state::canonical::Format;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct WithdrawMessage {

@@ -7,11 +7,11 @@ use std::str::FromStr;
 
 use serde::Serialize;
 
-use crate::canonical;
 use crate::host::HostRecord;
+use crate::host::load::HostLoad;
 use crate::limits::is_label_text;
-use crate::load::HostLoad;
 use crate::session::PROGRAM_FEATURE_PREFIX;
+use crate::state::canonical;
 
 /// A named set of runners that conditions can refer to. The stored name is `PROJECT/NAME`, so that each project has its own
 /// groups.

@@ -15,11 +15,11 @@ use serde::Serialize;
 
 pub use condition::{BadCondition, Comparison, Condition, Group};
 
+use crate::apply::reply::{Code, Rejected};
+use crate::host::load::HostLoad;
 use crate::host::{HostRecord, HostState};
 use crate::id::ProjectName;
 use crate::limits::{LABELS_MAX, is_label_text, truncate_text};
-use crate::load::HostLoad;
-use crate::reply::{Code, Rejected};
 use crate::state::State;
 
 /// Countable resources by name.

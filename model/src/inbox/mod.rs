@@ -5,6 +5,7 @@
 //! A question belongs to one epoch. It is closed when the coding agent confirms the answer or withdraws the question, or when the
 //! epoch ends.
 
+pub mod channel; // Destinations for people's notifications.
 mod policy;
 
 use std::fmt::Write;
@@ -15,17 +16,17 @@ use uuid::Uuid;
 pub use policy::{POLICIES_MAX, PolicyRecord};
 pub(crate) use policy::{matching_policy, remove_policies_created_by};
 
-use crate::canonical;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::truncate_text;
-use crate::reply::{Code, Rejected};
-use crate::row::RowKey;
 use crate::runner::RunnerRecord;
 use crate::state::State;
+use crate::state::canonical;
+use crate::state::row::RowKey;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// The maximum size of a question's text in its row, and of an answer's text.
 pub const QUESTION_BYTES_MAX: usize = 4096;
@@ -269,7 +270,7 @@ pub(crate) fn close_questions_of_ended_epochs(tx: &mut Tx<'_>, runner: &RunnerRe
         .cloned()
         .collect();
     for question in outdated {
-        crate::mailbox::add_late_answer(tx, &question);
+        crate::session::mailbox::add_late_answer(tx, &question);
         close_question(tx, question, EPOCH_OVER);
     }
 }

@@ -7,13 +7,13 @@
 use serde::Serialize;
 
 use super::{QuestionRecord, TOOL};
+use crate::apply::tx::Tx;
 use crate::id::ProjectName;
 use crate::identity::Actor;
-use crate::role::{Roles, UserRole};
-use crate::row::RowKey;
+use crate::identity::role::{Roles, UserRole};
 use crate::state::State;
+use crate::state::row::RowKey;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// The maximum number of policies in a cluster. There is a limit because every request is compared with every policy.
 pub const POLICIES_MAX: usize = 1000;

@@ -5,14 +5,14 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{Quotas, Resource, check_amount};
+use crate::apply::reply::Rejected;
+use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::project::ProjectRecord;
-use crate::reply::Rejected;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::Workspace;
 use crate::spending::{AMOUNT_MAX, Action, Budget, Period, Spending, Unit, Window, budgets, time_zone_of};
 use crate::time::DAY_MS;
-use crate::tx::Tx;
 
 const TEXT_BYTES_MAX: usize = 256;
 

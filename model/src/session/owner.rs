@@ -8,18 +8,18 @@ use std::sync::Arc;
 use uuid::Builder;
 
 use super::{SessionRecord, SessionSpec, Summary, Workspace, require_session, session_of_runner};
-use crate::canonical;
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::event::EventKind;
-use crate::fit::{Need, first_misfit_reason};
 use crate::host::HostRecord;
+use crate::host::fit::{Need, first_misfit_reason};
 use crate::id::ProjectName;
-use crate::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED};
-use crate::mailbox;
-use crate::query::resolve_host;
-use crate::reply::{Code, Rejected};
+use crate::runner::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
+use crate::session::mailbox;
 use crate::state::State;
-use crate::tx::Tx;
+use crate::state::canonical;
+use crate::state::query::resolve_host;
 
 /// If this many hosts die within [`HOST_LOSS_WINDOW_MS`] while running the same session, the session might be what kills them, so
 /// it is not resumed automatically.

@@ -2,13 +2,14 @@
 //! epoch continues. A test's prefix, such as `s1`, names a rule in docs/protocol.md.
 
 use super::*;
+use crate::SecretBytes;
 use crate::command::{
     Command, DeleteSession, DropSessions, JoinSession, MoveSession, RecordPrograms, RecordSessionSummaries,
     SessionNote, SetSecret,
 };
+use crate::identity::secret;
 use crate::lab::{Lab, admin};
 use crate::runner::OnDisconnect;
-use crate::{SecretBytes, secret};
 
 /// The host feature that the sessions of these tests need.
 const NEEDS: &str = "program:claude";
@@ -201,7 +202,7 @@ fn a_move_ends_the_wait_for_a_restart() {
     let mut failed = lab.build_observation(runner, epoch, 2, RunnerState::Failed);
     failed.exit = Some(crate::runner::Exit { reason: "start_failed".into(), ..Default::default() });
     lab.report(a, vec![failed]).unwrap();
-    assert_eq!(lab.assign(runner, b).unwrap_err(), crate::restart::RESTART_BACKOFF);
+    assert_eq!(lab.assign(runner, b).unwrap_err(), crate::runner::restart::RESTART_BACKOFF);
     let to_b = MoveSession { session, host: "b".into(), accept_loss: false };
     lab.apply_as_admin(Command::MoveSession(to_b)).unwrap();
     lab.assign(runner, b).unwrap();

@@ -2,10 +2,10 @@
 //! does not go on elsewhere until the work is stored, or a person has accepted the loss.
 
 use super::SessionRecord;
+use crate::apply::reply::{Code, Rejected};
 use crate::command::VERSION_7;
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
-use crate::reply::{Code, Rejected};
 use crate::state::State;
 
 /// What is known of the host on which a session ran last, when it is about to start on another.

@@ -10,17 +10,17 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{Cost, Grant, Meter, Spending, budgets};
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
 use crate::command::VERSION_7;
 use crate::event::EventKind;
 use crate::id::{ProjectName, StatePosition};
 use crate::identity::Actor;
+use crate::identity::secret;
 use crate::quota::project_file_scope;
-use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec};
-use crate::secret;
 use crate::state::State;
 use crate::time::Millis;
-use crate::tx::Tx;
 
 /// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`. The `file:` scope
 /// holds the budget that the project's `.stratavore.yaml` sets.

@@ -26,8 +26,8 @@ pub use self::budget::{
 pub(crate) use self::settle::compute_report_effects;
 pub use self::settle::{GrantRequest, Payer, Total, UsageReport};
 use crate::id::{Epoch, HostId, RunnerId, StatePosition};
-use crate::row::Row;
 use crate::state::State;
+use crate::state::row::Row;
 use crate::time::{DAY_MS, Millis};
 
 /// A meter is kept for at least 30 days after its last report. The meter records which usage was already charged, so that no

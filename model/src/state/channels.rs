@@ -1,8 +1,8 @@
 //! Read access to the notification channels in the cluster's replicated state.
 
 use super::State;
-use crate::channel::ChannelRecord;
 use crate::id::UserName;
+use crate::inbox::channel::ChannelRecord;
 
 impl State {
     /// All channels, ordered by id.

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::canonical::Format;
-use crate::row::{Row, RowKey};
+use crate::state::canonical::Format;
+use crate::state::row::{Row, RowKey};
 
 /// A 256-bit number as four 64-bit words, the least significant word first.
 type HashWords = [u64; 4];

@@ -3,7 +3,7 @@
 
 use super::State;
 use crate::event::SegmentRecord;
-use crate::history::ExportRecord;
+use crate::event::history::ExportRecord;
 
 /// The size of the event log (rule P26 in docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

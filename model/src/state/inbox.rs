@@ -86,7 +86,7 @@ impl State {
     }
 
     #[must_use]
-    pub fn mailbox(&self, session: uuid::Uuid) -> Option<&crate::mailbox::Mailbox> {
+    pub fn mailbox(&self, session: uuid::Uuid) -> Option<&crate::session::mailbox::Mailbox> {
         self.mailboxes.get(&session).map(Arc::as_ref)
     }
 

@@ -1,13 +1,17 @@
 //! `State` holds all replicated rows and the indexes derived from them. This file has its read methods; [`State::put`] and
 //! [`State::remove`] are the only ways to change it.
 
+pub mod canonical; // A deterministic serialisation, for hashes and sizes.
 mod channels;
 mod digest;
 mod event_log;
 mod inbox;
 mod index;
+pub mod invariant;
 mod names;
+pub mod query;
 mod queues;
+pub(crate) mod row;
 mod sessions;
 mod write;
 
@@ -18,25 +22,25 @@ use uuid::Uuid;
 
 use self::digest::{Digest, LazyDigest};
 use self::index::Index;
-use crate::channel::ChannelRecord;
+use crate::apply::dedup::DedupRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
-use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
-use crate::history::ExportRecord;
+use crate::event::history::ExportRecord;
 use crate::host::HostRecord;
+use crate::host::load::HostLoad;
 use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, TokenId, UserName};
+use crate::identity::secret::SecretRecord;
+use crate::identity::token::TokenRecord;
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
-use crate::load::HostLoad;
+use crate::inbox::channel::ChannelRecord;
 use crate::project::ProjectRecord;
-use crate::restart::BACKOFF_MAX_MS;
-use crate::row::Row;
+use crate::runner::restart::BACKOFF_MAX_MS;
+use crate::runner::schedule::ScheduleRecord;
 use crate::runner::{RunnerRecord, ShownState};
-use crate::schedule::ScheduleRecord;
-use crate::secret::SecretRecord;
 use crate::session::SessionRecord;
 use crate::spending::Spending;
+use crate::state::row::Row;
 use crate::time::Millis;
-use crate::token::TokenRecord;
 
 pub use self::event_log::EventTotals;
 
@@ -70,7 +74,7 @@ pub struct State {
     /// What coding agents have asked people.
     questions: inbox::Questions,
     /// The rules that answer such questions automatically.
-    mailboxes: BTreeMap<Uuid, Arc<crate::mailbox::Mailbox>>,
+    mailboxes: BTreeMap<Uuid, Arc<crate::session::mailbox::Mailbox>>,
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
     /// People's destinations for notifications.
     channels: BTreeMap<String, Arc<ChannelRecord>>,

@@ -11,9 +11,9 @@
 use super::State;
 use crate::constraints::{Amounts, Group, NO_AMOUNTS};
 use crate::id::{HostId, ProjectName, RunnerId};
-use crate::queue::RunnersInStartOrder;
 use crate::runner::RunnerRecord;
-use crate::schedule::ScheduleRecord;
+use crate::runner::queue::RunnersInStartOrder;
+use crate::runner::schedule::ScheduleRecord;
 use crate::time::Millis;
 
 impl State {

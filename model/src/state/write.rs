@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::State;
 use super::digest::LazyDigest;
-use crate::canonical::Format;
-use crate::row::{Row, RowKey};
+use crate::state::canonical::Format;
+use crate::state::row::{Row, RowKey};
 
 /// The values for the parameter `adding` of `update_indexes`.
 const ADDING: bool = true;

@@ -10,11 +10,13 @@ use stratavore_model::command::{
     HostUnreachable, InitCluster, Joiner, Kill, Launch, MarkLeaseBounded, Observation, Placement,
     RedeemToken, RemoveHost, Report, Restart, Selector, SetMaintenance, SetQuota,
 };
+use stratavore_model::state::invariant;
+use stratavore_model::state::query;
 use stratavore_model::{
     Actor, Changes, Command, Entry, Epoch, EventKind, FencedRun, HostFacts, HostId, ID_ALPHABET,
     KillMechanism, LeaseSettings, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId,
     ObservedKey, OnDisconnect, Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId,
-    RunnerSpec, RunnerState, SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
+    RunnerSpec, RunnerState, SecretBytes, SpkiHash, State, TokenId, apply,
 };
 use uuid::Uuid;
 

@@ -1,8 +1,8 @@
 //! The part of the fixed history (see `mod.rs`) in which a notification channel is added, fails to deliver,
 //! is repaired and is removed.
 
-use stratavore_model::channel::{Cursor, Destination, Disclosure, Preferences, Priority, Service};
 use stratavore_model::command::{AddChannel, RecordDelivery, RecordListenerProgress, RemoveChannel};
+use stratavore_model::inbox::channel::{Cursor, Destination, Disclosure, Preferences, Priority, Service};
 use stratavore_model::{Code, Command, SecretBytes};
 
 use super::Lab;

@@ -4,8 +4,9 @@
 use stratavore_model::command::{
     AdoptRunner, ConfirmReboot, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation,
 };
+use stratavore_model::state::query;
 use stratavore_model::{
-    Command, Epoch, Exit, FencedRun, HostId, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerState, query,
+    Command, Epoch, Exit, FencedRun, HostId, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerState,
 };
 
 use super::super::lab::{HOLD_EXPIRED_MS, Lab};

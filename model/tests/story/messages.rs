@@ -4,8 +4,8 @@ use stratavore_model::command::{
     CollectMessages, JoinSession, MoveSession, RecordSessionSummaries, SendMessages, SessionNote,
     WithdrawMessage,
 };
-use stratavore_model::mailbox::{Collection, MESSAGES_FEATURE, Part, Piece, Take};
 use stratavore_model::session::Summary;
+use stratavore_model::session::mailbox::{Collection, MESSAGES_FEATURE, Part, Piece, Take};
 use stratavore_model::{Actor, Command, SessionSpec};
 
 use super::Lab;

@@ -7,7 +7,7 @@ use stratavore_model::command::{
     RemoveSchedule, RemoveUser, SessionNote, SetResourceQuotas, SetRoles, SetSecret, StopOverdue,
     UpdateProject, UseTerminal,
 };
-use stratavore_model::role::UserRole;
+use stratavore_model::identity::role::UserRole;
 use stratavore_model::session::{JournalPosition, Summary};
 use stratavore_model::{Actor, Command, Role, SecretBytes, SessionRecord, SessionSpec};
 
@@ -134,7 +134,7 @@ fn people(lab: &mut Lab) {
 
 fn bearers(lab: &mut Lab) {
     use stratavore_model::command::{AdmitDevice, CreateBearer, RevokeBearer};
-    let viewer = stratavore_model::role::Roles::cluster_wide(UserRole::Viewer);
+    let viewer = stratavore_model::identity::role::Roles::cluster_wide(UserRole::Viewer);
     for (key, roles, name) in [([201; 32], Some(viewer.into()), ""), ([202; 32], None, "phone")] {
         lab.apply_as_admin(Command::CreateBearer(CreateBearer { key, roles, ttl_ms: 0, name: name.into() }))
             .unwrap();

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use stratavore_model::command::SetNodeAddress;
+use stratavore_model::state::query;
 use stratavore_model::{
-    Actor, Command, Entry, KeyRecord, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Rejected, State, query,
+    Actor, Command, Entry, KeyRecord, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Rejected, State,
 };
 use stratavore_proto::v1;
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;

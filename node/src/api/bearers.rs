@@ -12,9 +12,9 @@
 //! `propose_and_respond` to commit a command through Raft and then build the response from the new state.
 
 use sha2::{Digest, Sha256};
-use stratavore_model::bearer::{self, Bearer, BearerKind};
 use stratavore_model::command::{AdmitDevice, CreateBearer, RevokeBearer};
-use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::identity::bearer::{self, Bearer, BearerKind};
+use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::{Actor, Code, Command, DAY_MS, KeyRecord, Millis, Rejected, SpkiHash, State};
 use stratavore_proto::v1;
 use uuid::Uuid;

@@ -5,8 +5,9 @@
 
 use std::marker::PhantomData;
 
-use stratavore_model::role::{Roles, UserRole};
-use stratavore_model::{Actor, ProjectName, Rejected, RunnerRecord, SpkiHash, State, query};
+use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::state::query;
+use stratavore_model::{Actor, ProjectName, Rejected, RunnerRecord, SpkiHash, State};
 use stratavore_proto::v1;
 
 use crate::api::Api;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::DropHistory;
-use stratavore_model::query::resolve_runner;
+use stratavore_model::state::query::resolve_runner;
 use stratavore_model::{Code, Command, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     CheckHealthRequest, CheckHealthResponse, ComponentHealth, DropHistoryRequest, DropHistoryResponse,

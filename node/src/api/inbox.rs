@@ -14,8 +14,9 @@ use stratavore_model::command::{AddPolicy, AnswerQuestion, RemovePolicy};
 use stratavore_model::inbox::{
     ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, escape_invisible, resolve_question,
 };
-use stratavore_model::query::require_project;
-use stratavore_model::{Command, ProjectName, Rejected, State, canonical, session};
+use stratavore_model::state::canonical;
+use stratavore_model::state::query::require_project;
+use stratavore_model::{Command, ProjectName, Rejected, State, session};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use stratavore_journal::{names, remote};
 use stratavore_model::command::{SendMessages, WithdrawMessage};
-use stratavore_model::mailbox::{self, INLINE_BYTES_MAX, Message, MessageKind, Part, Piece};
+use stratavore_model::session::mailbox::{self, INLINE_BYTES_MAX, Message, MessageKind, Part, Piece};
 use stratavore_model::session::{SessionState, resolve, session_of_runner};
 use stratavore_model::{Code, Command, Rejected, RunnerId, State, VERSION_7};
 use stratavore_proto::v1::{

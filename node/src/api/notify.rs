@@ -3,10 +3,11 @@
 //!
 //! `Authorized<P>` is a caller that has the permission `P`. `Operate` requires at least the developer role.
 
-use stratavore_model::channel::{self, ChannelRecord, Failure, Priority};
 use stratavore_model::command::{AddChannel, RemoveChannel};
-use stratavore_model::role::{Roles, UserRole};
-use stratavore_model::{Actor, Code, Command, Rejected, SecretBytes, State, UserName, canonical};
+use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::inbox::channel::{self, ChannelRecord, Failure, Priority};
+use stratavore_model::state::canonical;
+use stratavore_model::{Actor, Code, Command, Rejected, SecretBytes, State, UserName};
 use stratavore_proto::v1;
 
 use crate::api::Api;

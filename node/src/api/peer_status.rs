@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use stratavore_model::host::LeaseBound;
-use stratavore_model::{HostId, NodeId, NodeRecord, OnDisconnect, State, query};
+use stratavore_model::state::query;
+use stratavore_model::{HostId, NodeId, NodeRecord, OnDisconnect, State};
 use stratavore_proto::v1::{self, GetStatusResponse};
 use stratavore_raft::{MembershipView, RaftMetrics, Role};
 

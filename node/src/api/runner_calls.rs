@@ -9,9 +9,9 @@
 use stratavore_journal::names;
 use stratavore_model::command::UseTerminal;
 use stratavore_model::runner::Want;
+use stratavore_model::state::query;
 use stratavore_model::{
-    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, State, query,
-    session,
+    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, State, session,
 };
 use stratavore_proto::v1::{self, store_request::Verb};
 

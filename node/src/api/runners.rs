@@ -11,7 +11,7 @@
 //! runner's project.
 
 use stratavore_model::command::DeclareRunnerDead;
-use stratavore_model::query::RunnerFilter;
+use stratavore_model::state::query::RunnerFilter;
 use stratavore_model::{Command, Isolation, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,

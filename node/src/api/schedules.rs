@@ -1,8 +1,9 @@
 //! `ScheduleService`: creates, lists and removes schedules.
 
 use stratavore_model::command::{CreateSchedule, RemoveSchedule};
-use stratavore_model::schedule::ScheduleRecord;
-use stratavore_model::{Command, Millis, Rejected, State, canonical};
+use stratavore_model::runner::schedule::ScheduleRecord;
+use stratavore_model::state::canonical;
+use stratavore_model::{Command, Millis, Rejected, State};
 use stratavore_proto::v1::{
     CreateScheduleRequest, CreateScheduleResponse, ListSchedulesRequest, ListSchedulesResponse,
     RemoveScheduleRequest, RemoveScheduleResponse, Schedule,

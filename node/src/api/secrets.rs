@@ -2,7 +2,8 @@
 //! for the owner, it passes the secret as an environment variable. The API never returns a secret's value.
 
 use stratavore_model::command::SetSecret;
-use stratavore_model::{Command, ProjectName, SecretBytes, secret};
+use stratavore_model::identity::secret;
+use stratavore_model::{Command, ProjectName, SecretBytes};
 use stratavore_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, SetSecretResponse,
 };

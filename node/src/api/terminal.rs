@@ -8,9 +8,8 @@
 
 use std::time::Duration;
 
-use stratavore_model::{
-    Actor, Code, Epoch, HostId, HostState, Rejected, RunnerRecord, RunnerState, State, query,
-};
+use stratavore_model::state::query;
+use stratavore_model::{Actor, Code, Epoch, HostId, HostState, Rejected, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1::{
     self, AttachOpen, AttachRequest, AttachResponse, GetScreenRequest, GetScreenResponse, ReadLogsRequest,
     ReadLogsResponse, SendInputRequest, SendInputResponse, attach_request, host_stream_reply, stream_header,
@@ -125,7 +124,7 @@ impl Api {
                 )
             });
             let secret_names =
-                stratavore_model::secret::variables_for_runner(state, caller.actor(), &row.project)
+                stratavore_model::identity::secret::variables_for_runner(state, caller.actor(), &row.project)
                     .into_keys();
             Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secret_names.collect()))
         });

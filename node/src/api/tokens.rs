@@ -9,7 +9,7 @@
 use std::time::{Duration, Instant};
 
 use stratavore_certs::SpkiHash;
-use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::{Code, Millis, Rejected, Reply, State};
 use stratavore_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, ListTokensRequest, ListTokensResponse, RevokeTokenRequest,
@@ -93,7 +93,7 @@ impl Api {
         // Whoever joins with the token would outlast the removal of a lost phone.
         let is_device = |state: &State| {
             let bearer = state.key(&caller.credential_hash()).and_then(|key| key.bearer.as_ref());
-            bearer.is_some_and(|bearer| bearer.kind != stratavore_model::bearer::BearerKind::Token)
+            bearer.is_some_and(|bearer| bearer.kind != stratavore_model::identity::bearer::BearerKind::Token)
         };
         if self.raft.read(is_device) {
             let next = "use `stratavore token create` on a machine where you are logged in";

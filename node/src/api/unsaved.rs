@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use stratavore_model::session::unsaved::sessions_last_on;
-use stratavore_model::{Actor, SessionRecord, State, VERSION_7, query};
+use stratavore_model::state::query;
+use stratavore_model::{Actor, SessionRecord, State, VERSION_7};
 use stratavore_proto::v1::{self, stream_header, tunnel_open};
 use uuid::Uuid;
 

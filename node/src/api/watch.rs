@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_model::query::{ResolvedFilter, RunnerFilter};
+use stratavore_model::state::query::{ResolvedFilter, RunnerFilter};
 use stratavore_model::{Millis, Rejected, RunnerId, State};
 use stratavore_proto::v1::WatchRunnersResponse;
 use stratavore_raft::{AppliedBatch, Handle};

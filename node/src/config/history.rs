@@ -2,7 +2,7 @@
 //! also be configured to export the events to Postgres and RabbitMQ.
 
 use serde::{Deserialize, Serialize};
-use stratavore_model::history::EVENT_BYTES_MAX;
+use stratavore_model::event::history::EVENT_BYTES_MAX;
 
 use crate::config::Problem;
 

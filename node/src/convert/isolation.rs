@@ -1,7 +1,7 @@
 //! Converts a runner's isolation between API messages and the model. With `Process` isolation, the runner uses the Unix account
 //! of the host agent. With `User` isolation, it uses a Unix account that belongs to the person who launched it.
 
-use stratavore_model::isolation::FORCED_ISOLATION_FEATURE;
+use stratavore_model::runner::isolation::FORCED_ISOLATION_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};
 use stratavore_proto::v1;
 

@@ -4,12 +4,13 @@
 //! Users see a runner's *shown state*. It is `lost` while nobody knows whether the runner is running. Otherwise it equals the
 //! runner's *stored state*, which is the last state that the cluster knew.
 
+use stratavore_model::identity::secret;
 use stratavore_model::limits::spec_bytes;
-use stratavore_model::query::{ResolvedFilter, RunnerFilter};
 use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
 };
-use stratavore_model::{Actor, Epoch, PastStart, ProjectName, Rejected, RunnerId, State, secret};
+use stratavore_model::state::query::{ResolvedFilter, RunnerFilter};
+use stratavore_model::{Actor, Epoch, PastStart, ProjectName, Rejected, RunnerId, State};
 use stratavore_proto::v1;
 
 use crate::convert::{constraints, id, isolation, project, session};
@@ -365,7 +366,7 @@ pub(crate) fn start_request(
         priority: record.spec.priority,
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         // Whether the runner's previous start was ended for lack of memory.
-        after_lack_of_memory: stratavore_model::parking::follows_lack_of_memory(record),
+        after_lack_of_memory: stratavore_model::session::parking::follows_lack_of_memory(record),
         known_exits: session::known_exits(record),
     }
 }

@@ -1,8 +1,8 @@
 //! Converts join tokens to API messages. The messages never contain a token's secret.
 
 use stratavore_model::identity::Role;
-use stratavore_model::role::ADMIN;
-use stratavore_model::token::{TokenRecord, TokenState};
+use stratavore_model::identity::role::ADMIN;
+use stratavore_model::identity::token::{TokenRecord, TokenState};
 use stratavore_model::{Millis, Rejected};
 use stratavore_proto::v1;
 

@@ -1,6 +1,6 @@
 //! Converts users and their roles between API messages and the model.
 
-use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::{Rejected, UserRecord};
 use stratavore_proto::v1;
 

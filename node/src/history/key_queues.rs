@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use stratavore_model::history::HELD_MAX as CURSOR_KEYS_MAX;
+use stratavore_model::event::history::HELD_MAX as CURSOR_KEYS_MAX;
 use stratavore_model::{EventId, Held, RecordedEvent, RelayCursor};
 
 use crate::history::envelope::Envelope;

@@ -6,7 +6,8 @@
 
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
-use stratavore_model::{EventId, Link, Millis, RecordedEvent, State, canonical};
+use stratavore_model::state::canonical;
+use stratavore_model::{EventId, Link, Millis, RecordedEvent, State};
 
 /// This label is hashed into the HMAC key, so that the key serves only this purpose. The trailing 1 is a version number.
 const PURPOSE: &[u8] = b"stratavore history rows, 1";

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_model::query::{self, DesiredRunner};
+use stratavore_model::state::query::{self, DesiredRunner};
 use stratavore_model::{Epoch, HostId, HostState, ObservedKey, RunnerId, State};
 use stratavore_proto::v1::{self, node_message};
 

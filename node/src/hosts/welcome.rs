@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use sha2::{Digest, Sha256};
-use stratavore_model::query::{DesiredRunner, RequiredHostAction};
+use stratavore_model::state::query::{DesiredRunner, RequiredHostAction};
 use stratavore_model::{Epoch, HostId, State};
 use stratavore_proto::v1;
 use stratavore_proto::{AGENT_PROTOCOL_MAX, frame};

@@ -10,8 +10,9 @@ use std::net::IpAddr;
 
 use stratavore_certs::{Ca, Credentials, KeyPair, PublicKey, Validity};
 use stratavore_model::command::RegisterKey;
+use stratavore_model::state::query;
 use stratavore_model::{
-    Actor, ClusterRecord, Command, Entry, NodeId, Rejected, Reply, SecretBytes, SpkiHash, query,
+    Actor, ClusterRecord, Command, Entry, NodeId, Rejected, Reply, SecretBytes, SpkiHash,
 };
 use stratavore_proto::v1::{self, node_message};
 use stratavore_raft::{Handle, ProposeError};

@@ -8,7 +8,7 @@
 //! A lease can be renewed only within the host's current host epoch (rule P3 in docs/protocol.md).
 
 use stratavore_model::command::HostReachable;
-use stratavore_model::query::{self, Coverable, GrantTerms};
+use stratavore_model::state::query::{self, Coverable, GrantTerms};
 use stratavore_model::{Command, Epoch, HostId, HostRecord, HostState, State};
 use stratavore_proto::v1;
 

@@ -23,7 +23,7 @@ use stratavore_model::LeaseBound;
 use stratavore_model::command::{
     ConfirmReboot, FenceHost, HostUnreachable, MarkLeaseBounded, StopWaitingForHost,
 };
-use stratavore_model::query::{Coverable, GrantTerms};
+use stratavore_model::state::query::{Coverable, GrantTerms};
 use stratavore_model::{
     Command, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, FencedRun, HostId, has_silence_outlasted,
 };

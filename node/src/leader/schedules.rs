@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::{FireSchedule, StopOverdue};
-use stratavore_model::schedule::ScheduleRecord;
+use stratavore_model::runner::schedule::ScheduleRecord;
 use stratavore_model::{Command, Millis, RunnerId, State};
 use tokio_util::sync::CancellationToken;
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_model::command::{Assign, Launch, Placement};
-use stratavore_model::{Actor, Command, Entry, Millis, Need, State, query};
+use stratavore_model::state::query;
+use stratavore_model::{Actor, Command, Entry, Millis, Need, State};
 use stratavore_raft::{Applied, Handle, ProposeError};
 use stratavore_scheduler::View;
 use tokio::sync::Semaphore;

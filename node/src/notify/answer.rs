@@ -7,10 +7,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use stratavore_model::channel::ChannelRecord;
 use stratavore_model::command::AnswerQuestion;
 use stratavore_model::inbox::OPTIONS;
-use stratavore_model::{Actor, Command, Entry, State, canonical};
+use stratavore_model::inbox::channel::ChannelRecord;
+use stratavore_model::state::canonical;
+use stratavore_model::{Actor, Command, Entry, State};
 use stratavore_raft::Handle;
 
 use super::Notifier;

@@ -4,9 +4,9 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use stratavore_model::channel::{ChannelRecord, Preferences, Priority};
+use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::inbox::channel::{ChannelRecord, Preferences, Priority};
 use stratavore_model::inbox::{POLICY, QuestionRecord};
-use stratavore_model::role::{Roles, UserRole};
 use stratavore_model::{
     Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, RunnerState, State, session,
 };

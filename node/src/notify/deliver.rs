@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use stratavore_model::channel::{ChannelRecord, Cursor, Priority};
 use stratavore_model::command::RecordDelivery;
+use stratavore_model::inbox::channel::{ChannelRecord, Cursor, Priority};
 use stratavore_model::{Actor, Command, EventId, Millis, ProjectName, RecordedEvent, State};
 use stratavore_raft::{EVENTS_READ_MAX, EventError};
 use tokio::task::{AbortHandle, JoinSet};

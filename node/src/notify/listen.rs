@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use stratavore_model::channel::{ChannelRecord, Disclosure, Service};
 use stratavore_model::command::RecordListenerProgress;
-use stratavore_model::{Command, State, canonical};
+use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Service};
+use stratavore_model::state::canonical;
+use stratavore_model::{Command, State};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 

@@ -6,9 +6,10 @@
 //! adds the text.
 
 use serde_json::{Value, json};
-use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
+use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Priority, Service};
 use stratavore_model::inbox::{ALLOW, DENY, OPTIONS, PLAN, QuestionRecord};
-use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, canonical, session};
+use stratavore_model::state::canonical;
+use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, session};
 
 use super::classify::{self, Person};
 use super::outbox::{Batch, REMINDER_PRIORITY};
@@ -377,7 +378,7 @@ fn join_messages(parts: Vec<Message>) -> Message {
 #[cfg(test)]
 mod tests {
     use stratavore_model::SecretBytes;
-    use stratavore_model::channel::{Cursor, Progress};
+    use stratavore_model::inbox::channel::{Cursor, Progress};
     use stratavore_proto::v1::AddChannelRequest;
 
     use super::*;

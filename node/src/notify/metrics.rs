@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus::proto::MetricFamily;
 use stratavore_model::State;
-use stratavore_model::channel::Service;
+use stratavore_model::inbox::channel::Service;
 
 use super::Notifier;
 use crate::health::metric_family::{counter_family, label_pairs, single_gauge, u64_to_f64};

@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 
 use reqwest::Client;
 use stratavore_model::Millis;
-use stratavore_model::channel::Preferences;
+use stratavore_model::inbox::channel::Preferences;
 
 use self::http::ServiceError;
 use self::metrics::Counters;

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use stratavore_model::channel::{Cursor, Priority, Progress, QuietHours};
+use stratavore_model::inbox::channel::{Cursor, Priority, Progress, QuietHours};
 use stratavore_model::{EventId, Millis};
 
 /// When this many events are queued, no more are read from the cluster's event log until the queue shrinks.

@@ -4,7 +4,7 @@
 //! A notification about a coding agent's question can offer two ways to answer: buttons in the notification itself, and a link
 //! to a web page. The setting `buttons_ms` says for how long both work. If it is 0, notifications have neither.
 
-use stratavore_model::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
+use stratavore_model::inbox::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
 use stratavore_model::{DAY_MS, Rejected, SecretBytes};
 use stratavore_proto::v1::AddChannelRequest;
 use url::Url;

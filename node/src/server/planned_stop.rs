@@ -10,7 +10,8 @@
 use std::time::{Duration, Instant};
 
 use stratavore_model::command::SetMaintenance;
-use stratavore_model::{Actor, Command, Entry, Millis, NodeId, State, query};
+use stratavore_model::state::query;
+use stratavore_model::{Actor, Command, Entry, Millis, NodeId, State};
 use stratavore_raft::{Handle, Presence};
 
 use crate::convert::id;

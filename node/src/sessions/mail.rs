@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stratavore_model::command::CollectMessages;
-use stratavore_model::mailbox::{Collection, Mailbox, Message, MessageKind, Part, Take};
+use stratavore_model::session::mailbox::{Collection, Mailbox, Message, MessageKind, Part, Take};
 use stratavore_model::{Actor, Command, HostId, State, VERSION_7};
 use stratavore_proto::v1::{MailAnswer, MailCall, MailMessage, MailPart, mail_call};
 use tokio::sync::broadcast::error::RecvError;

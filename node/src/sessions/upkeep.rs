@@ -17,8 +17,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use stratavore_journal::names;
+use stratavore_model::apply::dedup;
 use stratavore_model::command::{AdoptSession, DeleteSession, DropSessions};
-use stratavore_model::{Actor, Command, DAY_MS, Millis, SessionRecord, State, dedup};
+use stratavore_model::{Actor, Command, DAY_MS, Millis, SessionRecord, State};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 

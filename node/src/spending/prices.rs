@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use stratavore_model::{Rejected, State, VERSION_7, canonical, spending};
+use stratavore_model::state::canonical;
+use stratavore_model::{Rejected, State, VERSION_7, spending};
 use stratavore_proto::v1::{Price, PriceList, Surcharges};
 
 const BUILT_IN_LIST: &str = include_str!("../../../deploy/prices.yaml");

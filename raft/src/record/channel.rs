@@ -1,10 +1,10 @@
-//! Maps notification channels to and from protobuf. `stratavore_model::channel` documents the fields, and `fields.rs` defines the
+//! Maps notification channels to and from protobuf. `stratavore_model::inbox::channel` documents the fields, and `fields.rs` defines the
 //! macros.
 //!
 //! `message!(A as B { x, y: z })` maps the model's type `A` to the protobuf message `B`. The field `x` has the same name in both,
 //! and the field `y` of `A` is called `z` in `B`.
 
-use model::channel::{
+use model::inbox::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
     Service,
 };

@@ -27,11 +27,11 @@ numbered!(
     [Pending, Starting, Running, Paused, Stopping, Terminated, Failed]
 );
 numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Worktree, Scratch]);
-numbered!(model::parking::Reason as ParkReason, "park reason", [Preempted, Memory, Budget]);
+numbered!(model::session::parking::Reason as ParkReason, "park reason", [Preempted, Memory, Budget]);
 numbered!(model::KillMechanism as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
-numbered!(model::bearer::BearerKind as BearerKind, "bearer kind", [Token, Link, Device]);
-numbered!(model::role::UserRole as UserRole, "role", [Viewer, Developer, Operator, Admin]);
+numbered!(model::identity::bearer::BearerKind as BearerKind, "bearer kind", [Token, Link, Device]);
+numbered!(model::identity::role::UserRole as UserRole, "role", [Viewer, Developer, Operator, Admin]);
 numbered!(model::HostState as HostState, "host state", [Joined, Ready, Unreachable, Removed]);
 numbered!(
     model::LostReason as LostReason,
@@ -41,7 +41,7 @@ numbered!(
 numbered!(model::LeaseBound as LeaseBound, "lease bound", [Unbounded, Bounding, Bounded]);
 numbered!(model::Isolation as Isolation, "isolation", [Process, User]);
 
-message!(model::role::Roles as Roles { global, projects });
+message!(model::identity::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
 message!(model::EventId as EventId { incarnation, index, ordinal });
 message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
@@ -76,12 +76,16 @@ message!(model::session::Summary as SessionSummary {
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing
 });
-numbered!(model::mailbox::MessageKind as MessageKind, "kind of message", [Line, Unfinished, Launch, Answer]);
-numbered!(model::mailbox::Take as Take, "choice of messages", [Nothing, Answers, Next, All]);
-message!(model::mailbox::Message as WaitingMessage { id, kind, sender, sent_at: sent_at_ms, parts, is_taken });
-message!(model::mailbox::Part as MessagePart { text, object, bytes });
-message!(model::mailbox::Piece as MessagePiece { id, part, ends_line });
-message!(model::mailbox::Collection as Collection { delivered, handled, take, releases });
+numbered!(
+    model::session::mailbox::MessageKind as MessageKind,
+    "kind of message",
+    [Line, Unfinished, Launch, Answer]
+);
+numbered!(model::session::mailbox::Take as Take, "choice of messages", [Nothing, Answers, Next, All]);
+message!(model::session::mailbox::Message as WaitingMessage { id, kind, sender, sent_at: sent_at_ms, parts, is_taken });
+message!(model::session::mailbox::Part as MessagePart { text, object, bytes });
+message!(model::session::mailbox::Piece as MessagePiece { id, part, ends_line });
+message!(model::session::mailbox::Collection as Collection { delivered, handled, take, releases });
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail
 });
@@ -93,7 +97,7 @@ message!(model::RelayCursor as RelayCursor { upto, held });
 message!(model::Held as HeldKey { key, first });
 
 /// A user's role in each project.
-impl Field for BTreeMap<model::ProjectName, model::role::UserRole> {
+impl Field for BTreeMap<model::ProjectName, model::identity::role::UserRole> {
     type Pb = BTreeMap<String, i32>;
 
     fn put(&self) -> Self::Pb {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use stratavore_model::canonical::Format;
+use stratavore_model::state::canonical::Format;
 use stratavore_model::{Changes, LogPosition, State, apply};
 
 use super::{decode_entry, encode_entry};

@@ -374,8 +374,8 @@ fn miscellaneous_rows() -> Vec<Row> {
             max_version: 3,
         }),
         Row::Key(model::KeyRecord {
-            bearer: Some(Arc::new(model::bearer::Bearer {
-                kind: model::bearer::BearerKind::Device,
+            bearer: Some(Arc::new(model::identity::bearer::Bearer {
+                kind: model::identity::bearer::BearerKind::Device,
                 name: "n".into(),
                 created_by: Actor::System,
                 expires_at: Millis(9),

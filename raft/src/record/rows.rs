@@ -53,8 +53,8 @@ message!(model::ClockRecord as ClockRow { now: now_ms, retention_now: age_ms, de
 message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version, is_unreachable });
 message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions });
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed, bearer });
-message!(model::bearer::Bearer as Bearer { kind, name, created_by, expires_at: expires_at_ms });
-message!(model::schedule::ScheduleRecord as ScheduleRow {
+message!(model::identity::bearer::Bearer as Bearer { kind, name, created_by, expires_at: expires_at_ms });
+message!(model::runner::schedule::ScheduleRecord as ScheduleRow {
     id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped
 });
 message!(model::inbox::QuestionRecord as QuestionRow {
@@ -92,7 +92,7 @@ message!(model::RunnerRecord as RunnerRow {
 message!(model::Retry as Retry {
     attempts, not_before: not_before_ms, placed_at: placed_at_ms, last, involuntary_restarts: setbacks
 });
-message!(model::parking::Parked as Parked { reason, room_for, request });
+message!(model::session::parking::Parked as Parked { reason, room_for, request });
 message!(model::EarlierBoot as EarlierBoot { host_epoch, max_extension_ms: widened_ms });
 message!(model::PastStart as LastStart { epoch, host, exit });
 
@@ -102,7 +102,7 @@ message!(model::SessionRecord as SessionRow {
     active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
-message!(model::mailbox::Mailbox as MailboxRow { session, messages });
+message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
     id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles

@@ -1,7 +1,8 @@
 //! Checks that a runner is placed only on a host that has capacity for it, is reachable, and is not cordoned
 //! (see rule I4 in docs/protocol.md).
 
-use stratavore_model::{Command, HostState, RunnerState, invariant};
+use stratavore_model::state::invariant;
+use stratavore_model::{Command, HostState, RunnerState};
 
 use super::super::world::World;
 use super::{Found, Pair, Step};

@@ -1,7 +1,7 @@
 //! Checks that an action that was reported as done has taken effect (rule I21 in docs/protocol.md). It covers
 //! the commands that operators use to repair a problem.
 
-use stratavore_model::query::{resolve_host, resolve_runner};
+use stratavore_model::state::query::{resolve_host, resolve_runner};
 use stratavore_model::{Command, HostState, Reply, RunnerState, State, VERSION_6};
 
 use super::super::world::World;

@@ -1,7 +1,8 @@
 //! Runs the invariant checks that the model crate itself defines for each step and for the whole state (rules
 //! P3, P8, P9, P13, P22, P24, I9 in docs/protocol.md).
 
-use stratavore_model::{Command, invariant};
+use stratavore_model::Command;
+use stratavore_model::state::invariant;
 
 use super::super::world::World;
 use super::{Found, Step};

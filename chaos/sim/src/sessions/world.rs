@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use stratavore_adapter::Mode;
 use stratavore_adapter::mail::Message;
 use stratavore_journal::{CheckpointReason, Record};
-use stratavore_model::mailbox::{self, Mailbox, Piece};
+use stratavore_model::session::mailbox::{self, Mailbox, Piece};
 use stratavore_model::session::unsaved::{Handover, LastHost};
 use stratavore_model::{Actor, Millis};
 use stratavore_node::sans_io::mail::{answer_if_applied, collection_of};

@@ -101,7 +101,7 @@ fn exit_codes() {
     for (program, file, start) in [
         ("stratavore", "cli/src/errors.rs", "enum Exit {"),
         ("stratavored", "node/src/exit.rs", "enum Code {"),
-        ("stratavore-agent", "agent/src/failure.rs", "enum Code {"),
+        ("stratavore-agent", "agent/src/program/failure.rs", "enum Code {"),
     ] {
         let source = read(file);
         let variants = between(&source, start, "\n}").lines();

@@ -103,7 +103,10 @@ fn p14_an_adopted_session_can_be_fenced_after_its_own_hold_once_its_host_has_con
         let (_, from_store) = restore_with_orphan_that_stops_after(&mut lab, listed_ms);
         let host = from_store.resume_point.unwrap().host;
         let holds = |lab: &Lab| -> Vec<u64> {
-            crate::lease::coverable_runners(&lab.state, host).iter().map(|runner| runner.hold_ms).collect()
+            crate::host::lease::coverable_runners(&lab.state, host)
+                .iter()
+                .map(|runner| runner.hold_ms)
+                .collect()
         };
         adopt(&mut lab, &from_store);
         assert_eq!(holds(&lab), [0; 0]);
@@ -118,18 +121,21 @@ fn p14_an_orphan_with_a_deadline_is_not_fenced_while_nobody_knows_its_command() 
     let (_, from_store) = restore_with_orphan_that_stops_after(&mut lab, 60_000);
     let host = from_store.resume_point.unwrap().host;
     lab.confirm_normal_deadlines(host).unwrap();
-    assert_eq!(crate::lease::coverable_runners(&lab.state, host), []);
+    assert_eq!(crate::host::lease::coverable_runners(&lab.state, host), []);
 }
 
 #[test]
 fn a_key_that_the_journal_hides_is_kept_from_the_row_of_the_same_person() {
-    for (resumed_by, expected) in [(None, "typed"), (Some(crate::Actor::System), crate::secret::HIDDEN)] {
+    for (resumed_by, expected) in
+        [(None, "typed"), (Some(crate::Actor::System), crate::identity::secret::HIDDEN)]
+    {
         let mut lab = Lab::new();
         let (runner, mut from_store) = restore_with_orphan(&mut lab);
         let mut row = SessionRecord { runner: None, resume_point: None, resumed_by, ..from_store.clone() };
         Arc::make_mut(&mut row.spec).env = vec![("KEY".into(), "typed".into())];
         adopt(&mut lab, &row);
-        Arc::make_mut(&mut from_store.spec).env = vec![("KEY".into(), crate::secret::HIDDEN.into())];
+        Arc::make_mut(&mut from_store.spec).env =
+            vec![("KEY".into(), crate::identity::secret::HIDDEN.into())];
         adopt(&mut lab, &from_store);
         assert_eq!(lab.state.runner(runner).unwrap().spec.env[0].1, expected);
     }

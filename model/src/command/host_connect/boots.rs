@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 
 use super::{HostConnect, Observation, mark_not_listed};
-use crate::end::Requested;
+use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::host::HostRecord;
-use crate::lease::can_start_in_new_boot;
-use crate::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
+use crate::host::lease::can_start_in_new_boot;
+use crate::runner::end::Requested;
+use crate::runner::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
 use crate::runner::{EarlierBoot, Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
-use crate::tx::Tx;
 
 /// Marks the host's runners as belonging to its earlier boot, by setting their `run_details.boot`. It is called when the host connects
 /// with a new boot id. `old_host` is the host's record from the earlier boot. A runner that is already marked keeps its mark,

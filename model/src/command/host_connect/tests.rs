@@ -7,7 +7,8 @@
 use super::*;
 use crate::command::RaiseIncarnation;
 use crate::lab::{HOLD_EXPIRED_MS, Lab};
-use crate::{Command, Epoch, RunnerId, ShownState, query};
+use crate::state::query;
+use crate::{Command, Epoch, RunnerId, ShownState};
 
 /// A cluster with one host, on which one runner is running.
 fn running() -> (Lab, HostId, RunnerId, Epoch) {

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::{HostConnect, mark_not_listed};
-use crate::end::version_5::end_by_reboot;
+use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::id::{Epoch, RunnerId};
-use crate::lifecycle::{HOST_REBOOTED, clear_lost};
+use crate::runner::end::version_5::end_by_reboot;
+use crate::runner::lifecycle::{HOST_REBOOTED, clear_lost};
 use crate::runner::{LostReason, RunnerRecord, RunnerState};
-use crate::tx::Tx;
 
 impl HostConnect {
     /// For a host that has rebooted: whether the runner had started before the reboot and is not listed now (rule P8).

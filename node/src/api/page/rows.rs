@@ -94,7 +94,7 @@ fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {
         runner: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
-        state: if stratavore_model::query::ended_with_error(record) {
+        state: if stratavore_model::state::query::ended_with_error(record) {
             "failed"
         } else {
             record.shown_state().as_str()

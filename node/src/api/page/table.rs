@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use stratavore_model::ProjectName;
-use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_proto::v1::{GetOverviewResponse, OverviewRow};
 
 use super::rows::Key;

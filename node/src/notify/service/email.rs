@@ -9,7 +9,7 @@ use lettre::transport::smtp::client::{CertificateStore, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use stratavore_model::Rejected;
-use stratavore_model::channel::{Destination, Priority};
+use stratavore_model::inbox::channel::{Destination, Priority};
 use stratavore_proto::v1::AddChannelRequest;
 use url::Url;
 

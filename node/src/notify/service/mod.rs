@@ -6,7 +6,7 @@ mod slack;
 pub(super) mod telegram;
 pub(super) mod webhook;
 
-use stratavore_model::channel::{Destination, Service};
+use stratavore_model::inbox::channel::{Destination, Service};
 use url::Url;
 
 use super::Notifier;

@@ -11,7 +11,7 @@ use reqwest::{Client, RequestBuilder};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use stratavore_model::Rejected;
-use stratavore_model::channel::{ChannelRecord, Destination};
+use stratavore_model::inbox::channel::{ChannelRecord, Destination};
 use url::Url;
 
 use crate::notify::answer::VerifiedTicket;

@@ -4,7 +4,7 @@
 
 use reqwest::Client;
 use serde_json::{Value, json};
-use stratavore_model::channel::Destination;
+use stratavore_model::inbox::channel::Destination;
 
 use crate::notify::http::{self, ServiceError};
 use crate::notify::message::Message;

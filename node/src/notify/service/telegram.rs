@@ -10,7 +10,7 @@ use std::time::Duration;
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 use stratavore_model::Rejected;
-use stratavore_model::channel::{ChannelRecord, Destination, Priority};
+use stratavore_model::inbox::channel::{ChannelRecord, Destination, Priority};
 use stratavore_model::inbox::{ALLOW, DENY};
 
 use crate::notify::answer::VerifiedTicket;

@@ -6,7 +6,7 @@ use reqwest::Client;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::json;
 use stratavore_model::Rejected;
-use stratavore_model::channel::Destination;
+use stratavore_model::inbox::channel::Destination;
 
 use crate::convert::id::now;
 use crate::notify::http::{self, ServiceError};

@@ -1,7 +1,7 @@
 //! Sample data for the test that encodes and decodes every kind of row of the replicated state. This file provides a notification
 //! channel. Every field is set to an arbitrary value.
 
-use stratavore_model::channel::{
+use stratavore_model::inbox::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
     Service,
 };

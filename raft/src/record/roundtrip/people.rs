@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::{self as model, Actor, Millis, Row};
 
 pub(super) fn rows() -> [Row; 2] {
@@ -17,7 +17,7 @@ pub(super) fn rows() -> [Row; 2] {
         // How many times the user has lost permissions.
         demotions: 2,
     };
-    let schedule = model::schedule::ScheduleRecord {
+    let schedule = model::runner::schedule::ScheduleRecord {
         id: "s".into(),
         project: "p".parse().unwrap(),
         count: 2,

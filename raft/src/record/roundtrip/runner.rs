@@ -64,8 +64,8 @@ pub(super) fn full_row() -> model::RunnerRecord {
             deadline: Some(Millis(21)),
             overdue: true,
             share: model::quota::Share { cpu_milli: 22, memory_bytes: 23 },
-            parked: Some(model::parking::Parked {
-                reason: model::parking::Reason::Budget,
+            parked: Some(model::session::parking::Parked {
+                reason: model::session::parking::Reason::Budget,
                 room_for: Some(runner_id()),
                 request: model::spending::Cost { tokens: 22, micro_usd: 23 },
             }),

@@ -51,13 +51,13 @@ fn session_record() -> SessionRecord {
     }
 }
 
-fn piece() -> model::mailbox::Piece {
-    let part = model::mailbox::Part { text: "t".into(), object: "o".into(), bytes: 3 };
-    model::mailbox::Piece { id: "m".into(), part, ends_line: false }
+fn piece() -> model::session::mailbox::Piece {
+    let part = model::session::mailbox::Part { text: "t".into(), object: "o".into(), bytes: 3 };
+    model::session::mailbox::Piece { id: "m".into(), part, ends_line: false }
 }
 
-fn mailbox() -> model::mailbox::Mailbox {
-    let mut mailbox = model::mailbox::Mailbox { session: SESSION_ID, messages: Vec::new() };
+fn mailbox() -> model::session::mailbox::Mailbox {
+    let mut mailbox = model::session::mailbox::Mailbox { session: SESSION_ID, messages: Vec::new() };
     mailbox.add(&Actor::System, Millis(6), piece());
     mailbox
 }
@@ -96,10 +96,10 @@ fn every_session_command_round_trips() {
             host: host_id(),
             session: SESSION_ID,
             epoch: EPOCH,
-            call: model::mailbox::Collection {
+            call: model::session::mailbox::Collection {
                 delivered: vec!["a".into()],
                 handled: vec!["b".into()],
-                take: model::mailbox::Take::All,
+                take: model::session::mailbox::Take::All,
                 releases: true,
             },
             is_last: true,

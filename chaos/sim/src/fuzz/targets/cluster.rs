@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use stratavore_model::invariant::{check, check_step};
+use stratavore_model::state::invariant::{check, check_step};
 use stratavore_model::{Changes, Code, Entry, HostRecord, LogPosition, Outcome, Reply, State, apply};
 use stratavore_raft::stored::{decode_entry, encode_entry};
 

@@ -6,7 +6,7 @@
 //! start with the rule's number in docs/protocol.md.
 //!
 //! The product's own code makes the leader's decisions (`node/src/leader/lease.rs`, with `has_silence_outlasted` of
-//! `model/src/lease.rs`) and decides how long a process may run (`agent/src/supervisor/deadline.rs`).
+//! `model/src/host/lease.rs`) and decides how long a process may run (`agent/src/supervisor/deadline.rs`).
 //! Reimplemented here, in a line or two each, are the quorum round before a lease is granted
 //! (`node/src/leader/liveness.rs`), the outcome of a term's proposals (`node/src/leader/mod.rs`), what apply
 //! does (`model/src/command/{fence_host,confirm_reboot,host_connect}.rs`) and the kernel's timer

@@ -8,7 +8,7 @@
 use stateright::{Model, Property};
 use stratavore_agent::supervisor::{AcceptedGrant, DisconnectPolicy};
 use stratavore_model::command::{ConfirmReboot, FenceHost};
-use stratavore_model::query::GrantTerms;
+use stratavore_model::state::query::GrantTerms;
 use stratavore_model::{Command, LeaseBound};
 use stratavore_node::sans_io::{Leases, Renewal, RenewalAnswer};
 

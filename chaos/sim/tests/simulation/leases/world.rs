@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use stratavore_model::query::Coverable;
+use stratavore_model::state::query::Coverable;
 use stratavore_model::{Epoch, HostId, RunnerId};
 use stratavore_node::sans_io::{HostView, LeaseState as Applied, Leases, Moment};
 

@@ -1,0 +1,3 @@
+//! Isolation.
+
+pub(crate) mod account;

@@ -1,0 +1,291 @@
+//! Computes which runners of a silent host the leader is allowed to declare dead, how long it must wait first, and on what terms
+//! it grants a host's lease (rules P5, P7, P9-P11, P13 in docs/protocol.md). The leader makes its decisions with these functions.
+//! The Raft commands that record those decisions call the same functions to check them.
+//!
+//! - A host counts as present while it has a *lease*, which it must keep renewing with the leader. A lease lasts `ttl_ms`.
+//! - A `stop` runner's *hold* is how long it is allowed to keep running while its host has no contact with the leader.
+//! - A *shim* is the process on a host that supervises one runner. It kills the runner at a *deadline*, when the hold runs out.
+//! - A *fence* is the leader's declaration that certain runners on a silent host are dead. The fence *covers* those runners.
+//! - A *kill mechanism*, such as a cgroup, is how a host kills a runner's processes. It is *strong* if killing the shim is
+//!   certain to kill all those processes.
+//! - A host's lease is `Bounded` if its shims have deadlines, `Unbounded` if they have none, and `Bounding` while the deadlines
+//!   are being set.
+//! - A *boot* is one run of a host's operating system. After a reboot, the *earlier boot* might still be running, because the new
+//!   boot might really be a clone of the machine. The leader therefore waits until the earlier boot has been silent for a
+//!   runner's hold before it treats that runner as ended (rule P8).
+
+use std::collections::BTreeSet;
+
+use crate::apply::tx::Tx;
+use crate::command::{VERSION_6, VERSION_7};
+use crate::host::{HostLease, HostRecord, HostState, KillMechanism, LeaseBound};
+use crate::id::{Epoch, HostId, RunnerId};
+use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
+use crate::state::State;
+
+/// The leader waits one percent longer than a lease or hold lasts, because its clock might be up to one percent fast. Likewise
+/// the host stops its runners one percent early, because the host's clock might be slow (rules P5, P7).
+const WAIT_PERCENT: u64 = 101;
+
+/// Whether a host's silence of `waited_ms`, by the leader's clock, has outlasted a hold of `hold_ms`.
+#[must_use]
+pub const fn has_silence_outlasted(hold_ms: u64, waited_ms: u64) -> bool {
+    waited_ms.saturating_mul(100) >= hold_ms.saturating_mul(WAIT_PERCENT)
+}
+
+/// The disconnect policy that a runner gets when it is placed on this host (rule P9). It is `keep` if the host cannot guarantee
+/// to kill the runner (rule P11).
+pub(crate) fn policy_at_placement(spec: &RunnerSpec, host: &HostRecord) -> OnDisconnect {
+    if host.kill_mechanism.is_strong() { spec.on_disconnect } else { OnDisconnect::Keep }
+}
+
+/// The hold that a runner gets when it is placed: the requested one or the cluster's default, but at least one lease and at most
+/// the cluster's maximum (rule P9).
+pub(crate) fn hold_at_placement(state: &State, spec: &RunnerSpec) -> u64 {
+    let Some(lease) = state.cluster().map(|cluster| cluster.lease) else { return 0 };
+    let wanted = if spec.hold_ms == 0 { lease.hold_ms } else { spec.hold_ms };
+    wanted.min(lease.hold_max_ms).max(lease.ttl_ms)
+}
+
+/// The disconnect policy that decides whether a fence is allowed to cover the runner now. It is `keep` in these cases:
+///
+/// - The host's shims might have no deadline (rule P13).
+/// - The kill mechanism is not strong (rule P11).
+/// - The host has not sent its list of runners since the cluster was restored from a backup (rule P30).
+///
+/// Otherwise it is `stop` until the runner is first reported running (rule P10), and the runner's own policy after that.
+#[must_use]
+pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
+    let host = runner.host.and_then(|id| state.host(id));
+    let host_can_be_fenced = host.is_some_and(|host| {
+        host.lease.bound == LeaseBound::Bounded
+            && host.kill_mechanism.is_strong()
+            && !host.is_runner_list_missing
+    });
+    // The host also reports the kill mechanism of each runner, which can be weaker than the host's general mechanism.
+    let can_be_fenced = host_can_be_fenced && runner.kill_mechanism != KillMechanism::Weak;
+    match (can_be_fenced, runner.state) {
+        (false, _) => OnDisconnect::Keep,
+        (true, RunnerState::Starting) => OnDisconnect::Stop,
+        (true, _) => runner.on_disconnect,
+    }
+}
+
+/// How long the runner is allowed to keep running after its host has lost contact with the leader. That is the length of one
+/// lease until the runner is reported running (rule P10), and the runner's hold after that. Any extension from maintenance is
+/// added (rule P13). The result is 0 for a runner without a host.
+#[must_use]
+pub fn effective_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
+    let Some(host) = runner.host.and_then(|id| state.host(id)) else { return 0 };
+    let base_ms = if runner.state == RunnerState::Starting { host.lease.ttl_ms } else { runner.hold_ms };
+    base_ms.saturating_add(host.lease.max_extension_ms)
+}
+
+/// Whether any runner would stop on its own if no more leases were granted (rule P13).
+#[must_use]
+pub fn would_any_runner_stop(state: &State) -> bool {
+    // `Bounding` counts too, because some of that host's shims already have deadlines.
+    let has_deadlines = |host: &&HostRecord| {
+        host.host_epoch.is_some()
+            && host.lease.bound != LeaseBound::Unbounded
+            && host.kill_mechanism.is_strong()
+    };
+    let would_stop = |runner: &RunnerRecord| {
+        let starting = runner.state == RunnerState::Starting;
+        runner.is_live()
+            && runner.kill_mechanism != KillMechanism::Weak
+            && (starting || runner.on_disconnect == OnDisconnect::Stop)
+    };
+    state.hosts().filter(has_deadlines).any(|host| state.runners_on(host.id).any(would_stop))
+}
+
+/// A runner that can be declared dead once its host has been silent for long enough.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Coverable {
+    pub runner: RunnerId,
+    pub epoch: Epoch,
+    /// The required silence is 1.01 times this: see [`has_silence_outlasted`].
+    pub hold_ms: u64,
+}
+
+/// The runners that a fence of the host is allowed to cover, each with the hold that must pass first (rule P7).
+#[must_use]
+pub fn coverable_runners(state: &State, host: HostId) -> Vec<Coverable> {
+    let is_coverable = |runner: &&RunnerRecord| why_not_fenceable(state, runner).is_none();
+    to_coverable(state, state.runners_on(host).filter(is_coverable))
+}
+
+/// The runners that were started in any earlier boot of the host, and that count as ended only once that boot has been silent for
+/// long enough (rule P8).
+#[must_use]
+pub fn runners_of_earlier_boots(state: &State, host: HostId) -> Vec<Coverable> {
+    let belongs_to_earlier_boot = |runner: &&RunnerRecord| awaits_reboot_confirmation(state, runner);
+    to_coverable(state, state.runners_on(host).filter(belongs_to_earlier_boot))
+}
+
+/// The runners that count as ended once the earlier boot with host epoch `boot_epoch` has been silent for long enough.
+#[must_use]
+pub fn runners_of_boot(state: &State, host: HostId, boot_epoch: Epoch) -> Vec<Coverable> {
+    let Some(host) = state.host(host) else { return Vec::new() };
+    let waiting =
+        state.runners_on(host.id).filter(|runner| earlier_boot_epoch(state, runner) == Some(boot_epoch));
+    to_coverable(state, waiting.filter(|runner| !might_run_on_clone(host, runner)))
+}
+
+/// Whether the runner might still be running on a clone of its host. `host.cloned` means that two machines have connected under
+/// this host's identity. Only one of them has the lease. On the other machine the `stop` runners have therefore stopped, but the
+/// `keep` runners have not (rule P8).
+pub(crate) fn might_run_on_clone(host: &HostRecord, runner: &RunnerRecord) -> bool {
+    host.cloned && runner.on_disconnect == OnDisconnect::Keep
+}
+
+/// The host epochs of the earlier boots that have runners which do not count as ended yet. The list has no duplicates.
+#[must_use]
+pub fn earlier_boot_epochs(state: &State, host: &HostRecord) -> Vec<Epoch> {
+    // `rebooted` stays set for as long as the host has such runners. So if it is not set, there is nothing to find.
+    if host.rebooted.is_none() {
+        return Vec::new();
+    }
+    let boots = state.runners_on(host.id).filter_map(|runner| earlier_boot_epoch(state, runner));
+    boots.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn to_coverable<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> Vec<Coverable> {
+    let entry = |runner: &RunnerRecord| {
+        // `run_details.boot` is set while the runner belongs to an earlier boot that has not yet been silent for long enough.
+        let hold_ms = match (runner.run_details.boot, runner.lost) {
+            (Some(_), _) => reboot_hold_ms(state, runner),
+            // Before cluster version 6, a runner that was lost in a reboot has no `run_details.boot`. Wait at least for the runner's
+            // own hold, even if the runner was never reported running. Its shim in the earlier boot might already have had a
+            // deadline based on that hold.
+            (None, Some(LostReason::HostRebooted)) => runner.hold_ms.max(effective_hold_ms(state, runner)),
+            (None, _) => effective_hold_ms(state, runner),
+        };
+        Some(Coverable { runner: runner.id, epoch: runner.epoch?, hold_ms })
+    };
+    runners.filter_map(entry).collect()
+}
+
+/// The reason why a fence is not allowed to cover the runner, or `None` if a fence is allowed to.
+pub(crate) fn why_not_fenceable(state: &State, runner: &RunnerRecord) -> Option<&'static str> {
+    if runner.occupied_host().is_none() {
+        return Some("has_ended");
+    }
+    if awaits_reboot_confirmation(state, runner) {
+        return Some("host_rebooted");
+    }
+    // The host has reported processes that it could not kill, so a deadline does not end them either (rule P15).
+    if runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty()) {
+        return Some("leftovers");
+    }
+    (effective_policy(state, runner) == OnDisconnect::Keep).then_some("keep")
+}
+
+/// Whether the runner's host has reported a reboot, but the earlier boot has not yet been silent for long enough to confirm that
+/// the runner has ended (rule P8).
+pub(crate) fn awaits_reboot_confirmation(state: &State, runner: &RunnerRecord) -> bool {
+    earlier_boot_epoch(state, runner).is_some()
+}
+
+/// The host epoch of the earlier boot that must be silent before the runner counts as ended, if there is such a boot (rule P8).
+/// That is the boot in which the runner ran, even if the host has rebooted several times since. Before cluster version 6, a runner
+/// does not record its boot, so the boot before the host's current one is used.
+pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
+    if state.is_version_at_least(VERSION_6) {
+        return runner.run_details.boot.map(|boot| boot.host_epoch);
+    }
+    let reboot = runner.host.and_then(|id| state.host(id)).and_then(|host| host.rebooted)?;
+    // `reboot.at` is the position of the reboot in the Raft log. Epochs are log positions too, so the two can be compared.
+    // `reboot.old` is the host epoch before the reboot. `settled` is false if the runner has ended without proof that its
+    // processes are gone.
+    let is_end_unproven = runner.lost == Some(LostReason::HostRebooted) || !runner.settled;
+    (runner.epoch < Some(reboot.at) && is_end_unproven).then_some(reboot.old)
+}
+
+/// Whether a new boot of the host may start a runner that was ordered before it and has not been reported. The new boot might be a
+/// copy of the machine, while the original has the order too. So from cluster version 7 on, the runner waits until the original's
+/// deadline has passed (rule P8). A host that sets no deadlines does not wait, since that would prove nothing.
+pub(crate) fn can_start_in_new_boot(state: &State, runner: &RunnerRecord) -> bool {
+    runner.state == RunnerState::Starting
+        && !(state.is_version_at_least(VERSION_7) && effective_policy(state, runner) == OnDisconnect::Stop)
+}
+
+/// How long the earlier boot must be silent: the runner's hold, plus any extension that this boot might have received during
+/// maintenance (rule P13). An unreported runner has a hold of one lease (rule P10), unless a restore might have lost its report.
+pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
+    let is_unreported = state.is_version_at_least(VERSION_7)
+        && runner.state == RunnerState::Starting
+        && runner.epoch.is_some_and(|epoch| epoch.incarnation == state.incarnation());
+    let lease_ms =
+        runner.host.filter(|_| is_unreported).and_then(|id| state.host(id)).map(|host| host.lease.ttl_ms);
+    match runner.run_details.boot {
+        Some(boot) => lease_ms.unwrap_or(runner.hold_ms).saturating_add(boot.max_extension_ms),
+        None => effective_hold_ms(state, runner).max(runner.hold_ms),
+    }
+}
+
+/// The terms on which the leader currently grants a host's lease (rules P5, P13).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GrantTerms {
+    pub host_epoch: Epoch,
+    pub ttl_ms: u64,
+    /// With `Unbounded`, the host's shims get no deadlines.
+    pub bound: LeaseBound,
+    /// Above 0 during maintenance: the lease and every hold are extended by this much.
+    pub extension_ms: u64,
+    /// Whether the host must set its deadlines to the normal length, even if that makes them earlier. This is needed while the
+    /// lease is `Bounding`, and after maintenance. Once a renewal confirms that every shim has such a deadline, the leader
+    /// records that with the Raft command `MarkLeaseBounded`.
+    pub must_shorten_deadlines: bool,
+    /// The Raft log index at which the newest maintenance began, or 0. `MarkLeaseBounded` includes this index, so that a confirmation
+    /// from before a newer maintenance is refused.
+    pub maintenance_index: u64,
+}
+
+/// The terms of the host's lease, or `None` if the host was removed or has no current host epoch.
+#[must_use]
+pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
+    let host = state.host(host).filter(|host| host.state != HostState::Removed)?;
+    let HostLease { ttl_ms, bound, max_extension_ms: recorded_extension_ms } = host.lease;
+    // Never grant more than the extension in the host's record, because a fence adds only the recorded extension to its wait.
+    let granted_extension_ms = state
+        .cluster()
+        .map_or(0, |cluster| cluster.maintenance_extension_ms(state.now()))
+        .min(recorded_extension_ms);
+    let maintenance_index =
+        state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.begun_at_index);
+    let extension_expired = recorded_extension_ms > 0 && granted_extension_ms == 0;
+    let must_shorten_deadlines =
+        bound == LeaseBound::Bounding || (bound == LeaseBound::Bounded && extension_expired);
+    Some(GrantTerms {
+        host_epoch: host.host_epoch?,
+        ttl_ms,
+        bound,
+        extension_ms: granted_extension_ms,
+        must_shorten_deadlines,
+        maintenance_index,
+    })
+}
+
+/// Updates the leases after the number of hosts has changed. If a cluster has only one host, that host needs no deadlines,
+/// because its runners cannot be started anywhere else. The host needs deadlines again when a second host joins (rule P13).
+pub(crate) fn update_sole_host_lease(tx: &mut Tx<'_>) {
+    let host_count = tx.state().registered_host_count();
+    // With more than two hosts no lease changes, and scanning all hosts at every join would be slow.
+    if host_count > 2 {
+        return;
+    }
+    let hosts: Vec<_> = tx.state().hosts().filter(|host| host.state != HostState::Removed).cloned().collect();
+    for host in hosts {
+        let bound = match (host_count, host.lease.bound) {
+            // The only host needs no deadlines, unless it is fenced. A fence covers only the runners whose holds have already run
+            // out. The host's other `stop` runners are covered by later fences, which rely on those deadlines.
+            (1, _) if host.ended_host_epoch.is_none() => LeaseBound::Unbounded,
+            (2, LeaseBound::Unbounded) => LeaseBound::Bounding,
+            (_, bound) => bound,
+        };
+        if bound != host.lease.bound {
+            tx.put_host(HostRecord { lease: HostLease { bound, ..host.lease }, ..host });
+        }
+    }
+}
