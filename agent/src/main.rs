@@ -11,6 +11,7 @@
 
 use std::process::ExitCode;
 
+use stratavore_agent::isolation;
 use stratavore_agent::sessions::{entrypoint, proxy, worker};
 
 fn main() -> ExitCode {
@@ -23,7 +24,7 @@ fn main() -> ExitCode {
     if command == stratavore_agent::shim::zygote::SUBCOMMAND {
         stratavore_agent::shim::zygote::main();
     }
-    if command == entrypoint::SESSION {
+    if command == isolation::SESSION {
         return entrypoint::run_session();
     }
     if command == stratavore_adapter::questions::HOOK_SUBCOMMAND {
@@ -34,10 +35,10 @@ fn main() -> ExitCode {
         return proxy::main();
     }
     // *Isolated* means that the user's command runs under a different Unix account than the host agent.
-    if command == entrypoint::EXEC || command == entrypoint::EXEC_ISOLATED {
-        return entrypoint::exec_user_command(command == entrypoint::EXEC_ISOLATED);
+    if command == isolation::EXEC || command == isolation::EXEC_ISOLATED {
+        return entrypoint::exec_user_command(command == isolation::EXEC_ISOLATED);
     }
-    if command == worker::SUBCOMMAND {
+    if command == isolation::WORKER {
         return worker::main();
     }
     stratavore_agent::main()

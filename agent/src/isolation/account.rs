@@ -29,8 +29,8 @@ use stratavore_proto::v1;
 
 use crate::config::{AgentSection, Isolation};
 use crate::data_dir::membership::Membership;
+use crate::isolation::CURRENT_EXE;
 use crate::program::failure::{Code, Failure};
-use crate::sessions::entrypoint::CURRENT_EXE;
 
 /// The lowest uid that an account can have. Lower uids belong to system users.
 const UID_MIN: u32 = 1000;

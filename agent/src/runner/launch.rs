@@ -30,9 +30,6 @@ use crate::shim::{SOCKET_PATH_MAX, exit};
 /// A shim reports that it is ready within milliseconds; this timeout allows for a heavily loaded host.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The path of the running binary. It stays valid even after an upgrade has replaced the installed file.
-const CURRENT_EXE: &str = "/proc/self/exe";
-
 /// The description of one epoch to start.
 #[derive(Debug, Clone)]
 pub struct StartSpec {
@@ -107,7 +104,7 @@ impl Launcher {
             shared: Arc::new(Shared {
                 zygote: Zygote::new(&socket_dir, Arc::new(host), None),
                 socket_dir,
-                program: CURRENT_EXE.into(),
+                program: crate::isolation::CURRENT_EXE.into(),
                 base_env: BaseEnvironment::from_host_agent(),
                 boot_id: boot_id(),
                 log_limits: (0, 0),

@@ -24,25 +24,12 @@ use stratavore_journal::progress::{Meter, Unit};
 use super::core::NOT_STARTED;
 use super::lock_ignoring_poison;
 use super::session_dir::{self, RunPlan, SessionDir};
+use crate::isolation::{CURRENT_EXE, SESSION};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
-/// As the first argument of `stratavore-agent`, this selects [`run_session`].
-pub const SESSION: &str = "session";
-/// As the first argument, this selects [`exec_user_command`].
-pub const EXEC: &str = "session-exec";
-/// Like [`EXEC`], for a command that runs under a different Unix account than the host agent.
-pub const EXEC_ISOLATED: &str = "session-exec-isolated";
-/// The binary that is running, even when an upgrade has replaced the file.
-pub(crate) const CURRENT_EXE: &str = "/proc/self/exe";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The exit code that shells use for a command that does not exist.
 const NOT_FOUND: u8 = 127;
-
-/// The command line for the runner of a session.
-pub(super) fn runner_command_line(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
-    let plan_path = session_dir.published_plan_path(epoch);
-    vec![CURRENT_EXE.into(), SESSION.into(), plan_path.to_string_lossy().into()]
-}
 
 /// The entry point of a session's runner. The argument after [`SESSION`] is the plan's path. A further argument, `direct`, is
 /// present only if `bypass_proxy_if_needed` has restarted the process.

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::journal::SECRET_BYTES_MIN;
 use super::proxy::Client;
-use super::{Error, SessionRun, entrypoint, lock_ignoring_poison, session_env_vars};
+use super::{Error, SessionRun, lock_ignoring_poison, session_env_vars};
 use crate::runner::base_environment;
 
 /// A command that is ready to be spawned.
@@ -49,6 +49,7 @@ impl SessionRun {
             .extend(values.filter(|value| value.len() >= SECRET_BYTES_MIN));
 
         let uid = account.as_ref().map(|account| account.uid);
+        let mut command = Command::from(crate::isolation::exec_command(account.as_ref(), command_line));
         let account_variables = account.iter().flat_map(|account| account.env_vars());
         let base_env: Vec<_> = base_environment()
             .into_iter()
@@ -70,16 +71,8 @@ impl SessionRun {
             ..Client::default()
         };
         let (env, proxy_route_lock) = self.sessions.point_exec_at_proxy(proxy_client).await;
-        // The host agent starts its own binary, which then runs `command_line`.
-        let mut command = Command::new(entrypoint::CURRENT_EXE);
-        // The uid must change before that binary is loaded, because the caller's environment can make the dynamic loader run
-        // any code.
-        match uid {
-            Some(uid) => command.uid(uid).gid(uid).arg(entrypoint::EXEC_ISOLATED),
-            None => command.arg(entrypoint::EXEC),
-        };
-        command.args(command_line).current_dir(self.plan.start.working_dir());
-        command.env_clear().envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value)));
+        command.current_dir(self.plan.start.working_dir());
+        command.envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value)));
         Ok(Exec { command, uid, proxy_route_lock })
     }
 }

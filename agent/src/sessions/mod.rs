@@ -248,7 +248,7 @@ impl Sessions {
             self.session_runs.spawn(manage::manage(Arc::clone(self), session_dir.clone(), plan));
         }
         start.env.splice(0..0, session_env_vars(&spec.id, port));
-        start.command = entrypoint::runner_command_line(&session_dir, epoch);
+        start.command = crate::isolation::runner_command_line(&session_dir.published_plan_path(epoch));
         start.workdir = "/".into();
         Ok(())
     }

@@ -10,8 +10,7 @@ use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -23,17 +22,10 @@ use rustix::net::{
 use rustix::process::DumpableBehavior;
 use serde_json::Value;
 
-use super::entrypoint::CURRENT_EXE;
 use super::{Error, lock_ignoring_poison, owner};
 use crate::isolation::account::{self, Account};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
-use crate::runner::search_path;
 
-/// The first argument that makes `stratavore-agent` run as a worker.
-pub const SUBCOMMAND: &str = "session-files";
-/// The worker's process name. It differs from the agent's, so that a user who searches for the agent's process does not find
-/// workers.
-const PROCESS_NAME: &str = "stratavore-files";
 /// The size limit for one outcome. It is needed because a runner controls the content of its files, and could make an outcome
 /// huge.
 const OUTCOME_BYTES_MAX: u64 = 256 << 20;
@@ -79,13 +71,7 @@ struct Worker {
 impl Worker {
     fn start(account: &Account) -> io::Result<Self> {
         let (stream, worker_end) = UnixStream::pair()?;
-        let mut command = Command::new(CURRENT_EXE);
-        command
-            .arg0(PROCESS_NAME)
-            .args([SUBCOMMAND, &account.uid.to_string()])
-            .current_dir("/")
-            .process_group(0);
-        command.env_clear().env("PATH", search_path()).env("HOME", account.home());
+        let mut command = crate::isolation::worker_command(account);
         let process =
             command.stdin(OwnedFd::from(worker_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { process, socket: BufReader::new(Socket { stream, file: None }) })
