@@ -30,7 +30,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual page lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual page deny lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -129,7 +129,10 @@ page: ## build the web page into node/ui/dist, after a change of its sources
 	@deploy/packages.sh agents
 	deploy/page.sh build
 
-lint: packages cargo ## format and lints
+deny: cargo ## check the licences, bans and sources of the dependencies
+	@deploy/deny.sh
+
+lint: packages cargo deny ## format and lints
 	deploy/toolchain.sh cargo fmt --all --check
 	@deploy/packages.sh agents
 	deploy/page.sh lint
