@@ -5,7 +5,7 @@
 //! journal. It uploads the checkpoints and the journal to the store.
 //!
 //! The code that supervises runners knows nothing of sessions. A session's runner therefore starts at once, with the command
-//! [`entrypoint::session`], which waits for the session's files and then starts the coding agent. Even while it waits, the
+//! [`entrypoint::run_session`], which waits for the session's files and then starts the coding agent. Even while it waits, the
 //! runner behaves like any other: it shows its progress, it can be stopped, and it can be killed if the host loses contact with
 //! the cluster.
 
