@@ -518,3 +518,22 @@ fn where_tests_are_one_binary_no_file_is_left_out_of_it() {
         }
     }
 }
+
+/// `test = false` saves a link, and silently switches off the tests in the target's modules.
+#[test]
+fn a_target_without_a_test_binary_has_no_tests() {
+    let targets = MEMBERS.packages.iter().flat_map(|package| &package.targets);
+    let sources = files(true);
+    for target in targets.filter(|target| !target.test && !target.is_custom_build()) {
+        let main = target.src_path.as_std_path();
+        let text = std::fs::read_to_string(main).unwrap();
+        let modules = text.lines().filter_map(|line| line.strip_suffix(';')?.rsplit_once("mod "));
+        let mut owned: Vec<_> = modules.map(|(_, name)| main.with_file_name(name)).collect();
+        owned.push(main.with_extension(""));
+        for file in sources.iter().map(|file| root().join(file).canonicalize().unwrap()) {
+            let is_owned = owned.iter().any(|module| file.with_extension("").starts_with(module));
+            let has_tests = || std::fs::read_to_string(&file).unwrap().contains("#[cfg(test)]");
+            assert!(!(is_owned && has_tests()), "the tests in {} never run", file.display());
+        }
+    }
+}
