@@ -51,23 +51,17 @@ pub(crate) struct Invocation {
 // The parser of the smart launch. This is not a doc comment, because clap would show that as help text.
 #[derive(Debug, Parser)]
 #[command(name = "stratavore", disable_version_flag = true)]
+#[command(about = "Attach to the project's live runner, resume its session, or launch a new runner")]
 struct SmartCli {
     #[command(flatten)]
-    globals: Globals,
-    #[command(flatten)]
     smart: SmartArgs,
+    #[command(flatten)]
+    globals: Globals,
 }
 
 /// The clap definition of all commands, for completion and help.
 pub(crate) fn clap_command() -> clap::Command {
     Cli::command()
-}
-
-/// The built definition of `stratavore PROJECT …`.
-fn smart_launch_command() -> clap::Command {
-    let mut command = SmartCli::command();
-    command.build();
-    command
 }
 
 /// The clap definition with shell completion for project names, contexts and paths.

@@ -182,7 +182,11 @@ pub(crate) fn requested_help(error: &clap::Error, line: &[OsString]) -> Option<c
     };
     let line = &line[..at.unwrap_or(line.len())];
     let command = match first_word(line) {
-        Some(word) if super::clap_command().find_subcommand(&word).is_none() => super::smart_launch_command(),
+        // clap's own help is that of the second parser. A project has the daily options of `launch`.
+        Some(word) if super::clap_command().find_subcommand(&word).is_none() => {
+            let is_short = length == Length::Short && word != "daemon";
+            is_short.then(|| innermost_command(&["stratavore".into(), "launch".into()]))?
+        }
         _ => innermost_command(line),
     };
     Some(help::render(command, length))
