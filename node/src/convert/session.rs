@@ -57,7 +57,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .handover(state, None, true)
             .map(|(_, host)| host.name.to_string())
             .unwrap_or_default(),
-        waiting_messages: u32::try_from(stratavore_model::session::mailbox::waiting_count(state, record.id))
+        waiting_messages: u32::try_from(session::mailbox::waiting_count(state, record.id))
             .unwrap_or(u32::MAX),
         // One session can start another. `parent_runner` is the runner that started this one, and `ancestors` lists the
         // sessions above it, nearest first.
