@@ -87,6 +87,13 @@ pub(crate) fn check_may_use_account(
     Ok(())
 }
 
+fn dropped_note(why: &str, names: &[String]) -> Option<String> {
+    let names = names.join(", ");
+    (!names.is_empty()).then(|| {
+        format!("these variables {why}, and are not set: {names}; give your own with -e or `stratavore secrets set`")
+    })
+}
+
 /// Completes the spec of a resume or fork. Returns what `caller` must be told.
 pub(crate) fn inherit(
     state: &State,
@@ -97,7 +104,12 @@ pub(crate) fn inherit(
     let Some(session) = &mut spec.session else { return Vec::new() };
     let id =
         session.origin.as_ref().filter(|_| session.id.is_empty()).map_or(&session.id, |origin| &origin.scope);
-    let Some(source) = id.parse().ok().and_then(|id| state.session(id)) else { return Vec::new() };
+    let Some(source) = id.parse().ok().and_then(|id| state.session(id)) else {
+        // A fork of a session that only the store knows. Its journal has no such values.
+        let is_fork = session.id.is_empty();
+        let dropped = spec.env.extract_if(.., |var| is_fork && var.value == HIDDEN).map(|var| var.name);
+        return Vec::from_iter(dropped_note("are not known here", &Vec::from_iter(dropped)));
+    };
     let (person, mut dropped, mut notes) = (source.person(state), Vec::new(), Vec::new());
 
     spec.env.retain_mut(|var| {
@@ -114,17 +126,9 @@ pub(crate) fn inherit(
         }
         var.value != HIDDEN
     });
-    if !dropped.is_empty() {
-        let why = if person == caller {
-            "were not kept in the store".to_owned()
-        } else {
-            format!("belong to {person}")
-        };
-        notes.push(format!(
-            "these variables {why}, and are not set: {}; give your own with -e or `stratavore secrets set`",
-            dropped.join(", ")
-        ));
-    }
+    let why =
+        if person == caller { "were not kept in the store".into() } else { format!("belong to {person}") };
+    notes.extend(dropped_note(&why, &dropped));
 
     // The page and MCP cannot upload settings.
     if person != caller && session.home.is_empty() && session.agent != "command" {
@@ -143,4 +147,23 @@ pub(crate) fn inherit(
         }
     }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fork_of_a_session_without_a_row_drops_and_names_the_hidden_variables() {
+        let var = |name: &str, value: &str| v1::EnvVar { name: name.into(), value: value.into() };
+        let origin = v1::SessionOrigin { scope: uuid::Uuid::max().to_string(), ..Default::default() };
+        let mut spec = v1::RunnerSpec {
+            env: vec![var("API_KEY", HIDDEN), var("LANG", "C")],
+            session: Some(v1::SessionSpec { origin: Some(origin), ..Default::default() }),
+            ..Default::default()
+        };
+        let notes = inherit(&State::default(), &Actor::System, "web", &mut spec);
+        assert_eq!(spec.env, [var("LANG", "C")]);
+        assert!(matches!(&notes[..], [note] if note.contains("API_KEY")), "{notes:?}");
+    }
 }
