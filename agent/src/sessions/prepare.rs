@@ -320,13 +320,24 @@ impl Preparation<'_> {
             .read_plans()
             .into_iter()
             .rfind(|plan| plan.ready && plan.account == self.plan.account);
-        if last_here.is_some_and(|plan| plan.person != self.plan.person) {
-            let (owner, dir, (_, record)) = (
+        if let Some(former) = last_here.filter(|plan| plan.person != self.plan.person) {
+            let (owner, dir, (notes, record)) = (
                 self.session_dir.owner.clone(),
                 self.session_dir.coding_agent_home(),
                 memory::paths(self.session_dir),
             );
-            run_blocking(move || owner.remove_home(dir, record)).await?;
+            let unstored = run_blocking(move || {
+                let (change, _) = owner.changed_memory(notes, record.clone(), Vec::new())?;
+                owner.remove_home(dir, record).map(|()| change.after)
+            });
+            // This run may write only its own person's memory.
+            let names = Vec::from_iter(unstored.await?.into_keys()).join(", ");
+            if !names.is_empty() {
+                self.show_and_record_note(format!(
+                    "the memory of {} has changes that may not have been stored, and they are removed from this host: {names}",
+                    former.person
+                ));
+            }
         }
 
         // `plan.home` is the name of the user's settings archive in the store, or empty if there is none.

@@ -81,6 +81,22 @@ fn a_colleague_forks_and_resumes_with_their_own_key_settings_and_name() {
 }
 
 #[test]
+fn notes_that_the_former_person_had_not_stored_are_named_when_a_colleague_resumes() {
+    let farm = farm_with_bob();
+    let name = farm.chat(&[]);
+    let tree = text(&farm.turn(&name, "say: begun"), "tree");
+    farm.rest(&name);
+    let tree = farm.disk(0).join(std::path::Path::new(&tree).strip_prefix(farm.root()).unwrap());
+    let memory = tree.with_file_name("agent").join("memory");
+    std::fs::create_dir_all(&memory).unwrap();
+    std::fs::write(memory.join("late.md"), "never stored").unwrap();
+    bob(&farm, &["resume", &name, "-m", "say: mine"]);
+    farm.await_turn(&name, 2);
+    let transcript = farm.cli(&["sessions", "show", &name, "--transcript"]).ok().stdout;
+    assert!(transcript.contains("late.md") && !memory.join("late.md").exists(), "{transcript}");
+}
+
+#[test]
 fn no_personal_secret_enters_a_checkpoint_through_exec_or_a_change_of_person() {
     let farm = farm_with_bob();
     farm.secret("EARLY", "made-up-early-secret");
