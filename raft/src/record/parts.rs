@@ -39,7 +39,11 @@ numbered!(
     [HostUnreachable, NotListed, HostRebooted, HostRemoved]
 );
 numbered!(model::LeaseBound as LeaseBound, "lease bound", [Unbounded, Bounding, Bounded]);
-numbered!(model::Isolation as Isolation, "isolation", [Process, User]);
+// Release 0.2.0 has fixed these fields as bools. A further level needs a field of its own, and does not compile without one.
+scalar!(model::Isolation as bool: |level: &Self| match level {
+    Self::Process => false,
+    Self::User => true,
+}, |isolated: bool| Ok(isolated.into()));
 
 message!(model::identity::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
@@ -50,7 +54,7 @@ message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms,
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
-    isolation, parent
+    isolation: isolated, parent
 });
 message!(model::Parent as Parent { runner, sessions });
 message!(model::ProjectFile as ProjectFile {
