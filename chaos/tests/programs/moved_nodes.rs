@@ -49,6 +49,26 @@ fn p21_nodes_that_swap_addresses_find_each_other() {
 }
 
 #[test]
+fn p21_a_node_that_starts_late_is_found_at_an_address_that_another_has_given_up() {
+    let mut farm = three();
+    let [a, b, c] = [0, 1, 2].map(|at| farm.nodes[at].ports);
+    (0..3).for_each(|at| farm.kill_node_at(at));
+    let start = |farm: &mut LocalFarm, at: usize, ports: Ports| {
+        farm.nodes[at].ports = ports;
+        farm.spawn_node_with(at, &ports.flags());
+    };
+    let given_up = farm.nodes[2].endpoint();
+    start(&mut farm, 0, b);
+    start(&mut farm, 2, a);
+    eventually("the two to register their addresses", 2 * SOON, || {
+        let ran = farm.cli(&["cluster", "status", "-o", "json"]);
+        if ran.code == Some(0) && !ran.stdout.contains(&given_up) { Ok(()) } else { Err(ran.to_string()) }
+    });
+    start(&mut farm, 1, c);
+    await_reunion(&farm);
+}
+
+#[test]
 fn p21_two_nodes_at_new_addresses_are_found_by_the_third() {
     let mut farm = three();
     let unmoved = farm.leader();

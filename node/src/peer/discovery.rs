@@ -35,25 +35,31 @@ pub(crate) struct Discovery {
 impl Discovery {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
+        // A node that starts late might have an address which another node has given up by then.
+        let mut ever_registered = BTreeSet::new();
         loop {
+            ever_registered
+                .extend(self.raft.read(registered_addresses).into_iter().map(|(_, address)| address));
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = tokio::time::sleep(PROBE_INTERVAL) => {}
             }
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.probe() => {}
+                () = self.probe(&ever_registered) => {}
             }
         }
     }
 
-    async fn probe(&self) {
+    async fn probe(&self, ever_registered: &BTreeSet<String>) {
         let registered = self.raft.read(registered_addresses);
         let failed_dials = self.dialer.unreached_nodes();
         let mut unreachable: BTreeSet<NodeId> =
             registered.iter().map(|(node, _)| *node).filter(|node| failed_dials.contains(node)).collect();
         let candidates = candidate_addresses((self.me, &self.own_address), &registered, &unreachable);
-        for candidate in candidates.into_iter().chain(self.extra_addresses.clone()) {
+        let is_given_up = |former: &&String| registered.iter().all(|(_, address)| address != *former);
+        let given_up: Vec<_> = ever_registered.iter().filter(is_given_up).cloned().collect();
+        for candidate in [candidates, self.extra_addresses.clone(), given_up].concat() {
             if unreachable.is_empty() {
                 return;
             }
