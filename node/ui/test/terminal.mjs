@@ -56,6 +56,9 @@ async function attached(options, prepare) {
   return page;
 }
 
+/** Until `stty sane` has run, the terminal takes Enter for an ordinary character, and the shell would never see the line. */
+const isSane = (page) => until("the prompt", async () => /\$\s*$/.test(await terminalText(page)));
+
 async function leave(page) {
   await page.close();
   // Refused while the page has the keyboard.
@@ -77,6 +80,7 @@ async function telephone() {
   await until("the keys", async () =>
     (await terminalText(page)).replace(/\s/g, "").includes("1b091b5b5a1b5b441b5b421b5b411b5b4303"),
   );
+  await isSane(page);
 
   const second = await attached();
   await sees(second, "has the keyboard; you watch");
@@ -141,6 +145,7 @@ async function picture() {
   await shows(page, "read\n");
   await page.keyboard.press("Q");
   await shows(page, "   Q");
+  await isSane(page);
   const text = String.raw`\033[1;31mbold red\033[m \033[4;38;5;208munderlined\033[m \033[7minverse\033[m \033[48;2;10;80;160mtrue colour\033[m\n日本語 ü ─┬─ 🙂\ta tab\n`;
   await enter(
     page,
