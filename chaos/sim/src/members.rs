@@ -56,7 +56,7 @@ impl World {
         let inputs = MembershipInputs {
             me: node_id(leader),
             members: self.log.members.clone(),
-            is_joint: false,
+            next_voters: None,
             registered: registered.map(|node| (node.id, node.addresses.raft.clone())).collect(),
             caught_up: learners.filter(|node| !lags(node)).collect(),
         };

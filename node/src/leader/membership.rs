@@ -26,8 +26,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 pub struct MembershipInputs {
     pub me: NodeId,
     pub members: Vec<MemberInfo>,
-    /// Whether Raft is in joint consensus, that is, in the middle of a change.
-    pub is_joint: bool,
+    /// While a change of voters is half done, the voters that it leads to.
+    pub next_voters: Option<BTreeSet<NodeId>>,
     /// The nodes that should be in the cluster, with their Raft addresses. A node that an operator has removed is not listed.
     pub registered: Vec<(NodeId, String)>,
     /// The learners that have replicated all, or nearly all, of the leader's log.
@@ -45,7 +45,7 @@ pub enum MembershipChange {
     SetVoters(BTreeSet<NodeId>),
     /// Remove this learner.
     RemoveLearner(NodeId),
-    /// This node is no longer registered, and must transfer leadership before it can leave.
+    /// This node must not go on leading, because it is no longer registered or has no vote.
     TransferLeadership,
 }
 
@@ -62,18 +62,25 @@ impl MembershipInputs {
     /// The first change that is needed, if any.
     #[must_use]
     pub fn next_change(&self) -> Option<MembershipChange> {
-        if self.is_joint {
-            return None;
+        // The leader that began this change was interrupted. Raft does not finish it by itself.
+        if let Some(voters) = &self.next_voters {
+            return Some(MembershipChange::SetVoters(voters.clone()));
         }
         let leaving = self.registered_address(self.me).is_none();
         // Leadership can go only to a voter that is still registered. If there is none, the steps below must first promote a learner.
-        if leaving && self.voters().iter().any(|voter| self.registered_address(*voter).is_some()) {
+        let has_successor = self.voters().iter().any(|voter| self.registered_address(*voter).is_some());
+        if leaving && has_successor {
             return Some(MembershipChange::TransferLeadership);
         }
         self.add_missing_node()
             .or_else(|| self.update_address())
             .or_else(|| self.change_voters())
             .or_else(|| self.drop_removed_learner())
+            .or_else(|| {
+                // Finishing another leader's change can take this node's vote.
+                (has_successor && !self.voters().contains(&self.me))
+                    .then_some(MembershipChange::TransferLeadership)
+            })
     }
 
     fn add_missing_node(&self) -> Option<MembershipChange> {
@@ -162,7 +169,7 @@ impl MembershipTask {
         let is_caught_up_learner = |member: &&MemberInfo| !member.is_voter && raft.is_caught_up(member.node);
         let inputs = MembershipInputs {
             me: self.me,
-            is_joint: current.is_joint,
+            next_voters: current.next_voters.clone(),
             registered: raft.read(registered_nodes),
             caught_up: current
                 .members
@@ -173,7 +180,7 @@ impl MembershipTask {
             members: current.members.clone(),
         };
         let Some(change) = inputs.next_change() else {
-            let is_busy = inputs.is_joint || inputs.members.iter().any(|member| !member.is_voter);
+            let is_busy = inputs.members.iter().any(|member| !member.is_voter);
             return if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
         };
         tracing::info!(step = ?change, "changing the membership");
@@ -212,7 +219,7 @@ mod tests {
         MembershipInputs {
             me: NodeId(1),
             members: voters.iter().map(member(true)).chain(learners.iter().map(member(false))).collect(),
-            is_joint: false,
+            next_voters: None,
             registered: registered.iter().map(|id| (NodeId(*id), address(*id))).collect(),
             caught_up: caught_up.iter().map(|id| NodeId(*id)).collect(),
         }
@@ -263,8 +270,18 @@ mod tests {
 
     #[test]
     fn p21_one_change_at_a_time() {
-        let mid_change = MembershipInputs { is_joint: true, ..inputs(&[1], &[], &[1, 2], &[]) };
-        assert_eq!(mid_change.next_change(), None);
+        let next_voters = Some([NodeId(2)].into());
+        let half_done = MembershipInputs { next_voters, ..inputs(&[1, 2, 3], &[], &[1, 2, 4], &[]) };
+        assert_eq!(half_done.next_change(), change_to_voters(&[2]), "before node 4 is added");
+    }
+
+    #[test]
+    fn a_leader_without_a_vote_gets_one_or_transfers_leadership() {
+        assert_eq!(inputs(&[2], &[1, 4], &[1, 2, 4], &[1, 4]).next_change(), change_to_voters(&[1, 2, 4]));
+        assert_eq!(
+            inputs(&[2], &[1], &[1, 2], &[1]).next_change(),
+            Some(MembershipChange::TransferLeadership)
+        );
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl Cluster {
         eventually("agreement on the voters", || async {
             let agree = self.running().all(|node| {
                 let view = node.raft().membership();
-                !view.is_joint && view.voters().collect::<BTreeSet<_>>() == wanted
+                view.next_voters.is_none() && view.voters().collect::<BTreeSet<_>>() == wanted
             });
             agree.then_some(())
         })

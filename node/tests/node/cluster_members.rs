@@ -1,6 +1,7 @@
 //! Tests cluster membership: nodes join, stop and are removed, the number of voters stays odd, and every node serves every
 //! request (rule P21 in docs/protocol.md).
 
+use futures::FutureExt;
 use stratavore_certs::{Credentials, KeyPair, Role};
 use stratavore_model::command::RemoveNode;
 use stratavore_model::{Actor, Command, Entry, Millis, NodeId};
@@ -38,6 +39,25 @@ async fn p21_a_second_node_is_a_learner_until_a_third_makes_both_voters() {
     })
     .await;
     assert_eq!((third, digests), (2, 3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p21_an_interrupted_change_of_voters_is_finished() {
+    let cluster = Cluster::start(3).await;
+    for keeps_the_leader in [true, false] {
+        eventually("a change that is left half done", || async {
+            let raft = cluster.nodes[cluster.leader().await].raft();
+            let (before, leader) = (raft.membership(), raft.leadership().borrow().leader?);
+            let voter = before.voters().find(|voter| (*voter == leader) == keeps_the_leader)?;
+            // Polled once, the call hands over its first log entry, and is gone before the second.
+            let _ = raft.set_voters(&before, [voter]).now_or_never();
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            (raft.membership() != before).then_some(())
+        })
+        .await;
+        cluster.await_voters(&[1, 2, 3]).await;
+    }
+    cluster.client(0).await.project("afterwards").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -30,8 +30,8 @@ pub struct MemberInfo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipView {
     pub members: Vec<MemberInfo>,
-    /// Whether Raft is in joint consensus, which means that a change of voters is in progress.
-    pub is_joint: bool,
+    /// While a change of voters is half done (joint consensus), the voters that it leads to.
+    pub next_voters: Option<BTreeSet<NodeId>>,
     /// The id of the log entry that set this membership.
     log_id: Option<LogId>,
 }
@@ -65,7 +65,11 @@ pub(crate) fn membership_view(stored: &StoredMembership) -> MembershipView {
             is_voter: voters.contains(id),
         })
         .collect();
-    MembershipView { members, is_joint: stored.get_joint_config().len() > 1, log_id: *stored.log_id() }
+    let next_voters = match stored.get_joint_config().as_slice() {
+        [_, .., next] => Some(next.iter().copied().map(NodeId).collect()),
+        _ => None,
+    };
+    MembershipView { members, next_voters, log_id: *stored.log_id() }
 }
 
 impl Handle {
@@ -113,6 +117,9 @@ impl Handle {
     /// Makes exactly these members the voters, in a single change. The leader uses this to promote two learners at once, which
     /// keeps the number of voters odd, and to replace a dead voter with a learner. Voters that are left out become learners;
     /// removing them is a separate step.
+    ///
+    /// The change takes two log entries, and only this call writes the second. If it is interrupted, somebody must call it again
+    /// with [`MembershipView::next_voters`].
     pub async fn set_voters(
         &self,
         expected: &MembershipView,

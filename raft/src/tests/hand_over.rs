@@ -115,8 +115,10 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     leader.remove_learner(&leader.membership(), NodeId(3)).await.unwrap();
     let now = leader.membership();
     assert_eq!(now.voters().collect::<Vec<_>>(), [1, 2, 4].map(NodeId));
-    // `is_joint` would mean that the change is half done, with both the old and the new voters in force.
-    assert!(!now.is_joint && now.members.iter().all(|member| member.node != NodeId(3)), "{now:?}");
+    assert!(
+        now.next_voters.is_none() && now.members.iter().all(|member| member.node != NodeId(3)),
+        "{now:?}"
+    );
     let last_index = propose(fourth.handle(), 20..40).await;
     assert_same_state(&nodes[&1], &fourth, last_index).await;
 

@@ -154,7 +154,7 @@ async fn change_voters(world: &World) {
             };
             (
                 old,
-                MembershipInputs { me: NodeId(leader), members, is_joint: false, registered, caught_up }
+                MembershipInputs { me: NodeId(leader), members, next_voters: None, registered, caught_up }
                     .next_change(),
             )
         };
