@@ -34,6 +34,14 @@ pub(crate) trait Field: Sized {
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError>;
 }
 
+/// Converts a value that is stored as an enum, and also in the field that earlier releases read and write in its place.
+pub(crate) trait Widened: Sized {
+    /// The type of that earlier field.
+    type Earlier;
+    fn put_both(&self) -> (i32, Self::Earlier);
+    fn take_either(number: i32, earlier: Self::Earlier) -> Result<Self, RecordError>;
+}
+
 impl<T: Stored> Field for Option<T> {
     type Pb = Option<T::Pb>;
 
@@ -180,39 +188,45 @@ macro_rules! numbered {
     };
 }
 
-/// Implements [`Stored`] and [`Field`] for a struct that is stored as a message. Each item in the field list has one of three
+/// Implements [`Stored`] and [`Field`] for a struct that is stored as a message. Each item in the field list has one of four
 /// forms:
 ///
 /// - `a`: the field has this name in the struct and in the message.
 /// - `a: b`: the struct's field `a` is the message's field `b`.
 /// - `a: T { c: d }`: the field `a` is a nested struct `T`, whose field `c` is stored directly in the message's field `d`.
+/// - `a | b`: the field `a` is [`Widened`], and earlier releases know only the message's field `b`.
 ///
 /// The rules that start with `@` are internal, and process one item at a time. They accumulate the body of a struct pattern in
-/// `$pattern`, and the names of the message's fields in `$names`. The last rule generates the code.
+/// `$pattern`, the names of the message's fields in `$names`, and the widened pairs in `$pairs`. The last rule generates the code.
 macro_rules! message {
-    ($model:ty as $pb:ident { $($fields:tt)* }) => { message!(@ $model, $pb, [] [] $($fields)*); };
-    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*]
+    ($model:ty as $pb:ident { $($fields:tt)* }) => { message!(@ $model, $pb, [] [] [] $($fields)*); };
+    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$($pairs:tt)*]
         $field:ident: $inner:ident { $($part:ident: $name:ident),* } $(, $($rest:tt)*)?) => {
-        message!(@ $model, $pb, [$($pattern)* $field: model::$inner { $($part: $name),* },] [$($names)* $($name)*] $($($rest)*)?);
+        message!(@ $model, $pb, [$($pattern)* $field: model::$inner { $($part: $name),* },] [$($names)* $($name)*] [$($pairs)*] $($($rest)*)?);
     };
-    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] $field:ident: $name:ident $(, $($rest:tt)*)?) => {
-        message!(@ $model, $pb, [$($pattern)* $field: $name,] [$($names)* $name] $($($rest)*)?);
+    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$($pairs:tt)*] $field:ident: $name:ident $(, $($rest:tt)*)?) => {
+        message!(@ $model, $pb, [$($pattern)* $field: $name,] [$($names)* $name] [$($pairs)*] $($($rest)*)?);
     };
-    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] $field:ident $(, $($rest:tt)*)?) => {
-        message!(@ $model, $pb, [$($pattern)* $field,] [$($names)* $field] $($($rest)*)?);
+    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$($pairs:tt)*] $field:ident | $earlier:ident $(, $($rest:tt)*)?) => {
+        message!(@ $model, $pb, [$($pattern)* $field,] [$($names)*] [$($pairs)* ($field $earlier)] $($($rest)*)?);
     };
-    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*]) => {
+    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$($pairs:tt)*] $field:ident $(, $($rest:tt)*)?) => {
+        message!(@ $model, $pb, [$($pattern)* $field,] [$($names)* $field] [$($pairs)*] $($($rest)*)?);
+    };
+    (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$(($widened:ident $earlier:ident))*]) => {
         impl Stored for $model {
             type Pb = pb::$pb;
 
             fn store(&self) -> pb::$pb {
                 let Self { $($pattern)* } = self;
-                pb::$pb { $($names: Field::put($names)),* }
+                $(let ($widened, $earlier) = $crate::record::fields::Widened::put_both($widened);)*
+                pb::$pb { $($names: Field::put($names),)* $($widened, $earlier,)* }
             }
 
             fn load(stored: pb::$pb) -> Result<Self, RecordError> {
-                let pb::$pb { $($names),* } = stored;
+                let pb::$pb { $($names,)* $($widened, $earlier,)* } = stored;
                 $(let $names = Field::take($names, stringify!($names))?;)*
+                $(let $widened = $crate::record::fields::Widened::take_either($widened, $earlier)?;)*
                 Ok(Self { $($pattern)* })
             }
         }

@@ -16,7 +16,7 @@ use stratavore_model as model;
 use stratavore_proto::raft as pb;
 
 use super::RecordError;
-use super::fields::{Field, Stored, message, numbered, scalar};
+use super::fields::{Field, Stored, Widened, message, numbered, scalar};
 
 numbered!(model::OnDisconnect as OnDisconnect, "disconnect policy", [Keep, Stop]);
 numbered!(model::command::NodeNote as NodeNote, "node note", [Quarantined, Rebuilt, ClockOff]);
@@ -39,11 +39,37 @@ numbered!(
     [HostUnreachable, NotListed, HostRebooted, HostRemoved]
 );
 numbered!(model::LeaseBound as LeaseBound, "lease bound", [Unbounded, Bounding, Bounded]);
-// Release 0.2.0 has fixed these fields as bools. A further level needs a field of its own, and does not compile without one.
-scalar!(model::Isolation as bool: |level: &Self| match level {
-    Self::Process => false,
-    Self::User => true,
-}, |isolated: bool| Ok(isolated.into()));
+impl Widened for model::Isolation {
+    type Earlier = bool;
+
+    fn put_both(&self) -> (i32, bool) {
+        let level = match self {
+            Self::Process => pb::Isolation::Unspecified,
+            Self::User => pb::Isolation::User,
+        };
+        (level.into(), *self != Self::Process)
+    }
+
+    fn take_either(number: i32, isolated: bool) -> Result<Self, RecordError> {
+        match pb::Isolation::try_from(number).map_err(|_| RecordError::Unknown("isolation"))? {
+            pb::Isolation::Unspecified => Ok(isolated.into()),
+            pb::Isolation::User => Ok(Self::User),
+        }
+    }
+}
+
+impl Widened for Option<model::Isolation> {
+    type Earlier = Option<bool>;
+
+    fn put_both(&self) -> (i32, Option<bool>) {
+        let (number, isolated) = self.unwrap_or_default().put_both();
+        (number, self.is_some().then_some(isolated))
+    }
+
+    fn take_either(number: i32, isolated: Option<bool>) -> Result<Self, RecordError> {
+        isolated.map(|isolated| model::Isolation::take_either(number, isolated)).transpose()
+    }
+}
 
 message!(model::identity::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
@@ -54,7 +80,7 @@ message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms,
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
-    isolation: isolated, parent
+    isolation | isolated, parent
 });
 message!(model::Parent as Parent { runner, sessions });
 message!(model::ProjectFile as ProjectFile {
@@ -137,5 +163,20 @@ impl Field for BTreeMap<model::RunnerId, model::Epoch> {
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError> {
         let pairs = Vec::<model::FencedRun>::take(field, name)?;
         Ok(pairs.into_iter().map(|pair| (pair.runner, pair.epoch)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Isolation::{self, Process, User};
+
+    use super::*;
+
+    #[test]
+    fn p22_isolation_is_read_from_either_release_and_an_unknown_level_is_refused() {
+        assert_eq!([Process, User].map(|level| level.put_both()), [(0, false), (1, true)]);
+        let read = |number, isolated| Isolation::take_either(number, isolated).ok();
+        assert_eq!([read(0, false), read(0, true), read(1, true)], [Some(Process), Some(User), Some(User)]);
+        assert_eq!(read(2, true), None);
     }
 }
