@@ -98,8 +98,6 @@ pub(crate) trait Adapter {
 #[derive(Default)]
 pub(crate) struct Properties {
     pub(crate) name: &'static str,
-    /// The command line to use if the user gives none.
-    pub(crate) command: &'static [&'static str],
     /// The name that the program prints for `--version`, and the oldest supported version. Later versions with the same major
     /// number are supported too.
     pub(crate) version: Option<(&'static str, [u32; 3])>,

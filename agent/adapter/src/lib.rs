@@ -27,6 +27,7 @@ pub mod questions;
 mod reader;
 mod run;
 mod status;
+mod table;
 mod transcript_text;
 
 use std::path::{Path, PathBuf};
@@ -40,10 +41,8 @@ pub use home::{Home, HomeFile, Project};
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_endpoint_or_proxy, run};
 pub use status::{Activity, Status, remove_run_state};
+pub use table::{CODING_AGENTS, CodingAgent, how_to_install};
 pub use transcript_text::TranscriptEntry;
-
-/// The coding agents that each host searches for on its `PATH`.
-pub const KNOWN_PROGRAMS: &[&str] = &["claude", "codex", "opencode", "copilot", "gemini"];
 
 /// The folder in the private home where the program keeps its memory files (notes that last across conversations).
 pub const MEMORY_FOLDER: &str = "memory";
@@ -70,18 +69,6 @@ fn install_advice(program: &str) -> String {
         Some(command) => format!("Install it on this host with `{command}`"),
         None => "Check that it is installed on this host and in PATH".to_owned(),
     }
-}
-
-/// The shell command that installs one of [`KNOWN_PROGRAMS`].
-pub fn how_to_install(program: &str) -> Option<&'static str> {
-    Some(match files::base_name(program) {
-        "claude" => "npm install -g @anthropic-ai/claude-code",
-        "codex" => "npm install -g @openai/codex",
-        "opencode" => "npm install -g opencode-ai",
-        "copilot" => "npm install -g @github/copilot",
-        "gemini" => "npm install -g @google/gemini-cli",
-        _ => return None,
-    })
 }
 
 /// The kind of program, which selects the adapter. `Acp` is any coding agent that speaks the Agent Client Protocol. `Command` is
@@ -145,11 +132,6 @@ impl Kind {
     /// Whether a driver exchanges messages with the program. Otherwise the program reads its input itself.
     pub fn has_driver(self, command: &[String], mode: Mode) -> bool {
         self != Kind::Command && mode != Mode::Terminal && self.adapter().has_driver(command, mode)
-    }
-
-    /// The command line that starts the program if the user gives none. It is empty for [`Kind::Command`].
-    pub fn default_command(self) -> Vec<String> {
-        self.adapter().properties().command.iter().map(ToString::to_string).collect()
     }
 
     /// The program's files that belong in a checkpoint, relative to `home_dir` and sorted. Transcripts and memory files are

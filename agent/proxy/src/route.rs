@@ -61,6 +61,10 @@ impl Provider {
     };
     const ALL: [Self; 2] = [Self::ANTHROPIC, Self::OPENAI];
 
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|provider| provider.name == name)
+    }
+
     /// Returns the name and the value of the first login variable that is set.
     fn login(self, env: &Variables) -> Option<(&'static str, &str)> {
         self.login_variables.iter().find_map(|name| Some((*name, non_empty_value(env, name)?)))

@@ -39,8 +39,10 @@ fn find_executable(program: &str) -> Option<Executable> {
 /// agent can run coding-agent sessions, and `project-file` says that it can read a project's `.stratavore.yaml`. The other features
 /// name the installed coding agents, without their versions.
 pub(crate) fn basic_features() -> Vec<String> {
-    let installed =
-        stratavore_adapter::KNOWN_PROGRAMS.iter().filter(|program| find_executable(program).is_some());
+    let installed = stratavore_adapter::CODING_AGENTS
+        .iter()
+        .map(|agent| &agent.program)
+        .filter(|program| find_executable(program).is_some());
     ["sessions", "project-file", "messages"]
         .map(str::to_owned)
         .into_iter()

@@ -93,12 +93,8 @@ pub(super) fn remove_ended_routes(dir: &Dir) -> bool {
 }
 
 /// The provider that this kind of coding agent is known to use.
-const fn provider(kind: Kind) -> Option<Provider> {
-    match kind {
-        Kind::Claude => Some(Provider::ANTHROPIC),
-        Kind::Codex => Some(Provider::OPENAI),
-        Kind::Acp | Kind::Command => None,
-    }
+fn provider(kind: Kind) -> Option<Provider> {
+    Provider::named(kind.coding_agent()?.provider?)
 }
 
 /// A client of the proxy: a runner, or a command that `stratavore exec` runs.

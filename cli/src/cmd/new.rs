@@ -122,9 +122,7 @@ pub(crate) async fn create_project_if_missing(
     }
     let (path, max_runners) =
         (Some(dir.to_string_lossy().into()), Some(min_runners.max(DEFAULT_MAX_RUNNERS)));
-    // Only Claude Code and Codex become the project's default. The other kinds do not name one particular program: `Acp` is any
-    // coding agent that speaks the Agent Client Protocol, and `Command` is any other command.
-    let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
+    let agent = agent.filter(|kind| kind.names_one_program());
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         // Somebody else has created the project since the check above.
         Err(failure) if failure.reason() == "project_exists" => Ok(()),

@@ -22,8 +22,6 @@ impl Adapter for Acp {
     fn properties(&self) -> Properties {
         Properties {
             name: "acp",
-            // The command line to use if the user gives none.
-            command: &["opencode", "acp"],
             // The directory that holds the transcript.
             transcripts: Some("acp"),
             ..Properties::default()

@@ -55,7 +55,6 @@ impl Adapter for Claude {
     fn properties(&self) -> Properties {
         Properties {
             name: "claude",
-            command: &["claude"],
             // The name that `--version` prints, and the oldest supported version.
             version: Some(("Claude Code", [2, 1, 197])),
             // The variable that sets Claude Code's home directory, and the default. The paths below are relative to that

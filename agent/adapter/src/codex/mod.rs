@@ -51,7 +51,6 @@ impl Adapter for Codex {
     fn properties(&self) -> Properties {
         Properties {
             name: "codex",
-            command: &["codex"],
             // The name that `--version` prints, and the oldest supported version.
             version: Some(("codex", [0, 177, 0])),
             // The variable that sets Codex's home directory, and the default under `$HOME`. The paths below are relative to that

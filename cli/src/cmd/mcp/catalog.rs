@@ -3,6 +3,7 @@
 
 use rmcp::model::{Tool, ToolAnnotations};
 use serde_json::{Value, json};
+use stratavore_adapter::Kind;
 
 /// The default and the maximum of the `wait_seconds` argument. Only `start_session` has a different default, 0.
 pub(super) const WAIT_SECONDS: u64 = 50;
@@ -56,13 +57,15 @@ pub(super) fn tools() -> Vec<Tool> {
             WAIT_SECONDS_MAX,
         )
     };
+    let agents =
+        Vec::from_iter(Kind::ALL.into_iter().filter(|kind| kind.names_one_program()).map(Kind::name));
     let start_properties = json!({
         "prompt": string_schema("The task, with everything that the session needs to know; at most 16 KiB."),
         "project": project,
         "name": string_schema("A name for the session, made of lower-case letters, digits and hyphens. Defaults to the project's name followed by a number."),
         "files": {"type": "string", "enum": ["project", "here", "empty"], "default": "project",
             "description": "The files that the session starts with. `project`: a copy of the project's directory. `here`: a copy of your working directory, including uncommitted changes. `empty`: no files."},
-        "agent": {"type": "string", "enum": ["claude", "codex"], "description": "The coding agent to run. Defaults to the project's coding agent, or to claude if the project has none."},
+        "agent": {"type": "string", "enum": agents, "description": "The coding agent to run. Defaults to the project's coding agent, or to claude if the project has none."},
         "model": string_schema("The language model to use. By default the coding agent chooses."),
         "token_limit": {"type": "integer", "minimum": 1, "description": "The total number of model tokens that the session, together with any sessions that it starts, is allowed to spend."},
         "wait_seconds": wait_schema(0),

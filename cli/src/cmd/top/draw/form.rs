@@ -70,7 +70,7 @@ fn label_and_rows(form: &Form, field: Field, width: usize) -> (&'static str, Vec
     };
     match field {
         Field::Project => ("Project", choice_rows(form.project().map_or("…", |project| &project.name))),
-        Field::Program => ("Program", choice_rows(program_name(form.program()))),
+        Field::Program => ("Program", choice_rows(&program_name(form.program()))),
         Field::Command => {
             let placeholder = if form.program() == Kind::Command { "(empty: a shell)" } else { "(empty)" };
             ("Command", input_rows(&form.command(), placeholder, COMMAND_ROWS_MAX))
@@ -83,13 +83,11 @@ fn label_and_rows(form: &Form, field: Field, width: usize) -> (&'static str, Vec
     }
 }
 
-const fn program_name(program: Kind) -> &'static str {
-    match program {
-        Kind::Claude => "Claude Code",
-        Kind::Codex => "Codex",
-        // ACP is the Agent Client Protocol, which several coding agents support.
-        Kind::Acp => "OpenCode or another ACP agent",
-        Kind::Command => "a shell or a plain command",
+fn program_name(program: Kind) -> String {
+    match program.coding_agent() {
+        Some(agent) if program.names_one_program() => agent.label.into(),
+        Some(agent) => format!("{} or another {} agent", agent.label, program.name().to_uppercase()),
+        None => "a shell or a plain command".into(),
     }
 }
 
