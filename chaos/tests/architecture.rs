@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others.
-const EDGES: [(&str, &[&str]); 20] = [
+const EDGES: [(&str, &[&str]); 21] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
@@ -27,14 +27,44 @@ const EDGES: [(&str, &[&str]); 20] = [
     ("store", &[]),
     ("journal", &["checkpoint", "proto"]),
     ("stub", &["adapter"]),
+    ("launch", &["adapter", "proto"]),
     ("proxy", &["proto", "settings"]),
     ("join", &["certs", "proto", "settings"]),
     ("servers", &["settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
-    ("node", &["certs", "join", "journal", "model", "proto", "raft", "scheduler", "settings", "store"]),
+    (
+        "node",
+        &[
+            "adapter",
+            "certs",
+            "join",
+            "journal",
+            "launch",
+            "model",
+            "proto",
+            "raft",
+            "scheduler",
+            "settings",
+            "store",
+        ],
+    ),
     ("agent", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "proxy", "screen", "settings"]),
-    ("cli", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "screen", "servers", "settings"]),
+    (
+        "cli",
+        &[
+            "adapter",
+            "certs",
+            "checkpoint",
+            "join",
+            "journal",
+            "launch",
+            "proto",
+            "screen",
+            "servers",
+            "settings",
+        ],
+    ),
     ("chaos", &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub"]),
     (
         "sim",

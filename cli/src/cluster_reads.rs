@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use stratavore_proto::v1::{
     GetStatusRequest, GetStatusResponse, ListHostsRequest, ListHostsResponse, ListProjectsRequest,
-    ListRunnersRequest, ListRunnersResponse, Project, ReadOptions, Runner, RunnerFilter,
+    ListProjectsResponse, ListRunnersRequest, ListRunnersResponse, Project, ReadOptions, Runner,
+    RunnerFilter,
 };
 
 use crate::app::App;
@@ -31,13 +32,18 @@ pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result
 /// Fetches the project in which a command is about to be launched. The request changes nothing, but it is sent with
 /// `Client::mutate` to get the same retries and timeout as the launch request.
 pub(crate) async fn fetch_project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
+    Ok(list_project_for_launch(app, name).await?.projects.pop())
+}
+
+/// The whole answer behind [`fetch_project_for_launch`].
+pub(crate) async fn list_project_for_launch(app: &App, name: &str) -> Result<ListProjectsResponse> {
     let call = async |channel, _| {
         client::projects(channel)
             .list_projects(ListProjectsRequest { read: None, name: name.to_owned() })
             .await
     };
     let request_id = None;
-    Ok(app.client()?.mutate(&format!("launch in {name}"), request_id, call).await?.projects.pop())
+    app.client()?.mutate(&format!("launch in {name}"), request_id, call).await
 }
 
 /// Fetches all pages of the runners that match a filter. Also returns the Raft index at which the last page was read.

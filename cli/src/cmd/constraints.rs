@@ -15,7 +15,7 @@ use crate::command_line::help::heading;
 use crate::errors::Result;
 use crate::{client, cluster_reads, view};
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConstraintArgs {
     /// Reserve a countable resource of the host or of the cluster, like gpu=2. A name without a number reserves one unit.
     #[arg(long = "resource", value_name = "NAME[=N]", value_parser = parse_amount_or_one)]

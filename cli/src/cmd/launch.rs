@@ -40,14 +40,16 @@ pub(crate) enum Stdin {
 }
 
 /// Whether the command is started again when it exits by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Restart {
+    #[default]
     Never,
     OnFailure,
     Always,
 }
 
-#[derive(Debug, Clone, Args)]
+// What a person has chosen, from any command that launches. `Default` leaves everything to the cluster.
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LaunchArgs {
     /// The project; `stratavore projects` lists them. With --from DIR, the default is the name in DIR/.stratavore.yaml, or else
     /// the name of DIR.
@@ -228,28 +230,17 @@ pub(super) async fn build_request(app: &App, args: &LaunchArgs) -> Result<Launch
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, term_variables::terminal_variables(crate::session::env_variable));
     }
-    // Add a session to `spec` if the launch needs one. `agent_kind` says which coding agent will run, and is `Kind::Command` for
-    // a plain command.
-    let agent_kind = Box::pin(session_args::prepare_session(app, args, &mut spec)).await?;
-    // Apply the options that only a coding agent can use, such as `--model`. If the project does not exist, skip this step, so
-    // that the launch itself reports the missing project.
-    if args.tuning.needs_coding_agent()
-        && crate::cluster_reads::fetch_project_for_launch(app, &args.project).await?.is_some()
-    {
-        args.tuning.apply(agent_kind, &mut spec)?;
-    }
-    // Unlike a plain command, a coding agent by default continues on another host when its current host loses contact.
-    if agent_kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
-        spec.set_on_disconnect(v1::OnDisconnect::Stop);
-    }
-    Ok(LaunchRunnersRequest {
+    let mut request = LaunchRunnersRequest {
         request_id: String::new(),
         project: args.project.clone(),
         count: args.count,
         name: args.name.clone().unwrap_or_default(),
-        spec: Some(spec),
+        spec: None,
+        choices: None,
         no_queue: args.no_queue,
-    })
+    };
+    (request.spec, request.choices) = Box::pin(session_args::prepare_session(app, args, spec)).await?;
+    Ok(request)
 }
 
 /// Returns the reason given with `--god`, or an empty string if that option was not given.
@@ -349,18 +340,10 @@ pub(super) fn build_spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<Ru
         Restart::OnFailure => v1::RestartPolicy::OnFailure,
         Restart::Always => v1::RestartPolicy::Always,
     };
-    let on_disconnect = match (args.on_disconnect, args.restart) {
-        (Some(OnDisconnect::Keep), Restart::OnFailure | Restart::Always) => {
-            return Err(Failure::usage(
-                "--on-disconnect keep cannot be used with --restart on-failure or always",
-            )
-            .cause("a runner that restarts by itself must be replaceable when its host is lost")
-            .advise("leave out --on-disconnect, or --restart"));
-        }
-        (Some(OnDisconnect::Stop), _) | (None, Restart::OnFailure | Restart::Always) => {
-            v1::OnDisconnect::Stop
-        }
-        (Some(OnDisconnect::Keep) | None, Restart::Never) => v1::OnDisconnect::Keep,
+    let on_disconnect = match args.on_disconnect {
+        Some(OnDisconnect::Keep) => v1::OnDisconnect::Keep,
+        Some(OnDisconnect::Stop) => v1::OnDisconnect::Stop,
+        None => v1::OnDisconnect::Unspecified,
     };
     Ok(RunnerSpec {
         command: args.command.clone(),
@@ -385,7 +368,7 @@ pub(super) fn build_spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<Ru
         priority: args.priority,
         together: args.together,
         god: String::new(),
-        token_limit: 0,
+        token_limit: args.tuning.token_limit.unwrap_or_default(),
         // This is the project file (`.stratavore.yaml`), not the `--file` option.
         file: None,
         isolation: isolation::to_proto(args.isolation),
@@ -404,8 +387,6 @@ mod tests {
     use super::*;
     use crate::cmd::{Action, Command};
     use crate::command_line::parse;
-    use crate::errors::Exit;
-
     fn spec_of(line: &str) -> Result<RunnerSpec> {
         let words = std::iter::once("stratavore").chain(line.split_whitespace()).map(OsString::from);
         let Action::Command(Command::Launch(args)) = parse(words).unwrap().action else { panic!("{line}") };
@@ -413,20 +394,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_a_terminal_one_slot_and_keep_on_disconnect() {
+    fn the_defaults_are_a_terminal_and_one_slot() {
         let spec = spec_of("launch demo").unwrap();
         assert!(spec.tty && spec.command.is_empty());
         assert_eq!((spec.slots, spec.cpu_milli, spec.memory_bytes, spec.hold_ms), (1, 0, 0, 0));
-        assert_eq!(spec.on_disconnect(), v1::OnDisconnect::Keep);
+        assert_eq!(spec.on_disconnect(), v1::OnDisconnect::Unspecified);
         assert_eq!(spec.restart(), v1::RestartPolicy::Never);
-    }
-
-    #[test]
-    fn a_restart_policy_implies_stop_on_disconnect_and_conflicts_with_keep() {
-        assert_eq!(spec_of("launch demo --restart always").unwrap().on_disconnect(), v1::OnDisconnect::Stop);
-        let refused = spec_of("launch demo --restart on-failure --on-disconnect keep").unwrap_err();
-        assert_eq!(refused.exit_status(), Exit::Usage);
-        assert!(spec_of("launch demo --restart on-failure --on-disconnect stop").is_ok());
     }
 
     #[test]

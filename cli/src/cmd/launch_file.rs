@@ -11,12 +11,11 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 use serde_json::Value;
-use stratavore_adapter::{Kind, recognise_kind};
 use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
 use super::launch::{self, LaunchArgs};
-use super::{OK, dry_run};
+use super::{OK, dry_run, session_args};
 use crate::app::App;
 use crate::args::Globals;
 use crate::errors::{Failure, Result};
@@ -54,22 +53,22 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
     let mut launches = Vec::new();
     for (number, entry) in (1_u128..).zip(read_entries(path).map_err(invalid_file)?) {
         let invalid_entry = |cause| invalid_file(format!("entry {number}: {cause}"));
-        let (mut args, task) = merge_entry(user_args, &command_line, entry).map_err(invalid_entry)?;
+        let mut args = merge_entry(user_args, &command_line, entry).map_err(invalid_entry)?;
         // Every runner belongs to a project. If none is named, the name can come from the directory given with `--from`.
         args.fill_project_name()?;
         if args.project.is_empty() {
             return Err(invalid_entry("neither the entry nor the command line names a project".into()));
         }
-        // Build the runner's specification only to validate the arguments.
-        launch::build_spec(&args, Default::default())?;
+        let spec = launch::build_spec(&args, Default::default())?;
         let project = cluster_reads::fetch_project_for_launch(app, &args.project).await?;
         // A launch with `--from DIR` uploads that directory, and creates the project if it is missing.
         if project.is_none() && args.session.from.is_none() {
             return Err(invalid_entry(format!("there is no project {}", args.project)));
         }
-        if let Some(task) = task {
-            add_task(&mut args, project.unwrap_or_default().command, task).map_err(invalid_entry)?;
-        }
+        let (choices, project) =
+            (session_args::choices(&args, project.as_ref()), project.unwrap_or_default());
+        stratavore_launch::complete(spec, choices, (&project).into())
+            .map_err(|refusal| invalid_entry(format!("{}: {}", refusal.what, refusal.why)))?;
         launches.push((number, args));
     }
     if user_args.dry_run {
@@ -115,12 +114,12 @@ fn read_entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     }
 }
 
-/// Combines the user's command line with one entry. Returns the launch arguments and the entry's `task` text.
+/// Combines the user's command line with one entry.
 fn merge_entry(
     user_args: &LaunchArgs,
     command_line: &[OsString],
     entry: Entry,
-) -> std::result::Result<(LaunchArgs, Option<String>), String> {
+) -> std::result::Result<LaunchArgs, String> {
     let (mut project, mut command, mut task, mut command_line) =
         (user_args.project.clone(), user_args.command.clone(), None, command_line.to_vec());
     let launch_parser = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
@@ -159,9 +158,10 @@ fn merge_entry(
     let parsed = parser
         .try_get_matches_from(tilde::in_options(command_line))
         .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
-    let parsed = parsed
+    let mut parsed = parsed
         .map_err(|error| error.to_string().split("\n\n").next().unwrap_or_default().replace("error: ", ""))?;
-    Ok((LaunchArgs { project, command, ..parsed }, task))
+    parsed.session.task = task;
+    Ok(LaunchArgs { project, command, ..parsed })
 }
 
 /// Converts the value of one key of an entry to option values. A list gives one option value for each item. A map, as used for
@@ -182,35 +182,4 @@ fn option_values(key: &str, value: &Value) -> std::result::Result<Vec<String>, S
         }
         scalar => Ok(vec![to_text(scalar)?]),
     }
-}
-
-/// Appends the task as the last argument of the runner's command. For the coding agents Claude Code and Codex, this also adds the
-/// argument that makes them do the task and exit.
-fn add_task(
-    args: &mut LaunchArgs,
-    project_command: Vec<String>,
-    task: String,
-) -> std::result::Result<(), String> {
-    let command = &mut args.command;
-    if command.is_empty() {
-        *command = args.session.agent.map_or(project_command, Kind::default_command);
-    }
-    if command.is_empty() {
-        return Err("a task needs a coding agent or a command, and the project has no default command".into());
-    }
-    // The spellings of the argument that makes the coding agent do one task and exit.
-    let spellings: &[&str] = match recognise_kind(command) {
-        Kind::Claude => &["-p", "--print"],
-        Kind::Codex => &["exec", "e"],
-        _ => &[],
-    };
-    if let Some(word) = spellings.first() {
-        if !command.iter().any(|given| spellings.contains(&given.as_str())) {
-            command.push((*word).into());
-        }
-        // Without `--`, a task that begins with a hyphen would be read as an option.
-        command.push("--".into());
-    }
-    command.push(task);
-    Ok(())
 }

@@ -226,7 +226,7 @@ async fn build_request(
         options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
     // `program` names the executable that a host must have installed to be given this session.
     (session_spec.message, session_spec.program) =
-        (options.message.clone().unwrap_or_default(), session_args::required_program(&spec));
+        (options.message.clone().unwrap_or_default(), stratavore_launch::required_program(&spec));
     // `home` names the stored copy of the user's personal settings for the coding agent.
     if !has_settings(app, &session.project, &session_spec.home).await {
         match upload_settings(

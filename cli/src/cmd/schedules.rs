@@ -20,7 +20,7 @@ use crate::{client, complete, view};
 
 // These options are part of `launch`. In the attributes, "from" refers to `launch --from`, which uploads a local directory, and
 // "later" names the group of `--at` and `--cron`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LaunchTimeArgs {
     /// Launch at a later time, like 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
     #[arg(long, value_name = "TIME", group = "later", conflicts_with = "from", help_heading = heading::QUEUE)]

@@ -1,14 +1,13 @@
-//! The options of `launch` that make the launched command a session, and the code that prepares the session.
-//!
-//! A [`Kind`] selects the adapter. [`Kind::Command`] means a plain command without a coding agent.
+//! The options of `launch` that make the launched command a session, and the upload of what the session needs from this machine.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use stratavore_adapter::{KNOWN_PROGRAMS, Kind, Project, recognise_kind};
+use stratavore_adapter::{Kind, Project};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
-use stratavore_proto::v1::{self, RunnerSpec, SessionOrigin, SessionSpec};
+use stratavore_launch::{ANY_AGENT, Refusal, asks_for_session, complete, is_plain_anywhere, kind_of};
+use stratavore_proto::v1::{self, LaunchChoices, RunnerSpec, SessionOrigin};
 use stratavore_settings::project::ProjectFile;
 use uuid::Uuid;
 
@@ -40,7 +39,7 @@ impl Workspace {
     }
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SessionArgs {
     /// The kind of coding agent; by default it is recognised from the command. `--agent command` runs the command as it is,
     /// without treating it as a coding agent.
@@ -59,106 +58,121 @@ pub(crate) struct SessionArgs {
     /// With --from: upload the whole repository that contains the directory, and work in that directory.
     #[arg(long, requires = "from", help_heading = heading::SESSION)]
     pub(crate) whole_repository: bool,
+    // The rest has no option: it is set by task files, `mcp`, `acp` and `top`.
+    #[arg(skip)]
+    pub(crate) needs_coding_agent: bool,
+    #[arg(skip)]
+    pub(crate) task: Option<String>,
+    #[arg(skip)]
+    pub(crate) message: String,
 }
 
-/// Adds a session to `spec`, the description of the command to run, if the launch needs a session. Also uploads the user's
-/// settings for the coding agent, and the `--from` directory. Returns the kind of coding agent.
-pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
-    let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
-    let from = args.from.as_deref().map(tree::check_uploadable_directory).transpose()?;
-    let needs_own_tree =
-        from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
-    let is_session_requested =
-        needs_own_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
-    // Even if no option asks for a session, a command gets one if it is recognised as a coding agent. `--agent command` turns
-    // this off. Below, `args.agent.is_some()` can only mean `--agent command`, since any other `--agent` requests a session.
-    if !is_session_requested
-        && (args.agent.is_some()
-            || (!spec.command.is_empty() && recognise_kind(&spec.command) == Kind::Command))
-    {
-        return Ok(Kind::Command);
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::usage(refusal.what).cause(refusal.why).advise(refusal.next)
+    }
+}
+
+/// What the person has chosen for a launch in `project`. Nothing is uploaded yet, so the origin of `--from` is empty.
+pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> LaunchChoices {
+    let args = &launch.session;
+    let unnamed = if args.needs_coding_agent { ANY_AGENT } else { "" };
+    let dir = args.from.as_deref().or_else(|| project.map(|project| Path::new(&project.path)));
+    let file = dir.filter(|_| launch.command.is_empty()).and_then(|dir| ProjectFile::read(dir).ok());
+    LaunchChoices {
+        agent: args.agent.map_or(unnamed, Kind::name).into(),
+        chat: args.chat,
+        workspace: args.workspace.map_or(v1::Workspace::Unspecified, Workspace::to_proto).into(),
+        model: launch.tuning.model.clone().unwrap_or_default(),
+        task: args.task.clone(),
+        message: args.message.clone(),
+        home: String::new(),
+        origin: args.from.as_ref().map(|_| SessionOrigin::default()),
+        has_agent_settings: file.is_some_and(|file| !file.model.is_empty() || file.max_tokens > 0),
+    }
+}
+
+/// Uploads the person's settings for the coding agent and the `--from` directory, and returns the spec and the choices of the
+/// request. Unless the cluster has said that every node understands choices, they are applied to the spec here.
+pub(crate) async fn prepare_session(
+    app: &App,
+    launch: &LaunchArgs,
+    spec: RunnerSpec,
+) -> Result<(Option<RunnerSpec>, Option<LaunchChoices>)> {
+    let from = launch.session.from.as_deref().map(tree::check_uploadable_directory).transpose()?;
+    let without_project = choices(launch, None);
+    if is_plain_anywhere(&spec, &without_project) {
+        return Ok((Some(complete(spec, without_project, Default::default())?), None));
     }
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
-        new::create_project_if_missing(app, project, from, count, args.agent).await?;
+        new::create_project_if_missing(app, &launch.project, from, launch.count, launch.session.agent)
+            .await?;
     }
-    // The project might not exist. With `--from`, that happens only in a dry run, which has not created the project, so assume
-    // default settings. Without `--from`, return early, and let the launch request report the missing project.
-    let default_project = || from.as_ref().map(|_| v1::Project::default());
-    let Some(project_settings) =
-        cluster_reads::fetch_project_for_launch(app, project).await?.or_else(default_project)
+    let mut listed = cluster_reads::list_project_for_launch(app, &launch.project).await?;
+    // With `--from`, only a dry run can lack the project. Otherwise the node reports that it is missing.
+    let Some(project) = listed.projects.pop().or_else(|| from.as_ref().map(|_| v1::Project::default()))
     else {
-        return Ok(Kind::Command);
+        return Ok((Some(spec), Some(without_project)));
     };
-    let implied = implied_agent(launch, spec, &project_settings);
-    let kind = choose_adapter(
-        &SessionArgs { agent: args.agent.or(implied), ..args.clone() },
-        &project_settings,
-        spec,
-    )?;
-    if kind == Kind::Command && !needs_own_tree {
-        return Ok(kind);
-    }
-    let local = match from {
-        Some(dir) => Some(project_to_upload(dir, args.whole_repository)?),
-        None => local_project(&project_settings.path),
-    };
-    let uploaded_settings = match launch.dry_run {
-        true => preview_settings(kind, local.as_ref()).map(|()| String::new()),
-        false => upload_settings(app, project, kind, local.as_ref()).await,
-    };
-    // The name under which the store keeps the user's settings, or an empty string if there are none.
-    let mut settings_name = match uploaded_settings {
-        // These two errors mean that the cluster does not support sessions: either its nodes are too old, or they have been
-        // upgraded but `cluster finalize` has not yet enabled the new features.
-        Err(failure)
-            if !is_session_requested && matches!(failure.reason(), "not_finalized" | "unknown_method") =>
-        {
-            view::print_message(
-                "this cluster's version has no sessions, so the coding agent runs as a plain command; next: stratavore cluster finalize",
-            );
-            return Ok(Kind::Command);
+    let mut choices = choices(launch, Some(&project));
+    let mut expected = complete(spec.clone(), choices.clone(), (&project).into())?;
+    if expected.session.is_some() {
+        let local = match from {
+            Some(dir) => Some(project_to_upload(dir, launch.session.whole_repository)?),
+            None => local_project(&project.path),
+        };
+        match Box::pin(upload(app, launch, kind_of(&expected), local)).await {
+            Ok(uploaded) => (choices.home, choices.origin) = uploaded,
+            // The nodes are too old for sessions, or `cluster finalize` has not enabled them yet.
+            Err(failure)
+                if !asks_for_session(&choices)
+                    && matches!(failure.reason(), "not_finalized" | "unknown_method") =>
+            {
+                view::print_message(
+                    "this cluster's version has no sessions, so the coding agent runs as a plain command; next: stratavore cluster finalize",
+                );
+                let plain = LaunchChoices { agent: Kind::Command.name().into(), task: None, ..choices };
+                let spec = RunnerSpec { command: expected.command, ..spec };
+                return Ok((Some(complete(spec, plain, (&project).into())?), None));
+            }
+            Err(failure) => return Err(failure),
         }
+    }
+    // A dry run has uploaded no files, so its choices would not say that the session has files of its own.
+    if listed.completes_launches && !(launch.dry_run && launch.session.from.is_some()) {
+        return Ok((Some(spec), Some(choices)));
+    }
+    if let Some(session) = &mut expected.session {
+        (session.home, session.origin) = (choices.home, choices.origin);
+    }
+    Ok((Some(expected), None))
+}
+
+/// Returns the name of the stored settings, which is empty if there are none, and the place of the uploaded directory.
+async fn upload(
+    app: &App,
+    launch: &LaunchArgs,
+    kind: Kind,
+    local: Option<Project>,
+) -> Result<(String, Option<SessionOrigin>)> {
+    if launch.dry_run {
+        return preview_settings(kind, local.as_ref()).map(|()| (String::new(), None));
+    }
+    let project = &launch.project;
+    let mut settings = match upload_settings(app, project, kind, local.as_ref()).await {
         Err(failure) if failure.reason() == "store_full" => {
             view::print_message("the store is full, so your settings are not sent; next: stratavore doctor");
             String::new()
         }
         result => result?,
     };
-    let origin = match local.filter(|local| local.uploaded.is_some() && !launch.dry_run) {
-        Some(local) => {
-            let origin = Box::pin(upload_initial_tree(app, project, &local)).await?;
-            // No session names the settings yet, so `cluster prune` may have freed them during a long upload.
-            if !settings_name.is_empty() && !has_settings(app, project, &settings_name).await {
-                settings_name = upload_settings(app, project, kind, Some(&local)).await?;
-            }
-            Some(origin)
-        }
-        None => None,
-    };
-    let workspace = args.workspace.map_or(v1::Workspace::Unspecified, Workspace::to_proto);
-    let (agent, program) = (kind.name().into(), required_program(spec));
-    spec.session = Some(SessionSpec {
-        agent,
-        chat: args.chat,
-        workspace: workspace.into(),
-        program,
-        // Despite its name, `home` is not a directory: it refers to the settings in the store.
-        home: settings_name,
-        origin,
-        ..Default::default()
-    });
-    Ok(kind)
-}
-
-/// Where nothing else says what to run, the options of a coding agent mean Claude Code, and so does a `claude:` section on this machine.
-fn implied_agent(launch: &LaunchArgs, spec: &RunnerSpec, project: &v1::Project) -> Option<Kind> {
-    let names_nothing = spec.command.is_empty() && project.command.is_empty() && project.agent.is_empty();
-    let has_claude_section = || {
-        let file =
-            ProjectFile::read(launch.session.from.as_deref().unwrap_or_else(|| Path::new(&project.path)));
-        file.is_ok_and(|file| !file.model.is_empty() || file.max_tokens > 0)
-    };
-    (names_nothing && (launch.tuning.needs_coding_agent() || has_claude_section())).then_some(Kind::Claude)
+    let Some(local) = local.filter(|local| local.uploaded.is_some()) else { return Ok((settings, None)) };
+    let origin = Box::pin(upload_initial_tree(app, project, &local)).await?;
+    // No session names the settings yet, so `cluster prune` may have freed them during a long upload.
+    if !settings.is_empty() && !has_settings(app, project, &settings).await {
+        settings = upload_settings(app, project, kind, Some(&local)).await?;
+    }
+    Ok((settings, Some(origin)))
 }
 
 /// The project's directory, if this machine has it too. A colleague's does not count, since the local settings in it are theirs.
@@ -181,46 +195,6 @@ fn project_to_upload(dir: PathBuf, is_whole_repository: bool) -> Result<Project>
         );
     }
     Ok(project)
-}
-
-/// Chooses the adapter. If the user typed no command, this also puts the coding agent's command into `spec`.
-///
-/// `--agent` takes precedence. Without it, a typed command determines the adapter, unless the project is configured to run plain
-/// commands. If there is no typed command either, the project's `agent` setting decides, or else the project's default command.
-fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> Result<Kind> {
-    let project_agent = Kind::parse(&project.agent);
-    let project_kind = project_agent.unwrap_or_else(|| recognise_kind(&project.command));
-    let kind = match (args.agent, spec.command.is_empty()) {
-        (Some(kind), _) => kind,
-        (None, true) => project_kind,
-        (None, false) => project_agent
-            .filter(|kind| *kind == Kind::Command)
-            .unwrap_or_else(|| recognise_kind(&spec.command)),
-    };
-    if kind == Kind::Command {
-        let failure = Failure::usage("--chat needs an agent")
-            .cause("a plain command has no messages")
-            .advise("add --agent claude");
-        return if args.chat { Err(failure) } else { Ok(kind) };
-    }
-    if spec.command.is_empty() {
-        spec.command = if kind == project_kind && !project.command.is_empty() {
-            project.command.clone()
-        } else {
-            kind.default_command()
-        };
-    }
-    Ok(kind)
-}
-
-/// Returns the name of the executable that a host must have installed to run the session. Each host tells the cluster which of
-/// the [`KNOWN_PROGRAMS`] are on its PATH. The cluster cannot check any other executable, or a launch that sets its own PATH, so
-/// the result is then empty, which means no requirement.
-pub(crate) fn required_program(spec: &RunnerSpec) -> String {
-    let is_known = |program: &&String| {
-        KNOWN_PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
-    };
-    spec.command.first().filter(is_known).cloned().unwrap_or_default()
 }
 
 /// Uploads the `--from` directory once. Returns its location in the store, from which all sessions of this launch copy their

@@ -7,8 +7,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
-use stratavore_adapter::Kind;
-use stratavore_proto::v1::{self, RunnerSpec};
+use stratavore_proto::v1;
 use stratavore_settings::amount;
 use stratavore_settings::project::{NAME as PROJECT_FILE_NAME, ProjectFile};
 use stratavore_settings::quotas::Quota;
@@ -20,14 +19,14 @@ use crate::{filter, view};
 /// The notes that this process has already printed.
 static PRINTED_NOTES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TuningArgs {
     /// The model that Claude Code or Codex should use.
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    model: Option<String>,
+    pub(super) model: Option<String>,
     /// Total tokens that each session is allowed to use, like 500k; after that, the session's requests to the model fail.
     #[arg(long, value_name = "TOKENS", value_parser = parse_tokens, help_heading = heading::SESSION)]
-    token_limit: Option<u64>,
+    pub(super) token_limit: Option<u64>,
     /// Not supported: neither Claude Code nor Codex has a temperature option.
     #[arg(long, value_name = "T", help_heading = heading::SESSION)]
     temperature: Option<String>,
@@ -47,44 +46,6 @@ impl TuningArgs {
                     "leave it out; if you run another program that has this option, put the option after --",
                 ))
         })
-    }
-
-    /// Whether an option was given that only a coding agent can use.
-    pub(super) fn needs_coding_agent(&self) -> bool {
-        self.model.is_some() || self.token_limit.is_some()
-    }
-
-    /// Applies the model and the token limit to `spec`, whose command must already be filled in. `kind` says which coding agent
-    /// the command runs. `Kind::Command` means that it runs no coding agent.
-    pub(super) fn apply(&self, kind: Kind, spec: &mut RunnerSpec) -> Result<()> {
-        if kind == Kind::Command && self.needs_coding_agent() {
-            let flag = if self.model.is_some() { "--model" } else { "--token-limit" };
-            return Err(Failure::usage(format!("{flag} needs an agent"))
-                .cause("a plain command has no model, and no budget of its own")
-                .advise("add --agent claude"));
-        }
-        spec.token_limit = self.token_limit.unwrap_or_default();
-        let Some(model) = &self.model else { return Ok(()) };
-        let failure = Failure::usage("--model cannot be passed to the coding agent");
-        if kind == Kind::Acp {
-            return Err(failure
-                .cause(
-                    "programs that use the Agent Client Protocol (ACP) have no common option for the model",
-                )
-                .advise("put the program's own model option after --"));
-        }
-        // In the coding agent's own command line, the words after a `--` are not options.
-        let mut options = spec.command.iter().take_while(|word| *word != "--");
-        if options
-            .any(|word| word.split('=').next() == Some("--model") || (kind == Kind::Codex && word == "-m"))
-        {
-            return Err(failure
-                .cause("the command already names a model")
-                .advise("leave out --model, or remove the model from the command after --"));
-        }
-        // The option goes directly after the program's name.
-        spec.command.insert(spec.command.len().min(1), format!("--model={model}"));
-        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Implements `stratavore launch --dry-run`. A dry run applies the launches to a copy of the replicated state and runs the
 //! scheduler on that copy. The result shows on which host each runner would start, or why it would wait.
 
+use stratavore_launch::ProjectDefaults;
 use stratavore_model::{Actor, Command, Millis, Rejected, State};
 use stratavore_proto::v1::{PreviewLaunchRequest, PreviewLaunchResponse, PreviewedRunner};
 use stratavore_scheduler::Preview;
@@ -8,6 +9,7 @@ use tokio::sync::Semaphore;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
+use crate::api::launch::apply_choices;
 use crate::convert::{command, explain};
 use crate::error::ApiError;
 
@@ -35,8 +37,11 @@ impl Api {
             return Err(Rejected::bad_argument("launches", message, "try fewer at a time").into());
         }
         let mut commands: Vec<_> =
-            creates.into_iter().map(command::create_project).collect::<Result<_, _>>()?;
+            creates.iter().cloned().map(command::create_project).collect::<Result<_, _>>()?;
         for mut launch in launches {
+            if let Some(new) = creates.iter().find(|new| new.name == launch.project) {
+                apply_choices(&mut launch, ProjectDefaults { command: &new.command, agent: &new.agent })?;
+            }
             // Fill in defaults and check the request, as for a real launch.
             self.prepare_launch(&caller, &mut launch).await?;
             commands.push(command::launch(launch)?);

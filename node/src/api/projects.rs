@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::{RemoveProject, UpdateProject};
-use stratavore_model::{Command, ProjectName, Reply, State};
+use stratavore_model::{Command, ProjectName, Reply, State, VERSION_7};
 use stratavore_proto::v1::{
     CreateProjectRequest, CreateProjectResponse, ListProjectsRequest, ListProjectsResponse, Project,
     RemoveProjectRequest, RemoveProjectResponse, SetQuotaRequest, SetQuotaResponse, UpdateProjectRequest,
@@ -76,7 +76,8 @@ impl Api {
         })?;
         // The quotas that apply to the cluster as a whole.
         let global_quotas = self.raft.read(project::global_quotas);
-        Ok(ListProjectsResponse { projects, info: Some(read_info), global_quotas })
+        let completes_launches = self.raft.read(|state| state.is_version_at_least(VERSION_7));
+        Ok(ListProjectsResponse { projects, info: Some(read_info), global_quotas, completes_launches })
     }
 
     pub(crate) async fn update_project(

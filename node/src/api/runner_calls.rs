@@ -6,6 +6,7 @@
 //! requests for permission to use a tool. Nor may it choose a session's command, settings or environment variables, since those
 //! could stop the session from asking for permission.
 
+use stratavore_adapter::Kind;
 use stratavore_journal::names;
 use stratavore_model::command::UseTerminal;
 use stratavore_model::runner::Want;
@@ -201,9 +202,9 @@ fn is_allowed_command(command: &[String], agent: &str, project: Option<&ProjectR
     if !is_project_command(&words) && words.get(1).is_some_and(|word| word.starts_with("--model=")) {
         words.remove(1);
     }
-    // `acp` stands for any program that speaks the Agent Client Protocol, so it has no command of its own.
-    let is_known = matches!(agent, "claude" | "codex" | "acp");
-    is_known && !words.is_empty() && (is_project_command(&words) || (agent != "acp" && words == [agent]))
+    let Some(kind) = Kind::parse(agent).filter(|kind| *kind != Kind::Command) else { return false };
+    !words.is_empty()
+        && (is_project_command(&words) || (kind.names_one_program() && words == kind.default_command()))
 }
 
 /// Refuses slash commands, since they can change what the coding agent asks permission for.
@@ -273,6 +274,8 @@ impl Api {
         mut request: v1::LaunchRunnersRequest,
     ) -> Result<v1::LaunchRunnersResponse, ApiError> {
         caller.require_own_project(&request.project)?;
+        // First, so that the restrictions apply to what the choices mean.
+        self.complete_launch(&caller.launcher, &mut request).await?;
         let requested = request.spec.take().unwrap_or_default();
         request.spec = Some(self.raft.read(|state| caller.restrict_spec(state, requested))?);
         // Fail instead of queueing. The caller might be the last runner that the project's quota allows. If it then waited for a

@@ -90,6 +90,7 @@ impl Api {
         caller: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
+        self.complete_launch(caller, request).await?;
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {

@@ -3,6 +3,7 @@
 //!
 //! The API also shows a daily budget of language-model tokens as a quota.
 
+use stratavore_launch::ProjectDefaults;
 use stratavore_model::project::ProjectRecord;
 use stratavore_model::quota::{self, Resource};
 use stratavore_model::spending::GLOBAL;
@@ -33,6 +34,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         path: record.path.clone(),
         command: record.command.clone(),
         agent: record.agent.clone(),
+        default_agent: defaults(record).kind().map(|kind| kind.name().into()).unwrap_or_default(),
         max_runners: record.max_runners,
         // The project's share of a busy cluster, relative to other projects. A stored 0 counts as 1.
         weight: record.weight.max(1),
@@ -44,6 +46,10 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         quotas: all_quotas,
         reserved: Some(v1::Resources { runners: runners_on_hosts, slots, cpu_milli, memory_bytes }),
     }
+}
+
+pub(crate) fn defaults(record: &ProjectRecord) -> ProjectDefaults<'_> {
+    ProjectDefaults { command: &record.command, agent: &record.agent }
 }
 
 pub(crate) fn global_quotas(state: &State) -> Vec<v1::Quota> {

@@ -4,6 +4,7 @@
 //! Users see a runner's *shown state*. It is `lost` while nobody knows whether the runner is running. Otherwise it equals the
 //! runner's *stored state*, which is the last state that the cluster knew.
 
+use stratavore_adapter::Kind;
 use stratavore_model::identity::secret;
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::runner::{
@@ -248,7 +249,7 @@ pub(crate) fn environment(
     spec: &RunnerSpec,
 ) -> Vec<v1::EnvVar> {
     let secrets = secret::variables_for_runner(state, person, project).into_iter();
-    let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == "claude");
+    let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == Kind::Claude.name());
     let claude_settings =
         spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
     claude_settings
@@ -267,7 +268,8 @@ fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
 /// # Errors
 /// Returns `bad_argument` for an unknown enum number.
 pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
-    let spec = RunnerSpec {
+    let on_disconnect = on_disconnect_from_proto(&message)?;
+    Ok(RunnerSpec {
         command: message.command,
         env: message.env.into_iter().map(|var| (var.name, var.value)).collect(),
         workdir: message.workdir,
@@ -295,22 +297,19 @@ pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rej
         memory_bytes: message.memory_bytes,
         labels: message.labels,
         host: message.host,
-        on_disconnect: OnDisconnect::Keep,
+        on_disconnect,
         hold_ms: message.hold_ms,
         restart: restart_policy_from_proto(message.restart)?,
-    };
-    Ok(RunnerSpec { on_disconnect: on_disconnect_from_proto(message.on_disconnect, &spec)?, ..spec })
+    })
 }
 
-/// Without a choice, work that can start again elsewhere gets `stop`: a coding agent, or a command with a restart policy.
-fn on_disconnect_from_proto(number: i32, spec: &RunnerSpec) -> Result<OnDisconnect, Rejected> {
-    let can_start_again = spec.has_coding_agent() || spec.restart != RestartPolicy::Never;
-    match v1::OnDisconnect::try_from(number) {
-        Ok(v1::OnDisconnect::Unspecified) if can_start_again => Ok(OnDisconnect::Stop),
-        Ok(v1::OnDisconnect::Unspecified | v1::OnDisconnect::Keep) => Ok(OnDisconnect::Keep),
-        Ok(v1::OnDisconnect::Stop) => Ok(OnDisconnect::Stop),
-        Err(_) => Err(unknown_choice_error("spec.on_disconnect", number)),
-    }
+fn on_disconnect_from_proto(message: &v1::RunnerSpec) -> Result<OnDisconnect, Rejected> {
+    let number = message.on_disconnect;
+    v1::OnDisconnect::try_from(number).map_err(|_| unknown_choice_error("spec.on_disconnect", number))?;
+    Ok(match stratavore_launch::on_disconnect(message) {
+        v1::OnDisconnect::Stop => OnDisconnect::Stop,
+        v1::OnDisconnect::Keep | v1::OnDisconnect::Unspecified => OnDisconnect::Keep,
+    })
 }
 
 fn restart_policy_from_proto(number: i32) -> Result<RestartPolicy, Rejected> {

@@ -33,6 +33,8 @@ use tokio::sync::Mutex;
 use self::prompt::Prompt;
 use self::view::View;
 use self::wire::{EditorClient, Message, MessageReader};
+use super::launch::LaunchArgs;
+use super::session_args::SessionArgs;
 use super::{OK, chat, tuning};
 use crate::app::App;
 use crate::args::isolation::Isolation;
@@ -211,11 +213,18 @@ impl Server<'_> {
             );
         }
         let AcpArgs { project, agent, tuning, env, host, labels, isolation, command } = self.args.clone();
-        let mut args = chat::launch_args(&project, &[])?;
-        // `from` is the directory that is uploaded as the session's files. `tuning` holds the model and the token limit.
-        (args.session.agent, args.session.from, args.tuning) = (agent, Some(request.cwd.clone()), tuning);
-        (args.env, args.host, args.labels, args.isolation, args.command) =
-            (env, host, labels, isolation, command);
+        let session = SessionArgs { agent, from: Some(request.cwd.clone()), ..SessionArgs::default() };
+        let args = LaunchArgs {
+            project,
+            session,
+            tuning,
+            env,
+            host,
+            labels,
+            isolation,
+            command,
+            ..LaunchArgs::default()
+        };
         let (first_message, started_here) = ("", true);
         let session = Box::pin(chat::start(self.app, args, first_message)).await?;
         self.add_open_session(&session, View::new(session.id.clone(), request.cwd), started_here);

@@ -10,8 +10,7 @@ mod turn;
 
 use std::time::{Duration, Instant};
 
-use clap::{Args, FromArgMatches};
-use stratavore_adapter::{ChatCommand, Kind, recognise_kind};
+use stratavore_adapter::{ChatCommand, Kind};
 use stratavore_proto::v1::{KillRunnersRequest, Session};
 use uuid::Uuid;
 
@@ -20,7 +19,7 @@ use super::launch::{self, LaunchArgs};
 use super::{resume, send};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
-use crate::{client, cluster_reads, session};
+use crate::{client, session};
 
 /// The maximum size of the first message, which is part of the launch request.
 pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
@@ -46,39 +45,11 @@ pub(super) fn refuse_god_flag(app: &App) -> Result<()> {
     }
 }
 
-/// Parses the arguments of `launch PROJECT --chat --no-tty --detach` followed by `options`.
-pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArgs> {
-    // "-" is a placeholder for the project, which is filled in after parsing.
-    let command_line = ["launch", "-", "--chat", "--no-tty", "--detach"]
-        .into_iter()
-        .chain(options.iter().map(String::as_str));
-    let parsed = LaunchArgs::augment_args(clap::Command::new("launch"))
-        .try_get_matches_from(command_line)
-        .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
-    let args = parsed.map_err(|error| {
-        let text = error.to_string();
-        let cause = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        Failure::usage("cannot start a session").cause(cause).advise("correct that value")
-    })?;
-    Ok(LaunchArgs { project: project.into(), ..args })
-}
-
-/// Launches a chat. If `args` names neither a coding agent nor a command, the project's coding agent is used, or Claude Code if
-/// the project has none. `message` is the first message, and can be empty.
+/// Launches `args` as a chat with a coding agent. `message` is the first message, and can be empty.
 pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Result<Session> {
-    if args.session.agent.is_none() && args.command.is_empty() {
-        let project = cluster_reads::fetch_project_for_launch(app, &args.project).await?.unwrap_or_default();
-        let project_agent = Kind::parse(&project.agent).unwrap_or_else(|| recognise_kind(&project.command));
-        // `Kind::Command` means that the project runs a plain command and no coding agent. For any other kind, the field stays
-        // `None`, and the launch uses the project's coding agent.
-        args.session.agent = (project_agent == Kind::Command).then_some(Kind::Claude);
-    }
-    let mut request = Box::pin(launch::build_request(app, &args)).await?;
-    if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
-        session.message = message.into();
-    }
-    let launched =
-        Box::pin(launch::send(app, &format!("launch in {}", args.project), None, &request)).await?;
+    (args.no_tty, args.detach) = (true, true);
+    (args.session.chat, args.session.needs_coding_agent, args.session.message) = (true, true, message.into());
+    let launched = Box::pin(launch::build_and_send(app, &args)).await?;
     Box::pin(get_with_retries(app, launched.runners.first().map_or("", |runner| &runner.id))).await
 }
 

@@ -8,12 +8,15 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use stratavore_adapter::Kind;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 
 use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
 use crate::app::App;
 use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
+use crate::cmd::launch::LaunchArgs;
+use crate::cmd::session_args::Workspace;
 use crate::errors::{Exit, Failure, Result};
 use crate::session::content::{self, Content, TranscriptMessage};
 use crate::session::tree::TempVault;
@@ -148,24 +151,25 @@ impl<'a> Tools<'a> {
                 .cause("the project name is missing")
                 .advise("pass the argument `project`")
         })?;
-        let files_option = match arguments.files.unwrap_or(Files::Project) {
-            Files::Project => "--workspace=worktree",
-            Files::Here => "--from=.",
-            Files::Empty => "--workspace=scratch",
-        };
-        let limit = arguments.token_limit.map(|limit| limit.to_string());
-        let value_options = [
-            ("name", arguments.name),
-            ("agent", arguments.agent),
-            ("model", arguments.model),
-            ("token-limit", limit),
-        ];
-        let value_options =
-            value_options.into_iter().filter_map(|(option, value)| Some(format!("--{option}={}", value?)));
-        // `--no-queue` makes the start fail instead of waiting for quota or a free host.
-        let options: Vec<_> = value_options.chain([files_option.into(), "--no-queue".into()]).collect();
-        let started =
-            Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &arguments.prompt)).await;
+        let invalid =
+            |cause: &str| Failure::usage("cannot start a session").cause(cause).advise("correct that value");
+        if arguments.model.as_deref() == Some("") || arguments.token_limit == Some(0) {
+            return Err(invalid("`model` cannot be empty, and `token_limit` cannot be 0"));
+        }
+        // A full quota or a lack of hosts fails the call, so that the caller does not wait for itself.
+        let mut args = LaunchArgs { project, name: arguments.name, no_queue: true, ..LaunchArgs::default() };
+        (args.tuning.model, args.tuning.token_limit) = (arguments.model, arguments.token_limit);
+        if let Some(name) = arguments.agent {
+            let kind =
+                Kind::parse(&name).ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
+            args.session.agent = Some(kind);
+        }
+        match arguments.files.unwrap_or(Files::Project) {
+            Files::Project => args.session.workspace = Some(Workspace::Worktree),
+            Files::Here => args.session.from = Some(".".into()),
+            Files::Empty => args.session.workspace = Some(Workspace::Scratch),
+        }
+        let started = Box::pin(chat::start(self.app, args, &arguments.prompt)).await;
         let session = started.map_err(with_tool_advice)?;
         // The prompt starts the session's first turn. `Session::default()` stands for the session before the prompt, with no
         // turns.
@@ -180,7 +184,7 @@ impl<'a> Tools<'a> {
         // That state does not say whether the coding agent is busy or idle, so wait for a more precise one. The exception is a
         // session that runs a plain command instead of a coding agent: it never gets a more precise state.
         while session.state == "running"
-            && session::coding_agent_kind(&session) != stratavore_adapter::Kind::Command
+            && session::coding_agent_kind(&session) != Kind::Command
             && began.elapsed().as_secs() < arguments.wait_seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS)
         {
             tokio::time::sleep(POLL_MIN).await;

@@ -8,7 +8,8 @@
 
 use std::rc::Rc;
 
-use stratavore_adapter::{Kind, recognise_kind};
+use stratavore_adapter::Kind;
+use stratavore_launch::ProjectDefaults;
 use stratavore_proto::v1::{Host, LaunchRunnersRequest, Project};
 
 use super::dialog::{KeyResult, edit_field};
@@ -112,16 +113,13 @@ impl Form {
         self.projects.iter().find(|project| project.name == self.project_name)
     }
 
-    /// The program that the selected project is configured to run, if any.
-    fn project_program(&self) -> Option<Kind> {
-        let project = self.project()?;
-        Kind::parse(&project.agent)
-            .or_else(|| (!project.command.is_empty()).then(|| recognise_kind(&project.command)))
+    fn project_defaults(&self) -> ProjectDefaults<'_> {
+        self.project().map(Into::into).unwrap_or_default()
     }
 
     pub(super) fn program(&self) -> Kind {
         let first_installed = self.installed.first().copied();
-        self.chosen_program.or_else(|| self.project_program()).or(first_installed).unwrap_or_default()
+        self.chosen_program.or_else(|| self.project_defaults().kind()).or(first_installed).unwrap_or_default()
     }
 
     pub(super) fn is_program_installed(&self) -> bool {
@@ -133,14 +131,7 @@ impl Form {
         if let Some(typed) = &self.typed_command {
             return typed.clone();
         }
-        let words = match self.project() {
-            Some(project)
-                if self.project_program() == Some(self.program()) && !project.command.is_empty() =>
-            {
-                project.command.clone()
-            }
-            _ => self.program().default_command(),
-        };
+        let words = self.project_defaults().command_for(self.program());
         words.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ")
     }
 

@@ -12,7 +12,8 @@ use stratavore_proto::v1::{
 
 use super::feed::{Feed, is_permanent_refusal};
 use super::message::{Effect, LaunchFailure, LaunchValues, Launched, Message, PagerContent};
-use crate::cmd::{chat, explain, launch, relocate};
+use crate::cmd::session_args::SessionArgs;
+use crate::cmd::{explain, launch, relocate};
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
 use crate::session::{self, content};
@@ -172,17 +173,10 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
 /// Builds the request that `stratavore launch --detach` would send for the values in the launch form. Also uploads the user's
 /// settings for the coding agent.
 async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<LaunchRunnersRequest> {
-    let mut args = chat::launch_args(&form.project, &[])?;
-    // `args` now describes a chat session, which exchanges plain lines of text. Change `args` so that the session gets a terminal
-    // instead. The user can attach to that terminal and see the coding agent's own interface.
-    (args.session.chat, args.no_tty) = (false, false);
-    (args.session.agent, args.session.workspace) = (Some(form.program), form.workspace);
-    args.command = form.command;
-    let mut request = Box::pin(launch::build_request(feed.app, &args)).await?;
-    if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
-        session.message = form.message;
-    }
-    Ok(request)
+    let LaunchValues { project, program, workspace, command, message } = form;
+    let session = SessionArgs { agent: Some(program), workspace, message, ..SessionArgs::default() };
+    let args = launch::LaunchArgs { project, session, command, detach: true, ..Default::default() };
+    Box::pin(launch::build_request(feed.app, &args)).await
 }
 
 /// Sends a launch request. If `request` already has a request id, this call repeats a launch that the cluster did not confirm.

@@ -105,7 +105,15 @@ export interface Host {
   taints: string[];
 }
 
+export interface CodingAgent {
+  agent: string;
+  label: string;
+  command: string[];
+  logins: string[];
+}
+
 export interface Project {
+  default_agent: string;
   name: string;
   path: string;
   command: string[];
@@ -222,6 +230,7 @@ export interface Answers {
   LaunchRunners: { runners: Runner[]; notes: string[] };
   ListAudit: { entries: AuditEntry[]; previous?: EventId; note: string };
   ListBudgets: { budgets: Budget[] };
+  ListCodingAgents: { agents: CodingAgent[] };
   ListHosts: { hosts: Host[] };
   ListLimits: {
     accounts: {

@@ -1,13 +1,13 @@
 import type { ComponentChildren } from "preact";
 import { useRef, useState } from "preact/hooks";
 import { change, uuid } from "../api/http";
-import type { Host, Project } from "../api/types";
+import type { CodingAgent, Host, Project } from "../api/types";
 import { Heading, Loaded, Problem } from "../parts/small";
 import { isDeveloper } from "../state/me";
 import { useAction, useQuery } from "../state/query";
 import { go } from "../state/route";
 import { store, stored } from "../state/storage";
-import { isHome, isInstalled, programOf, PROGRAMS, specOf, usualCommand } from "./launch";
+import { isHome, isInstalled, launchOf, SHELL, usualCommand } from "./launch";
 
 const WORKSPACES = {
   UNSPECIFIED: "The project's directory, if it is free",
@@ -18,13 +18,24 @@ const WORKSPACES = {
 export function Start() {
   const projects = useQuery("ListProjects", {}, { topics: ["project"] });
   const hosts = useQuery("ListHosts", {}, { topics: ["host"], every: 10_000 });
+  const agents = useQuery("ListCodingAgents", {});
   return (
     <div class="view reading">
       <Heading title="New session" />
       <Loaded query={projects}>
         {({ projects }) => (
           <Loaded query={hosts}>
-            {({ hosts }) => <Form projects={projects.filter(({ name }) => isDeveloper(name))} hosts={hosts} />}
+            {({ hosts }) => (
+              <Loaded query={agents}>
+                {({ agents }) => (
+                  <Form
+                    projects={projects.filter(({ name }) => isDeveloper(name))}
+                    hosts={hosts}
+                    programs={[...agents, SHELL]}
+                  />
+                )}
+              </Loaded>
+            )}
           </Loaded>
         )}
       </Loaded>
@@ -34,17 +45,16 @@ export function Start() {
 
 type Name = "project" | "newName" | "path" | "agent" | "command" | "prompt" | "workspace" | "host" | "name" | "secret";
 
-function Form({ projects, hosts }: { projects: Project[]; hosts: Host[] }) {
+function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[]; programs: CodingAgent[] }) {
   // Only what the person has set: the rest follows from that.
   const [typed, setTyped] = useState<Partial<Record<Name, string>>>(() => ({
     project: (projects.find(({ name }) => name === stored("project")) ?? projects[0])?.name ?? "",
   }));
   const project = projects.find(({ name }) => name === typed.project);
   const program =
-    PROGRAMS.find(({ agent }) => agent === typed.agent) ??
-    programOf(project) ??
-    PROGRAMS.find((it) => isInstalled(it, hosts))!;
-  const isShell = program.agent === "command";
+    programs.find(({ agent }) => agent === (typed.agent ?? project?.default_agent)) ??
+    programs.find((it) => isInstalled(it, hosts))!;
+  const isShell = program === SHELL;
   const values = {
     newName: "",
     path: "",
@@ -72,7 +82,7 @@ function Form({ projects, hosts }: { projects: Project[]; hosts: Host[] }) {
   // A second press after a doubtful answer must not start a second session.
   const attempt = useRef({ request: "", id: "" });
   const start = async () => {
-    const spec = specOf({ ...values, program }, project);
+    const launch = launchOf({ ...values, program }, project);
     const name = project?.name ?? values.newName.trim();
     if (!project) {
       await change("CreateProject", { name, path: values.path.trim() });
@@ -80,7 +90,7 @@ function Form({ projects, hosts }: { projects: Project[]; hosts: Host[] }) {
     }
     if (lacksLogin && values.secret.trim())
       await change("SetSecret", { name: program.logins[0], value: values.secret.trim() });
-    const request = { project: name, name: values.name.trim(), spec };
+    const request = { project: name, name: values.name.trim(), ...launch };
     if (attempt.current.request !== JSON.stringify(request) || !action.failure?.passing)
       attempt.current = { request: JSON.stringify(request), id: uuid() };
     const runner = (await change("LaunchRunners", request, attempt.current.id)).runners[0]!;
@@ -93,7 +103,7 @@ function Form({ projects, hosts }: { projects: Project[]; hosts: Host[] }) {
       <fieldset>
         <legend>Program</legend>
         <div class="options">
-          {PROGRAMS.map((it) => (
+          {programs.map((it) => (
             <label key={it.agent}>
               <input
                 type="radio"

@@ -1,63 +1,41 @@
-// What the form for a new session means, as a request. The defaults are those of `stratavore launch`.
+// The form for a new session, as a request. The node decides what the choices mean.
 
 import { Failure } from "../api/http";
-import type { Host, Project } from "../api/types";
+import type { CodingAgent, Host, Project } from "../api/types";
 import { joinCommand, splitCommand } from "../format";
 
-export const PROGRAMS = [
-  {
-    agent: "claude",
-    label: "Claude Code",
-    command: "claude",
-    logins: ["ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_OAUTH_TOKEN"],
-  },
-  { agent: "codex", label: "Codex", command: "codex", logins: ["OPENAI_API_KEY"] },
-  { agent: "acp", label: "OpenCode", command: "opencode acp", logins: [] },
-  { agent: "command", label: "Shell", command: "", logins: [] },
-];
+export const SHELL: CodingAgent = { agent: "command", label: "Shell", command: [], logins: [] };
 
-export type Program = (typeof PROGRAMS)[number];
-
-const nameOf = (program: Program) => program.command.split(" ")[0]!;
-
-export function isInstalled(program: Program, hosts: Host[]): boolean {
+export function isInstalled({ command: [program] }: CodingAgent, hosts: Host[]): boolean {
   return (
-    !program.command ||
-    hosts.some((host) => host.features.some((feature) => feature.split(/[=@ ]/)[0] === `program:${nameOf(program)}`))
+    !program ||
+    hosts.some((host) => host.features.some((feature) => feature.split(/[=@ ]/)[0] === `program:${program}`))
   );
 }
 
-/** The program that a project's own command or adapter names. */
-export function programOf(project?: Project): Program | undefined {
-  const first = project?.command[0]?.split("/").at(-1);
-  return PROGRAMS.find((program) =>
-    project?.agent ? program.agent === project.agent : first && (nameOf(program) === first || !program.command),
-  );
-}
-
-export function usualCommand(program: Program, project?: Project): string {
-  return (programOf(project) === program && joinCommand(project!.command)) || program.command;
+/** What the field for the command shows until the person changes it. */
+export function usualCommand(program: CodingAgent, project?: Project): string {
+  return (project?.default_agent === program.agent && joinCommand(project.command)) || joinCommand(program.command);
 }
 
 /** A home directory is never stored, so a session in it would have no changes to show. */
 export const isHome = (path: string) => /^(\/root|\/(home|Users)\/[^/]+|.*\/home|)\/?$/.test(path);
 
 export interface Wish {
-  program: Program;
+  program: CodingAgent;
   command: string;
   prompt: string;
   workspace: string;
   host: string;
 }
 
-export function specOf({ program, command, prompt, workspace, host }: Wish, project?: Project): object {
-  const spec = { tty: true, slots: 1, host };
-  const session = { agent: program.agent, workspace: `WORKSPACE_${workspace}` };
-  if (program.agent === "command") {
+export function launchOf({ program, command, prompt, workspace, host }: Wish, project?: Project): object {
+  const spec = { tty: true, host };
+  const choices = { agent: program.agent, workspace: `WORKSPACE_${workspace}` };
+  if (program === SHELL) {
     // An empty command means the project's, and only without one the host's shell.
     const line = command.trim() || (project?.command.length ? 'exec "${SHELL:-sh}"' : "");
-    const hasTree = workspace === "WORKTREE" || workspace === "SCRATCH";
-    return { ...spec, command: line ? ["sh", "-c", line] : [], session: hasTree ? session : undefined };
+    return { spec: { ...spec, command: line ? ["sh", "-c", line] : [] }, choices };
   }
   const words = splitCommand(command);
   if (!words?.length)
@@ -66,11 +44,5 @@ export function specOf({ program, command, prompt, workspace, host }: Wish, proj
       "correct it under More options",
       "INVALID_ARGUMENT",
     );
-  const needed = words[0] === nameOf(program) ? words[0] : "";
-  return {
-    ...spec,
-    command: words,
-    on_disconnect: "ON_DISCONNECT_STOP",
-    session: { ...session, program: needed, message: prompt.trim() },
-  };
+  return { spec: { ...spec, command: words }, choices: { ...choices, message: prompt.trim() } };
 }

@@ -1,0 +1,282 @@
+//! Decides what a launch means: [`complete`] turns what a person chose, and the project, into the spec that the cluster stores.
+//!
+//! The node calls it for every request that has choices. The command line calls it too, but only to learn which settings to
+//! upload, and in place of nodes that are older than this function.
+
+#[cfg(test)]
+mod tests;
+
+use stratavore_adapter::{CodingAgent, Kind, recognise_kind};
+use stratavore_proto::v1::{LaunchChoices, OnDisconnect, RestartPolicy, RunnerSpec, SessionSpec, Workspace};
+
+/// As `agent`: the project's coding agent, or the default one if the project has none.
+pub const ANY_AGENT: &str = "any";
+
+/// What a project runs unless the launch says otherwise. Both fields can be empty.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ProjectDefaults<'a> {
+    pub command: &'a [String],
+    pub agent: &'a str,
+}
+
+/// Why the choices make no launch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Refusal {
+    /// The field of the request that is at fault.
+    pub field: &'static str,
+    pub what: &'static str,
+    pub why: &'static str,
+    pub next: &'static str,
+}
+
+impl<'a> From<&'a stratavore_proto::v1::Project> for ProjectDefaults<'a> {
+    fn from(project: &'a stratavore_proto::v1::Project) -> Self {
+        Self { command: &project.command, agent: &project.agent }
+    }
+}
+
+impl ProjectDefaults<'_> {
+    /// The kind that the project runs, or `None` if it names neither a coding agent nor a command.
+    #[must_use]
+    pub fn kind(self) -> Option<Kind> {
+        Kind::parse(self.agent).or_else(|| (!self.command.is_empty()).then(|| recognise_kind(self.command)))
+    }
+
+    /// The command that starts this kind in the project.
+    #[must_use]
+    pub fn command_for(self, kind: Kind) -> Vec<String> {
+        let is_own = self.kind() == Some(kind) && !self.command.is_empty();
+        if is_own { self.command.to_vec() } else { kind.default_command() }
+    }
+}
+
+/// Fills in the command, the session and the failover policy of `spec`, which holds only what the person gave.
+///
+/// # Errors
+/// Refuses choices that contradict each other, or that the chosen program cannot follow.
+pub fn complete(
+    mut spec: RunnerSpec,
+    choices: LaunchChoices,
+    project: ProjectDefaults<'_>,
+) -> Result<RunnerSpec, Refusal> {
+    check_combination(&spec)?;
+    let named = named_kind(&spec, &choices, project)?;
+    if let Some(task) = &choices.task {
+        add_task(&mut spec.command, named, project, task)?;
+    }
+    let kind = named.unwrap_or_else(|| implied_kind(&spec, &choices, project));
+    if kind == Kind::Command {
+        check_plain_command(&spec, &choices)?;
+    } else if spec.command.is_empty() {
+        spec.command = project.command_for(kind);
+    }
+    if !choices.model.is_empty() {
+        add_model(&mut spec.command, kind, &choices.model)?;
+    }
+    if kind != Kind::Command || has_own_tree(&choices) {
+        // Every field is listed, so that a new choice does not compile until it has a meaning.
+        let LaunchChoices {
+            chat,
+            workspace,
+            message,
+            home,
+            origin,
+            agent: _,
+            model: _,
+            task: _,
+            has_agent_settings: _,
+        } = choices;
+        let (id, agent, program) = (String::new(), kind.name().into(), required_program(&spec));
+        spec.session = Some(SessionSpec { id, agent, chat, workspace, program, home, message, origin });
+    }
+    spec.set_on_disconnect(on_disconnect(&spec));
+    Ok(spec)
+}
+
+/// Whether the launch is a plain command in every project, so that [`complete`] can do without the project.
+#[must_use]
+pub fn is_plain_anywhere(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
+    let is_plain = match choices.agent.as_str() {
+        "" => !spec.command.is_empty() && recognise_kind(&spec.command) == Kind::Command,
+        agent => agent == Kind::Command.name(),
+    };
+    is_plain && !asks_for_session(choices) && !is_tuned(spec, choices) && choices.task.is_none()
+}
+
+/// Whether the person has asked for a session, as opposed to a command that happens to be a coding agent.
+#[must_use]
+pub fn asks_for_session(choices: &LaunchChoices) -> bool {
+    let names_agent = !choices.agent.is_empty() && choices.agent != Kind::Command.name();
+    names_agent || choices.chat || has_own_tree(choices)
+}
+
+/// The kind of program that a complete spec runs.
+#[must_use]
+pub fn kind_of(spec: &RunnerSpec) -> Kind {
+    spec.session.as_ref().and_then(|session| Kind::parse(&session.agent)).unwrap_or_default()
+}
+
+/// The failover policy of a complete spec. Without a choice, work that can start again elsewhere gets `stop`: a coding agent, or
+/// a command with a restart policy.
+#[must_use]
+pub fn on_disconnect(spec: &RunnerSpec) -> OnDisconnect {
+    let has_coding_agent = spec.session.as_ref().is_some_and(|session| session.agent != Kind::Command.name());
+    match spec.on_disconnect() {
+        OnDisconnect::Unspecified if has_coding_agent || restarts(spec) => OnDisconnect::Stop,
+        OnDisconnect::Unspecified => OnDisconnect::Keep,
+        chosen => chosen,
+    }
+}
+
+/// The executable that a host must have to be given this spec; empty for no requirement. Hosts report only the known coding
+/// agents, and only those on their own `PATH`.
+#[must_use]
+pub fn required_program(spec: &RunnerSpec) -> String {
+    let sets_path = spec.env.iter().any(|var| var.name == "PATH");
+    let is_reported = |program: &&String| !sets_path && CodingAgent::of_program(program).is_some();
+    spec.command.first().filter(is_reported).cloned().unwrap_or_default()
+}
+
+fn restarts(spec: &RunnerSpec) -> bool {
+    matches!(spec.restart(), RestartPolicy::OnFailure | RestartPolicy::Always)
+}
+
+fn has_own_tree(choices: &LaunchChoices) -> bool {
+    choices.origin.is_some() || matches!(choices.workspace(), Workspace::Worktree | Workspace::Scratch)
+}
+
+/// Whether there is an option that only a coding agent can use.
+fn is_tuned(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
+    !choices.model.is_empty() || spec.token_limit > 0
+}
+
+fn check_combination(spec: &RunnerSpec) -> Result<(), Refusal> {
+    if spec.session.is_some() {
+        return Err(Refusal {
+            field: "spec.session",
+            what: "a launch cannot have both choices and a session",
+            why: "the session is made from the choices",
+            next: "leave out one of them",
+        });
+    }
+    if OnDisconnect::try_from(spec.on_disconnect).is_err() {
+        return Err(Refusal {
+            field: "spec.on_disconnect",
+            what: "the choice for on_disconnect is unknown",
+            why: "it may be from a later release",
+            next: "use a client of the same version as the nodes",
+        });
+    }
+    if spec.on_disconnect() == OnDisconnect::Keep && restarts(spec) {
+        return Err(Refusal {
+            field: "spec.on_disconnect",
+            what: "--on-disconnect keep cannot be used with --restart on-failure or always",
+            why: "a runner that restarts by itself must be replaceable when its host is lost",
+            next: "leave out --on-disconnect, or --restart",
+        });
+    }
+    Ok(())
+}
+
+/// The kind that the person has named, or `None` if the command or the project decides.
+fn named_kind(
+    spec: &RunnerSpec,
+    choices: &LaunchChoices,
+    project: ProjectDefaults<'_>,
+) -> Result<Option<Kind>, Refusal> {
+    match choices.agent.as_str() {
+        "" => Ok(None),
+        ANY_AGENT => {
+            let has_other =
+                !spec.command.is_empty() || project.kind().is_some_and(|kind| kind != Kind::Command);
+            Ok((!has_other).then_some(Kind::DEFAULT_AGENT))
+        }
+        name => Kind::parse(name).map(Some).ok_or(Refusal {
+            field: "choices.agent",
+            what: "the coding agent is unknown",
+            why: "no adapter has that name",
+            next: "leave it out, or take one from `stratavore launch --help`",
+        }),
+    }
+}
+
+fn implied_kind(spec: &RunnerSpec, choices: &LaunchChoices, project: ProjectDefaults<'_>) -> Kind {
+    if spec.command.is_empty() {
+        // Where nothing says what to run, the options and settings of a coding agent ask for one.
+        let wants_agent = is_tuned(spec, choices) || choices.has_agent_settings;
+        return project.kind().unwrap_or(if wants_agent { Kind::DEFAULT_AGENT } else { Kind::Command });
+    }
+    // A project can turn recognition off.
+    if project.agent == Kind::Command.name() { Kind::Command } else { recognise_kind(&spec.command) }
+}
+
+fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(), Refusal> {
+    let (no_messages, no_model) =
+        ("a plain command has no messages", "a plain command has no model, and no budget of its own");
+    let misplaced = [
+        (choices.chat, "choices.chat", "--chat needs an agent", no_messages),
+        (!choices.message.is_empty(), "choices.message", "a first message needs an agent", no_messages),
+        (!choices.model.is_empty(), "choices.model", "--model needs an agent", no_model),
+        (spec.token_limit > 0, "spec.token_limit", "--token-limit needs an agent", no_model),
+    ];
+    match misplaced.into_iter().find(|(is_given, ..)| *is_given) {
+        Some((_, field, what, why)) => Err(Refusal { field, what, why, next: "add --agent claude" }),
+        None => Ok(()),
+    }
+}
+
+/// Appends the task to the command, after the argument that makes a coding agent do it and exit.
+fn add_task(
+    command: &mut Vec<String>,
+    named: Option<Kind>,
+    project: ProjectDefaults<'_>,
+    task: &str,
+) -> Result<(), Refusal> {
+    if command.is_empty() {
+        *command = named.map_or_else(|| project.command.to_vec(), Kind::default_command);
+    }
+    if command.is_empty() {
+        return Err(Refusal {
+            field: "choices.task",
+            what: "a task needs a coding agent or a command",
+            why: "the project has no default command",
+            next: "add --agent claude",
+        });
+    }
+    let spellings = recognise_kind(command).coding_agent().map_or(&[][..], |agent| agent.task_arguments);
+    if let Some(argument) = spellings.first() {
+        if !command.iter().any(|word| spellings.contains(&word.as_str())) {
+            command.push((*argument).into());
+        }
+        // Without `--`, a task that begins with a hyphen would be read as an option.
+        command.push("--".into());
+    }
+    command.push(task.into());
+    Ok(())
+}
+
+/// Puts the option for the model directly after the program's name.
+fn add_model(command: &mut Vec<String>, kind: Kind, model: &str) -> Result<(), Refusal> {
+    let refusal = |why, next| Refusal {
+        field: "choices.model",
+        what: "--model cannot be passed to the coding agent",
+        why,
+        next,
+    };
+    let spellings = kind.coding_agent().map_or(&[][..], |agent| agent.model_options);
+    let Some(option) = spellings.first() else {
+        return Err(refusal(
+            "programs that use the Agent Client Protocol (ACP) have no common option for the model",
+            "put the program's own model option after --",
+        ));
+    };
+    let mut options = command.iter().take_while(|word| *word != "--");
+    if options.any(|word| spellings.contains(&word.split('=').next().unwrap_or_default())) {
+        return Err(refusal(
+            "the command already names a model",
+            "leave out --model, or remove the model from the command after --",
+        ));
+    }
+    command.insert(command.len().min(1), format!("{option}={model}"));
+    Ok(())
+}

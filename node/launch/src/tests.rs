@@ -1,0 +1,132 @@
+use stratavore_proto::v1::{EnvVar, SessionOrigin};
+
+use super::*;
+
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(String::from).collect()
+}
+
+fn typed(line: &str) -> RunnerSpec {
+    RunnerSpec { command: words(line), ..Default::default() }
+}
+
+fn agent(name: &str) -> LaunchChoices {
+    LaunchChoices { agent: name.into(), ..Default::default() }
+}
+
+/// The kind and the command of a launch in a project with this agent and command, or the field that is refused.
+fn meaning(spec: RunnerSpec, choices: LaunchChoices, (agent, command): (&str, &str)) -> String {
+    match complete(spec, choices, ProjectDefaults { command: &words(command), agent }) {
+        Ok(spec) => format!("{}: {}", kind_of(&spec).name(), spec.command.join(" ")),
+        Err(refusal) => refusal.field.into(),
+    }
+}
+
+const NOTHING: (&str, &str) = ("", "");
+
+#[test]
+fn the_named_agent_comes_first_then_the_typed_command_then_the_project() {
+    for (named, command, project, expected) in [
+        ("", "", NOTHING, "command: "),
+        ("", "", ("", "codex --search"), "codex: codex --search"),
+        ("", "", ("claude", "wrapper"), "claude: wrapper"),
+        ("", "", ("acp", ""), "acp: opencode acp"),
+        ("", "make", ("claude", ""), "command: make"),
+        ("", "claude --version", NOTHING, "command: claude --version"),
+        ("", "/opt/claude", ("", "make"), "claude: /opt/claude"),
+        ("", "claude", ("command", ""), "command: claude"),
+        ("codex", "", ("", "claude --verbose"), "codex: codex"),
+        ("claude", "", ("", "claude --verbose"), "claude: claude --verbose"),
+        ("command", "claude", NOTHING, "command: claude"),
+        ("any", "", ("", "make"), "claude: claude"),
+        ("any", "", ("codex", ""), "codex: codex"),
+        ("any", "gemini --acp", NOTHING, "acp: gemini --acp"),
+        ("Claude", "", NOTHING, "choices.agent"),
+    ] {
+        assert_eq!(meaning(typed(command), agent(named), project), expected, "{named} {command} {project:?}");
+    }
+}
+
+#[test]
+fn a_model_and_a_task_become_the_programs_own_arguments() {
+    for (named, command, expected) in [
+        ("claude", "", "claude: claude --model=m -p -- -x"),
+        ("", "claude --print", "claude: claude --model=m --print -- -x"),
+        ("codex", "", "codex: codex --model=m exec -- -x"),
+        ("", "codex -m other", "choices.model"),
+        ("", "claude --model=other", "choices.model"),
+        ("acp", "", "choices.model"),
+        ("", "make", "choices.model"),
+        ("", "", "choices.task"),
+    ] {
+        let choices = LaunchChoices { model: "m".into(), task: Some("-x".into()), ..agent(named) };
+        assert_eq!(meaning(typed(command), choices, NOTHING), expected, "{named} {command}");
+    }
+    let task = LaunchChoices { task: Some("all".into()), ..agent("") };
+    assert_eq!(meaning(typed(""), task, ("", "make")), "command: make all");
+}
+
+#[test]
+fn the_options_of_a_coding_agent_ask_for_one_only_where_nothing_else_is_named() {
+    let limited = RunnerSpec { token_limit: 5, ..typed("") };
+    assert_eq!(meaning(limited.clone(), agent(""), NOTHING), "claude: claude");
+    assert_eq!(meaning(limited, agent(""), ("", "make")), "spec.token_limit");
+    let settings = LaunchChoices { has_agent_settings: true, ..agent("") };
+    assert_eq!(meaning(typed(""), settings.clone(), NOTHING), "claude: claude");
+    assert_eq!(meaning(typed(""), settings, ("", "make")), "command: ");
+    assert_eq!(meaning(typed(""), LaunchChoices { chat: true, ..agent("") }, NOTHING), "choices.chat");
+    let message = LaunchChoices { message: "hello".into(), ..agent("") };
+    assert_eq!(meaning(typed("sh"), message, NOTHING), "choices.message");
+}
+
+#[test]
+fn a_plain_command_has_a_session_only_with_files_of_its_own() {
+    let session = |choices: LaunchChoices| {
+        let is_plain = is_plain_anywhere(&typed("make"), &choices);
+        let session = complete(typed("make"), choices, ProjectDefaults::default()).unwrap().session;
+        assert_eq!(is_plain, session.is_none());
+        session.map(|session| session.agent)
+    };
+    assert_eq!(session(LaunchChoices { workspace: Workspace::Path.into(), ..agent("") }), None);
+    let scratch = LaunchChoices { workspace: Workspace::Scratch.into(), ..agent("") };
+    assert_eq!(session(scratch).unwrap(), "command");
+    let uploaded = LaunchChoices { origin: Some(SessionOrigin::default()), ..agent("") };
+    assert_eq!(session(uploaded).unwrap(), "command");
+}
+
+#[test]
+fn p9_what_can_start_again_elsewhere_stops_on_disconnect() {
+    use OnDisconnect::{Keep, Stop, Unspecified};
+    use RestartPolicy::{Always, Never};
+    for (command, restart, chosen, expected) in [
+        ("make", Never, Unspecified, Some(Keep)),
+        ("make", Always, Unspecified, Some(Stop)),
+        ("make", Always, Keep, None),
+        ("claude", Never, Unspecified, Some(Stop)),
+        ("claude", Never, Keep, Some(Keep)),
+    ] {
+        let spec = RunnerSpec { restart: restart.into(), on_disconnect: chosen.into(), ..typed(command) };
+        let spec = complete(spec, agent(""), ProjectDefaults::default());
+        assert_eq!(spec.ok().map(|spec| spec.on_disconnect()), expected, "{command} {restart:?} {chosen:?}");
+    }
+}
+
+#[test]
+fn only_a_known_program_on_the_hosts_path_is_required() {
+    assert_eq!(
+        ["claude", "/opt/claude", "make"].map(|line| required_program(&typed(line))),
+        ["claude", "", ""]
+    );
+    let env = vec![EnvVar { name: "PATH".into(), value: "/opt".into() }];
+    assert_eq!(required_program(&RunnerSpec { env, ..typed("claude") }), "");
+}
+
+#[test]
+fn nothing_that_the_client_sent_is_replaced() {
+    let with_session = RunnerSpec { session: Some(SessionSpec::default()), ..typed("") };
+    assert_eq!(meaning(with_session, agent("claude"), NOTHING), "spec.session");
+    assert_eq!(
+        meaning(RunnerSpec { on_disconnect: 77, ..typed("") }, agent(""), NOTHING),
+        "spec.on_disconnect"
+    );
+}
