@@ -12,6 +12,8 @@ mod files;
 mod json;
 pub(crate) mod listener;
 mod openapi;
+#[cfg(test)]
+mod page_types;
 mod reply;
 mod routes;
 mod streams;

@@ -194,13 +194,17 @@ impl DocumentBuilder {
 
     /// Returns the schema of a field, with the field's comment as its description.
     fn field_schema(&mut self, field: &FieldDescriptor) -> Value {
-        let schema = match field.kind() {
+        let mut schema = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
                 json!({"type": "object", "additionalProperties": self.value_schema(&entry.map_entry_value_field().kind())})
             }
             kind if field.is_list() => json!({"type": "array", "items": self.value_schema(&kind)}),
             kind => self.value_schema(&kind),
         };
+        // `required` cannot say this, because requests use the same schemas and may leave out any field.
+        if field.supports_presence() {
+            schema["x-absent-if-unset"] = true.into();
+        }
         with_description(schema, proto_comment(&field.parent_file(), field.path()))
     }
 

@@ -2,7 +2,10 @@
 
 import { signal } from "@preact/signals";
 import { stored, store } from "../state/storage";
-import type { Answers } from "./types";
+import type { Answers, Requests } from "./types";
+
+/** A request may leave out any field, at any depth. */
+export type Sparse<T> = T extends object ? { [K in keyof T]?: Sparse<T[K]> } : T;
 
 const TIMEOUT_MS = 60_000;
 /** A change is sent again under the same request id for so long: several elections. */
@@ -97,16 +100,24 @@ export async function request<T>(path: string, body?: unknown, options: Options 
   throw failure;
 }
 
-export function call<M extends keyof Answers>(method: M, body: object, options?: Options): Promise<Answers[M]> {
+export function call<M extends keyof Answers>(
+  method: M,
+  body: Sparse<Requests[M]>,
+  options?: Options,
+): Promise<Answers[M]> {
   return request(`rpc/${method}`, body, options);
 }
 
 /** A call that changes something. It takes effect once, however often it has to be sent. */
-export async function change<M extends keyof Answers>(method: M, body: object, id = uuid()): Promise<Answers[M]> {
+export async function change<M extends keyof Answers>(
+  method: M,
+  body: Sparse<Requests[M]>,
+  id = uuid(),
+): Promise<Answers[M]> {
   const giveUp = Date.now() + RETRY_MS;
   for (;;) {
     try {
-      return await call(method, { ...body, request_id: id }, { timeout: RETRY_MS });
+      return await request(`rpc/${method}`, { ...body, request_id: id }, { timeout: RETRY_MS });
     } catch (error) {
       if (!Failure.of(error).passing) throw error;
       await sleep(500);

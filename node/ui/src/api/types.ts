@@ -1,86 +1,166 @@
-// The messages of the API, as far as the page reads them. The .proto files describe each field.
+// Generated from the OpenAPI document by node/src/web/page_types.rs: `make manual`. The .proto files describe each field.
 
-export interface Row {
-  id: string;
-  session: boolean;
-  runner: string;
+export interface Account {
+  limits: RateLimit[];
   name: string;
+  sessions: string[];
+}
+
+export interface AnswerQuestionRequest {
+  choice: string;
+  question: string;
+  request_id: string;
+  text: string;
+  through: string;
+}
+
+export interface AnswerQuestionResponse {
+  question?: Question;
+}
+
+export interface Answers {
+  AnswerQuestion: AnswerQuestionResponse;
+  CreateProject: CreateProjectResponse;
+  ExplainRunner: ExplainRunnerResponse;
+  GetBill: GetBillResponse;
+  GetConversation: GetConversationResponse;
+  GetDiff: GetDiffResponse;
+  GetOverview: GetOverviewResponse;
+  GetQuestion: GetQuestionResponse;
+  GetRunner: GetRunnerResponse;
+  GetScreen: GetScreenResponse;
+  GetSession: GetSessionResponse;
+  GetSessionCosts: GetSessionCostsResponse;
+  GetStatus: GetStatusResponse;
+  KillRunners: KillRunnersResponse;
+  LaunchRunners: LaunchRunnersResponse;
+  ListAudit: ListAuditResponse;
+  ListBudgets: ListBudgetsResponse;
+  ListCodingAgents: ListCodingAgentsResponse;
+  ListHosts: ListHostsResponse;
+  ListLimits: ListLimitsResponse;
+  ListProjects: ListProjectsResponse;
+  ListQuestions: ListQuestionsResponse;
+  ListSecrets: ListSecretsResponse;
+  RestartRunner: RestartRunnerResponse;
+  SendInput: SendInputResponse;
+  SetSecret: SetSecretResponse;
+}
+
+export interface AuditEntry {
+  abandoned: boolean;
+  actor: string;
+  arguments: string;
+  id?: EventId;
+  outcome: string;
   project: string;
-  state: string;
+  time_unix_ms: number;
+  verb: string;
+}
+
+export interface BillLine {
+  estimated_tokens: number;
+  group: string[];
+  subscription: boolean;
+  unpriced_tokens: number;
+  usage?: Usage;
+}
+
+export interface Budget {
+  action: string;
+  amount: number;
+  exhausted: boolean;
+  granted: number;
+  period: string;
+  scope: string;
+  since_unix_ms: number;
+  spent: number;
+  time_zone: string;
+  unit: string;
+  until_unix_ms: number;
+}
+
+export interface BudgetUser {
+  granted?: Cost;
   host: string;
-  title: string;
-  detail: string;
-  created_by: string;
-  active_at_unix_ms: number;
-  live: boolean;
-  priority: number;
-  turns: number;
-  files_changed: number;
+  refusal: string;
+  session: string;
+}
+
+export interface ChangedFile {
+  kind: string;
+  path: string;
+}
+
+export interface CodingAgent {
+  agent: string;
+  command: string[];
+  label: string;
+  logins: string[];
+}
+
+export interface Constraints {
+  avoid: string[];
+  forbid: string[];
+  group: string;
+  prefer: string[];
+  require: string[];
+  resources: Record<string, number>;
+  spread: string;
+  tolerations: string[];
+}
+
+export interface ConversationMessage {
+  role: string;
+  text: string;
+  truncated: boolean;
+  turn: number;
+}
+
+export interface Cost {
+  micro_usd: number;
   tokens: number;
 }
 
-export interface Overview {
-  rows: Row[];
-  removed: string[];
-  cursor: string;
-  reset: boolean;
-  more: boolean;
-  topics: string[];
-  age_ms: number;
-  time_unix_ms: number;
-}
-
-export interface Question {
-  id: string;
-  session: string;
-  session_name: string;
-  project: string;
-  kind: string;
-  tool: string;
-  text: string;
-  truncated: boolean;
-  choices: string[];
-  takes_text: boolean;
-  state: string;
-  choice: string;
-  answer_text: string;
-  answered_by: string;
-  answered_through: string;
-  closed_because: string;
-  asked_at_unix_ms: number;
-  answered_at_unix_ms: number;
-}
-
-export interface Spec {
+export interface CreateProjectRequest {
+  agent: string;
   command: string[];
-  workdir: string;
-  tty: boolean;
-  priority: number;
-  session?: { id: string; agent: string; chat: boolean };
+  max_memory_bytes: number;
+  max_runners: number;
+  name: string;
+  path: string;
+  request_id: string;
+  time_zone: string;
 }
 
-export interface Session {
-  id: string;
-  spec: Spec;
-  summary: {
-    own_id: string;
-    model: string;
-    input_tokens: number;
-    output_tokens: number;
-    cache_tokens: number;
-    tree: string;
-    problem: string;
-    task: boolean;
-  };
+export interface CreateProjectResponse {
+  project?: Project;
 }
 
-export interface Runner {
-  id: string;
-  /** Empty while it waits to start. */
+export interface EnvVar {
+  name: string;
+  value: string;
+}
+
+export interface Epoch {
+  incarnation: number;
+  index: number;
+}
+
+export interface Event {
+  abandoned: boolean;
+  actor: string;
+  epoch?: Epoch;
+  exit_code?: number;
   host: string;
-  spec: Spec;
-  created_at_unix_ms: number;
-  restarts: number;
+  id?: EventId;
+  project: string;
+  reason: string;
+  runner: string;
+  runner_name: string;
+  signal?: number;
+  time_unix_ms: number;
+  type: string;
 }
 
 export interface EventId {
@@ -89,159 +169,666 @@ export interface EventId {
   ordinal: number;
 }
 
-export interface Host {
-  id: string;
-  name: string;
-  state: string;
-  labels: Record<string, string>;
-  slots: number;
-  slots_used: number;
-  cordoned: boolean;
-  draining: boolean;
-  memory_pressure: boolean;
-  cpu_milli: number;
-  memory_bytes: number;
-  features: string[];
-  taints: string[];
+export interface Exit {
+  code?: number;
+  core_dumped: boolean;
+  detail: string;
+  leftovers: string[];
+  max_rss_bytes: number;
+  oom_killed: boolean;
+  reason: string;
+  signal?: number;
+  system_cpu_ms: number;
+  user_cpu_ms: number;
 }
 
-export interface CodingAgent {
-  agent: string;
-  label: string;
-  command: string[];
-  logins: string[];
+export interface ExplainRunnerRequest {
+  runner: string;
 }
 
-export interface Project {
-  default_agent: string;
-  name: string;
-  path: string;
-  command: string[];
-  agent: string;
+export interface ExplainRunnerResponse {
+  advice: string;
+  hosts: HostVerdict[];
+  queue_position: number;
+  runner?: Runner;
+  summary: string;
 }
 
-export interface Budget {
-  scope: string;
-  period: string;
-  unit: string;
-  amount: number;
-  action: string;
+export interface GetBillRequest {
+  by: string[];
   since_unix_ms: number;
-  until_unix_ms: number;
-  spent: number;
-  exhausted: boolean;
+  until_unix_ms?: number;
 }
 
-export interface Usage {
-  requests: number;
-  input: number;
-  output: number;
-  cache_read: number;
-  cache_write: number;
-  micro_usd: number;
+export interface GetBillResponse {
+  incomplete: boolean;
+  lines: BillLine[];
+  unpriced_models: string[];
 }
 
-export interface BillLine {
-  group: string[];
-  subscription: boolean;
-  usage: Usage;
-  unpriced_tokens: number;
+export interface GetConversationRequest {
+  cursor: string;
+  session: string;
 }
 
-export interface Message {
+export interface GetConversationResponse {
+  cursor: string;
+  messages: ConversationMessage[];
+  more: boolean;
+  reset: boolean;
+}
+
+export interface GetDiffRequest {
+  fresh: boolean;
+  session: string;
   turn: number;
-  role: string;
-  text: string;
+}
+
+export interface GetDiffResponse {
+  files: ChangedFile[];
+  files_changed: number;
+  notes: string[];
+  patch: string;
+  stored_at_unix_ms: number;
   truncated: boolean;
 }
 
-export interface AuditEntry {
-  id: EventId;
+export interface GetOverviewRequest {
+  cursor: string;
+  wait_ms: number;
+}
+
+export interface GetOverviewResponse {
+  age_ms: number;
+  cursor: string;
+  more: boolean;
+  removed: string[];
+  reset: boolean;
+  rows: OverviewRow[];
   time_unix_ms: number;
-  actor: string;
-  verb: string;
-  project: string;
-  arguments: string;
-  outcome: string;
+  topics: string[];
 }
 
-export interface Size {
-  rows: number;
-  cols: number;
+export interface GetQuestionRequest {
+  question: string;
 }
 
-export interface Me {
+export interface GetQuestionResponse {
+  full_text: string;
+  input_json: string;
+  problem: string;
+  question?: Question;
+}
+
+export interface GetRunnerRequest {
+  read?: ReadOptions;
+  runner: string;
+}
+
+export interface GetRunnerResponse {
+  events: Event[];
+  info?: ReadInfo;
+  runner?: Runner;
+}
+
+export interface GetScreenRequest {
+  runner: string;
+}
+
+export interface GetScreenResponse {
+  alternate: boolean;
+  cursor_col: number;
+  cursor_hidden: boolean;
+  cursor_row: number;
+  rows: string[];
+  size?: WindowSize;
+  title: string;
+}
+
+export interface GetSessionCostsRequest {
+  session: string;
+}
+
+export interface GetSessionCostsResponse {
+  lines: BillLine[];
+}
+
+export interface GetSessionRequest {
+  session: string;
+}
+
+export interface GetSessionResponse {
+  session?: Session;
+}
+
+export interface GetStatusRequest {
+  local: boolean;
+  read?: ReadOptions;
+}
+
+export interface GetStatusResponse {
+  alarms: string[];
+  answered_by: number;
+  cluster_id: string;
+  cluster_version: number;
+  digest: string;
+  history: string;
+  hosts: Host[];
+  incarnation: number;
+  info?: ReadInfo;
+  maintenance_until_unix_ms: number;
+  max_version: number;
+  nodes: Node[];
+  projects: number;
+  quorum: boolean;
+  runners_by_state: Record<string, number>;
+  self_stop_ms?: number;
+  uptime_ms: number;
+  version: string;
+  whoami: string;
+}
+
+export interface Host {
+  agent_version: string;
+  boot_id: string;
+  cordoned: boolean;
+  cpu_milli: number;
+  draining: boolean;
+  features: string[];
+  forgotten: boolean;
+  gateway: string;
+  id: string;
+  joined_at_unix_ms: number;
+  labels: Record<string, string>;
+  lease: string;
+  lease_ms_left?: number;
+  memory_bytes: number;
+  memory_pressure: boolean;
   name: string;
-  roles: { global: string; projects: Record<string, string> };
+  resources: Record<string, ResourceUse>;
+  runners: number;
+  slots: number;
+  slots_used: number;
+  state: ("HOST_STATE_UNSPECIFIED" | "HOST_STATE_JOINED" | "HOST_STATE_READY" | "HOST_STATE_UNREACHABLE" | "HOST_STATE_REMOVED");
+  taints: string[];
 }
 
-/** What each method answers. */
-export interface Answers {
-  AnswerQuestion: { question: Question };
-  CreateProject: { project: Project };
-  ExplainRunner: {
-    summary: string;
-    advice: string;
-    queue_position: number;
-    hosts: { host: string; feasible: boolean; reasons: string[] }[];
-  };
-  GetBill: { lines: BillLine[]; unpriced_models: string[]; incomplete: boolean };
-  GetConversation: { messages: Message[]; cursor: string; reset: boolean; more: boolean };
-  GetDiff: {
-    patch: string;
-    truncated: boolean;
-    files: { path: string; kind: string }[];
-    files_changed: number;
-    stored_at_unix_ms: number;
-    notes: string[];
-  };
-  GetOverview: Overview;
-  GetQuestion: { question: Question; full_text: string; problem: string };
-  GetRunner: {
-    runner: Runner;
-    events: { time_unix_ms: number; type: string; host: string; reason: string; actor: string }[];
-  };
-  GetScreen: { rows: string[]; size?: Size; cursor_row: number; cursor_col: number };
-  GetSession: { session: Session };
-  GetSessionCosts: { lines: BillLine[] };
-  GetStatus: {
-    cluster_id: string;
-    answered_by: number;
-    quorum: boolean;
-    alarms: string[];
-    version: string;
-    history: string;
-    projects: number;
-    hosts: Host[];
-    maintenance_until_unix_ms: number;
-    nodes: {
-      id: number;
-      address: string;
-      role: string;
-      term: number;
-      last_applied: number;
-      reachable: boolean;
-      version: string;
-      voter: boolean;
-      quarantined: string;
-    }[];
-  };
-  KillRunners: unknown;
-  LaunchRunners: { runners: Runner[]; notes: string[] };
-  ListAudit: { entries: AuditEntry[]; previous?: EventId; note: string };
-  ListBudgets: { budgets: Budget[] };
-  ListCodingAgents: { agents: CodingAgent[] };
-  ListHosts: { hosts: Host[] };
-  ListLimits: {
-    accounts: {
-      name: string;
-      limits: { model: string; until_ms: number; windows: { name: string; percent_left: number }[] }[];
-    }[];
-  };
-  ListProjects: { projects: Project[] };
-  ListQuestions: { questions: Question[] };
-  ListSecrets: { secrets: { name: string }[] };
-  RestartRunner: unknown;
-  SendInput: unknown;
-  SetSecret: unknown;
+export interface HostVerdict {
+  feasible: boolean;
+  host: string;
+  reasons: string[];
+  score: number;
+}
+
+export interface KillRunnersRequest {
+  all: boolean;
+  force: boolean;
+  project: string;
+  request_id: string;
+  runners: string[];
+}
+
+export interface KillRunnersResponse {
+  runners: Runner[];
+}
+
+export interface LastStart {
+  epoch?: Epoch;
+  exit?: Exit;
+  host: string;
+}
+
+export interface LaunchChoices {
+  agent: string;
+  chat: boolean;
+  has_agent_settings: boolean;
+  home: string;
+  message: string;
+  model: string;
+  origin?: SessionOrigin;
+  task?: string;
+  workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
+}
+
+export interface LaunchRunnersRequest {
+  choices?: LaunchChoices;
+  count: number;
+  name: string;
+  no_queue: boolean;
+  project: string;
+  request_id: string;
+  spec?: RunnerSpec;
+}
+
+export interface LaunchRunnersResponse {
+  notes: string[];
+  queued_reason: string;
+  runners: Runner[];
+}
+
+export interface ListAuditRequest {
+  actor: string;
+  after?: EventId;
+  before?: EventId;
+  last: boolean;
+  page_size: number;
+  project: string;
+  since_unix_ms: number;
+  until_unix_ms: number;
+  verbs: string[];
+}
+
+export interface ListAuditResponse {
+  entries: AuditEntry[];
+  next?: EventId;
+  note: string;
+  previous?: EventId;
+}
+
+export interface ListBudgetsRequest {
+  explain: boolean;
+  scope: string;
+}
+
+export interface ListBudgetsResponse {
+  budgets: Budget[];
+  sessions: BudgetUser[];
+}
+
+export interface ListCodingAgentsRequest {
+}
+
+export interface ListCodingAgentsResponse {
+  agents: CodingAgent[];
+}
+
+export interface ListHostsRequest {
+  include_removed: boolean;
+  read?: ReadOptions;
+}
+
+export interface ListHostsResponse {
+  hosts: Host[];
+  info?: ReadInfo;
+  shared: Record<string, ResourceUse>;
+}
+
+export interface ListLimitsRequest {
+}
+
+export interface ListLimitsResponse {
+  accounts: Account[];
+}
+
+export interface ListProjectsRequest {
+  name: string;
+  read?: ReadOptions;
+}
+
+export interface ListProjectsResponse {
+  completes_launches: boolean;
+  global_quotas: Quota[];
+  info?: ReadInfo;
+  projects: Project[];
+}
+
+export interface ListQuestionsRequest {
+  all: boolean;
+  project: string;
+  session: string;
+}
+
+export interface ListQuestionsResponse {
+  more: number;
+  questions: Question[];
+}
+
+export interface ListSecretsRequest {
+  project: string;
+}
+
+export interface ListSecretsResponse {
+  secrets: Secret[];
+}
+
+export interface Node {
+  address: string;
+  alarms: string[];
+  clock_ahead_ms?: number;
+  id: number;
+  last_applied: number;
+  quarantined: string;
+  reachable: boolean;
+  role: string;
+  store_catching_up: boolean;
+  store_short_of_room: boolean;
+  term: number;
+  version: string;
+  voter: boolean;
+}
+
+export interface OverviewRow {
+  active_at_unix_ms: number;
+  created_by: string;
+  detail: string;
+  files_changed: number;
+  host: string;
+  id: string;
+  live: boolean;
+  name: string;
+  priority: number;
+  project: string;
+  runner: string;
+  session: boolean;
+  state: string;
+  title: string;
+  tokens: number;
+  turns: number;
+}
+
+export interface Project {
+  agent: string;
+  command: string[];
+  created_at_unix_ms: number;
+  default_agent: string;
+  description: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER");
+  max_runners: number;
+  name: string;
+  path: string;
+  quotas: Quota[];
+  reserved?: Resources;
+  runners: number;
+  time_zone: string;
+  weight: number;
+}
+
+export interface ProjectFile {
+  description: string;
+  max_cpu_milli: number;
+  max_memory_bytes: number;
+  max_runners: number;
+  max_tokens: number;
+  max_tokens_per_day: number;
+  model: string;
+}
+
+export interface Question {
+  answer_text: string;
+  answered_at_unix_ms: number;
+  answered_by: string;
+  answered_through: string;
+  asked_at_unix_ms: number;
+  choice: string;
+  choices: string[];
+  closed_because: string;
+  hidden: boolean;
+  id: string;
+  kind: string;
+  passed_on: boolean;
+  project: string;
+  runner: string;
+  session: string;
+  session_name: string;
+  started_by: string;
+  state: string;
+  takes_text: boolean;
+  text: string;
+  tool: string;
+  truncated: boolean;
+}
+
+export interface Quota {
+  limit: number;
+  name: string;
+  scope: string;
+  used: number;
+}
+
+export interface RateLimit {
+  account: string;
+  model: string;
+  seen_ms: number;
+  until_ms: number;
+  windows: RateWindow[];
+}
+
+export interface RateWindow {
+  name: string;
+  percent_left: number;
+  resets_ms: number;
+}
+
+export interface ReadInfo {
+  applied_index: number;
+  incarnation: number;
+  stale: boolean;
+}
+
+export interface ReadOptions {
+  stale: boolean;
+}
+
+export interface Requests {
+  AnswerQuestion: AnswerQuestionRequest;
+  CreateProject: CreateProjectRequest;
+  ExplainRunner: ExplainRunnerRequest;
+  GetBill: GetBillRequest;
+  GetConversation: GetConversationRequest;
+  GetDiff: GetDiffRequest;
+  GetOverview: GetOverviewRequest;
+  GetQuestion: GetQuestionRequest;
+  GetRunner: GetRunnerRequest;
+  GetScreen: GetScreenRequest;
+  GetSession: GetSessionRequest;
+  GetSessionCosts: GetSessionCostsRequest;
+  GetStatus: GetStatusRequest;
+  KillRunners: KillRunnersRequest;
+  LaunchRunners: LaunchRunnersRequest;
+  ListAudit: ListAuditRequest;
+  ListBudgets: ListBudgetsRequest;
+  ListCodingAgents: ListCodingAgentsRequest;
+  ListHosts: ListHostsRequest;
+  ListLimits: ListLimitsRequest;
+  ListProjects: ListProjectsRequest;
+  ListQuestions: ListQuestionsRequest;
+  ListSecrets: ListSecretsRequest;
+  RestartRunner: RestartRunnerRequest;
+  SendInput: SendInputRequest;
+  SetSecret: SetSecretRequest;
+}
+
+export interface ResourceUse {
+  total: number;
+  used: number;
+}
+
+export interface Resources {
+  cpu_milli: number;
+  memory_bytes: number;
+  runners: number;
+  slots: number;
+}
+
+export interface RestartRunnerRequest {
+  request_id: string;
+  runner: string;
+}
+
+export interface RestartRunnerResponse {
+  runner?: Runner;
+}
+
+export interface Roles {
+  global: string;
+  projects: Record<string, string>;
+}
+
+export interface Runner {
+  activity: string;
+  activity_detail: string;
+  created_at_unix_ms: number;
+  created_by: string;
+  earlier_starts: LastStart[];
+  ended_at_unix_ms: number;
+  epoch?: Epoch;
+  exit?: Exit;
+  fence: string;
+  fence_weak: boolean;
+  hold_ms: number;
+  host: string;
+  id: string;
+  last_start?: LastStart;
+  name: string;
+  not_before_unix_ms: number;
+  on_disconnect: ("ON_DISCONNECT_UNSPECIFIED" | "ON_DISCONNECT_KEEP" | "ON_DISCONNECT_STOP");
+  pid: number;
+  project: string;
+  reason: string;
+  restart_attempts: number;
+  restart_limit: number;
+  restarts: number;
+  rev: number;
+  share?: Resources;
+  spec?: RunnerSpec;
+  started_at_unix_ms: number;
+  state: ("RUNNER_STATE_UNSPECIFIED" | "RUNNER_STATE_PENDING" | "RUNNER_STATE_STARTING" | "RUNNER_STATE_RUNNING" | "RUNNER_STATE_PAUSED" | "RUNNER_STATE_STOPPING" | "RUNNER_STATE_TERMINATED" | "RUNNER_STATE_FAILED" | "RUNNER_STATE_LOST");
+  state_under_lost: ("RUNNER_STATE_UNSPECIFIED" | "RUNNER_STATE_PENDING" | "RUNNER_STATE_STARTING" | "RUNNER_STATE_RUNNING" | "RUNNER_STATE_PAUSED" | "RUNNER_STATE_STOPPING" | "RUNNER_STATE_TERMINATED" | "RUNNER_STATE_FAILED" | "RUNNER_STATE_LOST");
+}
+
+export interface RunnerSpec {
+  cols: number;
+  command: string[];
+  constraints?: Constraints;
+  cpu_milli: number;
+  env: EnvVar[];
+  file?: ProjectFile;
+  god: string;
+  hold_ms: number;
+  host: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER");
+  labels: Record<string, string>;
+  max_runtime_ms: number;
+  memory_bytes: number;
+  no_stdin: boolean;
+  on_disconnect: ("ON_DISCONNECT_UNSPECIFIED" | "ON_DISCONNECT_KEEP" | "ON_DISCONNECT_STOP");
+  priority: number;
+  restart: ("RESTART_POLICY_UNSPECIFIED" | "RESTART_POLICY_NEVER" | "RESTART_POLICY_ON_FAILURE" | "RESTART_POLICY_ALWAYS");
+  rows: number;
+  session?: SessionSpec;
+  slots: number;
+  together: boolean;
+  token_limit: number;
+  tty: boolean;
+  workdir: string;
+}
+
+export interface Secret {
+  name: string;
+  project: string;
+  set_at_unix_ms: number;
+}
+
+export interface SendInputRequest {
+  data: string;
+  request_id: string;
+  runner: string;
+  steal: boolean;
+}
+
+export interface SendInputResponse {
+  stored: boolean;
+  taken?: number;
+  unfinished: boolean;
+}
+
+export interface Session {
+  active_at_unix_ms: number;
+  ancestors: string[];
+  created_at_unix_ms: number;
+  created_by: string;
+  excerpt: string;
+  host: string;
+  id: string;
+  live: boolean;
+  name: string;
+  parent_runner: string;
+  project: string;
+  runner: string;
+  spec?: RunnerSpec;
+  state: string;
+  summary?: SessionSummary;
+  unsaved_on: string;
+  waiting_messages: number;
+}
+
+export interface SessionOrigin {
+  epoch: number;
+  offset: number;
+  scope: string;
+  turn?: number;
+}
+
+export interface SessionSpec {
+  agent: string;
+  chat: boolean;
+  home: string;
+  id: string;
+  message: string;
+  origin?: SessionOrigin;
+  program: string;
+  workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
+}
+
+export interface SessionSummary {
+  activity: string;
+  apart: boolean;
+  attached: boolean;
+  cache_tokens: number;
+  checkpoint: string;
+  checkpoint_at_ms: number;
+  checkpoint_bytes: number;
+  checkpoint_turn: number;
+  closed: boolean;
+  detail: string;
+  files_changed: number;
+  input_tokens: number;
+  last_sentence: string;
+  left_out: string[];
+  missing: string;
+  model: string;
+  output_tokens: number;
+  own_id: string;
+  port: number;
+  problem: string;
+  takes_messages: boolean;
+  task: boolean;
+  title: string;
+  tree: string;
+  turns: number;
+  until_ms: number;
+}
+
+export interface SetSecretRequest {
+  name: string;
+  project: string;
+  request_id: string;
+  value?: string;
+}
+
+export interface SetSecretResponse {
+}
+
+export interface Usage {
+  cache_read: number;
+  cache_write: number;
+  input: number;
+  micro_usd: number;
+  output: number;
+  requests: number;
+}
+
+export interface WindowSize {
+  cols: number;
+  rows: number;
 }

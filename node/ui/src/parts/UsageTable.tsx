@@ -6,7 +6,7 @@ const LINES_MAX = 100;
 
 /** Lines of a bill with one column, the most expensive first. */
 export function UsageTable({ column, lines }: { column: string; lines: BillLine[] }) {
-  const sorted = lines.toSorted((a, b) => b.usage.micro_usd - a.usage.micro_usd);
+  const sorted = lines.toSorted((a, b) => b.usage!.micro_usd - a.usage!.micro_usd);
   return (
     <>
       <Table
@@ -17,11 +17,11 @@ export function UsageTable({ column, lines }: { column: string; lines: BillLine[
           .slice(0, LINES_MAX)
           .map(({ group, subscription, usage, unpriced_tokens }) => [
             `${group[0] || "unknown"}${subscription ? " (subscription)" : ""}`,
-            number(usage.requests),
-            compact(usage.input),
-            compact(usage.output),
-            compact(usage.cache_read + usage.cache_write),
-            unpriced_tokens > 0 && usage.micro_usd === 0 ? "no price" : dollars(usage.micro_usd),
+            number(usage!.requests),
+            compact(usage!.input),
+            compact(usage!.output),
+            compact(usage!.cache_read + usage!.cache_write),
+            unpriced_tokens > 0 && usage!.micro_usd === 0 ? "no price" : dollars(usage!.micro_usd),
           ])}
       />
       {lines.length > LINES_MAX && (

@@ -2,7 +2,7 @@
 
 import { batch, computed, signal, type Signal } from "@preact/signals";
 import { call, Failure, refusal, sleep } from "../api/http";
-import type { Overview, Row } from "../api/types";
+import type { GetOverviewResponse, OverviewRow } from "../api/types";
 
 const WAIT_MS = 10_000;
 const GRACE_MS = 8000;
@@ -17,7 +17,7 @@ const WAITING_TABS = 3;
 /** A node that has not heard its leader for so long may be wrong. */
 const UNCONFIRMED_MS = 5000;
 
-export interface Item extends Row {
+export interface Item extends OverviewRow {
   /** What the filter searches. */
   words: string;
   /** Sorts web-9 before web-10. */
@@ -59,7 +59,7 @@ export function topic(name: string): Signal<number> {
   return topics.get(name)!;
 }
 
-function itemOf(row: Row): Item {
+function itemOf(row: OverviewRow): Item {
   const words = `${row.name} project:${row.project} host:${row.host} ${row.state} ${row.title} ${row.detail} ${row.created_by} ${row.id}`;
   return { ...row, words: words.toLowerCase(), order: row.name.replace(/\d+/g, (digits) => digits.padStart(9, "0")) };
 }
@@ -68,7 +68,7 @@ let cursor = "";
 /** Rows of an answer that has several pages. The old ones are shown until it is whole. */
 let coming: Map<string, Item> | undefined;
 
-function take(answer: Overview, afterGap: boolean): void {
+function take(answer: GetOverviewResponse, afterGap: boolean): void {
   cursor = answer.cursor;
   skew = answer.time_unix_ms - Date.now();
   if (answer.reset) coming = new Map();

@@ -2,7 +2,12 @@
 
 import { signal } from "@preact/signals";
 import { Failure, login, refusal, request, sleep } from "../api/http";
-import type { Me } from "../api/types";
+import type { Roles } from "../api/types";
+
+interface Me {
+  name: string;
+  roles: Roles;
+}
 
 export const me = signal<Me | undefined>(undefined);
 /** Why it is not known yet who that is. */

@@ -1,8 +1,8 @@
 // Reads and changes for views.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { call, Failure } from "../api/http";
-import type { Answers } from "../api/types";
+import { call, Failure, type Sparse } from "../api/http";
+import type { Answers, Requests } from "../api/types";
 import { topic, visible } from "./live";
 import { refresher } from "./refresher";
 
@@ -27,7 +27,7 @@ interface When {
 /** Keeps an answer fresh while the page is in sight. Without a request it reads nothing. */
 export function useQuery<M extends keyof Answers>(
   method: M,
-  request: object | undefined,
+  request: Sparse<Requests[M]> | undefined,
   when: When = {},
 ): Query<Answers[M]> {
   const key = JSON.stringify(request);

@@ -2,7 +2,7 @@
 
 import { Failure, fromBase64, request, toBase64, uuid } from "../api/http";
 import { open, type Stream } from "../api/stream";
-import type { Size } from "../api/types";
+import type { WindowSize } from "../api/types";
 import { poll } from "./polled";
 import { Typing } from "./typing";
 
@@ -19,8 +19,8 @@ type Way = (typeof WAYS)[number];
 let goodWay: Way = "websocket";
 
 export interface Response {
-  ready?: { epoch?: object; driver: boolean; driver_name: string; tty: boolean; size?: Size; taken?: number };
-  snapshot?: { data: string; offset: number; size?: Size; scrollback: string };
+  ready?: { epoch?: object; driver: boolean; driver_name: string; tty: boolean; size?: WindowSize; taken?: number };
+  snapshot?: { data: string; offset: number; size?: WindowSize; scrollback: string };
   output?: { data: string; offset: number };
   exit?: { exit?: { code?: number; reason: string } };
   driver?: { driver: boolean; driver_name: string };
@@ -29,8 +29,8 @@ export interface Response {
 
 export interface Screen {
   /** The size that fits the window. */
-  wanted(): Size;
-  resize(size: Size): void;
+  wanted(): WindowSize;
+  resize(size: WindowSize): void;
   clear(tty: boolean): void;
   write(data: Uint8Array | string, done?: () => void): void;
 }

@@ -28,7 +28,8 @@ export function poll(runner: string, listener: Listener<Response>): Stream {
   let sending: Promise<unknown> = Promise.resolve();
   return {
     send: ({ input }: { input?: string }) => {
-      if (input) sending = sending.then(() => over || change("SendInput", { runner, data: input })).catch(fail);
+      if (input)
+        sending = sending.then<unknown>(() => over || change("SendInput", { runner, data: input })).catch(fail);
     },
     close: () => (over = true),
   };

@@ -106,7 +106,7 @@ function Spending({ budgets }: { budgets: Budget[] }) {
     const values = Array<number>(days).fill(0);
     for (const { group, usage } of lines.filter(({ group }) => !project || group[1] === project)) {
       const at = Date.parse(group[0]!) / DAY_MS - first;
-      if (at in values) values[at]! += inTokens ? tokens(usage) : usage.micro_usd;
+      if (at in values) values[at]! += inTokens ? tokens(usage!) : usage!.micro_usd;
     }
     return values;
   };

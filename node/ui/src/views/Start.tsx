@@ -95,7 +95,7 @@ function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[
       attempt.current = { request: JSON.stringify(request), id: uuid() };
     const runner = (await change("LaunchRunners", request, attempt.current.id)).runners[0]!;
     store("project", name);
-    go(`#/sessions/${runner.spec.session?.id ?? runner.id}`);
+    go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
   };
   const verbatim = { autocapitalize: "off", autocomplete: "off", spellcheck: false } as const;
   return (

@@ -1,7 +1,7 @@
 // The form for a new session, as a request. The node decides what the choices mean.
 
-import { Failure } from "../api/http";
-import type { CodingAgent, Host, Project } from "../api/types";
+import { Failure, type Sparse } from "../api/http";
+import type { CodingAgent, Host, LaunchChoices, LaunchRunnersRequest, Project } from "../api/types";
 import { joinCommand, splitCommand } from "../format";
 
 export const SHELL: CodingAgent = { agent: "command", label: "Shell", command: [], logins: [] };
@@ -29,9 +29,12 @@ export interface Wish {
   host: string;
 }
 
-export function launchOf({ program, command, prompt, workspace, host }: Wish, project?: Project): object {
+export function launchOf(
+  { program, command, prompt, workspace, host }: Wish,
+  project?: Project,
+): Sparse<LaunchRunnersRequest> {
   const spec = { tty: true, host };
-  const choices = { agent: program.agent, workspace: `WORKSPACE_${workspace}` };
+  const choices = { agent: program.agent, workspace: `WORKSPACE_${workspace}` as LaunchChoices["workspace"] };
   if (program === SHELL) {
     // An empty command means the project's, and only without one the host's shell.
     const line = command.trim() || (project?.command.length ? 'exec "${SHELL:-sh}"' : "");

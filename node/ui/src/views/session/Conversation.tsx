@@ -1,6 +1,6 @@
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { call, change, Failure, sleep, toBase64 } from "../../api/http";
-import type { Message, Session } from "../../api/types";
+import type { ConversationMessage, Session } from "../../api/types";
 import { number } from "../../format";
 import { Empty, Loading, Problem } from "../../parts/small";
 import { stateOf } from "../../state/groups";
@@ -21,11 +21,11 @@ const SPEAKERS: Record<string, string> = {
 };
 
 function useMessages(row: Item) {
-  const [state, setState] = useState<{ messages?: Message[]; failure?: Failure }>({});
+  const [state, setState] = useState<{ messages?: ConversationMessage[]; failure?: Failure }>({});
   const abort = useMemo(() => new AbortController(), []);
   const refresh = useMemo(() => {
     let cursor = "";
-    let messages: Message[] | undefined;
+    let messages: ConversationMessage[] | undefined;
     return refresher(async () => {
       try {
         for (let more = true; more && !abort.signal.aborted;) {
@@ -108,7 +108,7 @@ export function Conversation({ row, session }: { row: Item; session?: Session })
 
 /** Whether the program shows its own screen, and not lines of text. */
 const hasScreen = ({ spec, summary }: Session) =>
-  spec.tty && !spec.session?.chat && spec.session?.agent !== "acp" && !summary.task;
+  spec?.tty && !spec?.session?.chat && spec?.session?.agent !== "acp" && !summary?.task;
 
 async function type(row: Item, session: Session, text: string): Promise<void> {
   const encode = (text: string) => new TextEncoder().encode(text);

@@ -1,28 +1,28 @@
-import type { Session } from "../../api/types";
+import type { GetSessionResponse } from "../../api/types";
 import { compact, dollars, number, tokens } from "../../format";
 import { Figures, Loaded } from "../../parts/small";
 import { UsageTable } from "../../parts/UsageTable";
 import type { Item } from "../../state/live";
 import { useQuery, type Query } from "../../state/query";
 
-export function Costs({ row, query }: { row: Item; query: Query<{ session: Session }> }) {
+export function Costs({ row, query }: { row: Item; query: Query<GetSessionResponse> }) {
   const costs = useQuery("GetSessionCosts", { session: row.id }, { after: row, every: row.live ? 3000 : undefined });
   return (
     <div class="pane stack" tabIndex={0} role="group" aria-label="Costs">
       <Loaded query={query}>
-        {({ session: { summary } }) => (
+        {({ session }) => (
           <Loaded query={costs}>
             {({ lines }) => {
-              const counted = lines.reduce((sum, { usage }) => sum + tokens(usage), 0);
-              const spent = lines.reduce((sum, { usage }) => sum + usage.micro_usd, 0);
+              const counted = lines.reduce((sum, { usage }) => sum + tokens(usage!), 0);
+              const spent = lines.reduce((sum, { usage }) => sum + usage!.micro_usd, 0);
               return (
                 <>
                   <Figures
                     figures={[
                       ["Cost", counted === 0 && row.tokens > 0 ? "unknown" : dollars(spent)],
                       ["Turns", number(row.turns)],
-                      ["Tokens in", compact(summary.input_tokens + summary.cache_tokens)],
-                      ["Tokens out", compact(summary.output_tokens)],
+                      ["Tokens in", compact(session!.summary!.input_tokens + session!.summary!.cache_tokens)],
+                      ["Tokens out", compact(session!.summary!.output_tokens)],
                     ]}
                   />
                   {lines.length > 0 && <UsageTable column="Model" lines={lines} />}

@@ -7,12 +7,12 @@ import { useQuery } from "../../state/query";
 
 export function Details({ row, session }: { row: Item; session?: Session }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
-  const spec = session?.spec ?? data?.runner.spec;
+  const spec = session?.spec ?? data?.runner?.spec;
   const facts = {
     Command: spec && (joinCommand(spec.command) || "the host's shell"),
-    Directory: session?.summary.tree || spec?.workdir,
-    Model: session?.summary.model,
-    Problem: session?.summary.problem,
+    Directory: session?.summary?.tree || spec?.workdir,
+    Model: session?.summary?.model,
+    Problem: session?.summary?.problem,
     Id: row.id,
     "In your terminal": `stratavore ${row.live ? "attach" : row.session ? "resume" : "logs"} ${row.name}`,
     "Fetch its work": row.session && `stratavore pull ${row.name}`,

@@ -53,7 +53,7 @@ function Known({ row }: { row: Item }) {
   const mayUse = isDeveloper(row.project);
   const query = useQuery("GetSession", row.session && mayUse ? { session: row.id } : undefined, { after: row });
   const session = query.data?.session;
-  const talks = row.session && session?.spec.session?.agent !== "command";
+  const talks = row.session && session?.spec?.session?.agent !== "command";
   const tabs = !mayUse
     ? ["details"]
     : !row.session
@@ -69,7 +69,7 @@ function Known({ row }: { row: Item }) {
   const question = openQuestions.value.find((question) => question.session === row.id);
   // A session that waits for a budget keeps its process for a while, and so its terminal.
   const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
-  const isQueued = groupOf(row) === "queued" && !(row.state === "parked" && parked.data?.runner.host);
+  const isQueued = groupOf(row) === "queued" && !(row.state === "parked" && parked.data?.runner?.host);
   return (
     <div class="view fills one-session">
       <div class="heading">
@@ -134,7 +134,7 @@ function Actions({ row }: { row: Item }) {
   const stop = () => change("KillRunners", { runners: [row.runner] });
   const again = async () =>
     row.session
-      ? resume(row, (await call("GetSession", { session: row.id })).session, "")
+      ? resume(row, (await call("GetSession", { session: row.id })).session!, "")
       : change("RestartRunner", { runner: row.runner });
   const verb = (stops: boolean) => (stops ? "Stop" : row.session ? "Resume" : "Run again");
   const stops = asking === "stop";
