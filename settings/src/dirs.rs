@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use etcetera::BaseStrategy;
 use sha2::{Digest, Sha256};
 
+/// The binary that is running, even when an upgrade has replaced the file.
+pub const CURRENT_EXE: &str = "/proc/self/exe";
 /// Longest path of a unix socket: `sun_path` has 108 bytes with the final zero.
 pub const SOCKET_PATH_MAX: usize = 107;
 /// Bytes that a directory from [`socket_dir`] leaves for a socket's name, which consists of a runner id, its epoch and a suffix.

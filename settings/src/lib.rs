@@ -1,11 +1,13 @@
 //! Configuration code shared by the three programs: layered values with their origins, log output, the command line's context files,
-//! locations on this machine, and the three-line failure message.
+//! locations on this machine, the wall clock, back-off, and the three-line failure message.
 //!
 //! A value comes from the first of: flag, environment variable `STRATAVORE_SECTION__KEY`, configuration file, default. This crate
 //! depends on no other crate of the project: the type that the caller asks for defines what may be configured.
 
 pub mod agent;
 pub mod amount;
+pub mod backoff;
+pub mod clock;
 pub mod context;
 pub mod dirs;
 mod error;

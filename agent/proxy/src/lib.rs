@@ -36,6 +36,8 @@ pub mod watchdog;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use stratavore_settings::clock::unix_ms;
+
 pub use files::{Dir, Waiting};
 pub use report::{Reporter, record_estimated_usage};
 pub use route::{
@@ -78,10 +80,6 @@ const RUNNER_ENDED_MESSAGE: &str = "the session has ended on this host";
 fn boot_ms() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
-}
-
-fn unix_ms() -> u64 {
-    jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
 }
 
 fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {

@@ -22,6 +22,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body, Frame, Incoming};
 use serde_json::json;
 use stratavore_proto::v1::{RateLimit, UsageItem};
+use stratavore_settings::clock::unix_ms;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
@@ -30,7 +31,7 @@ use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest};
 use crate::route::Endpoint;
 use crate::serve::{Gate, Proxy};
 use crate::usage::{self, Counter, RequestFields};
-use crate::{Provider, RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, unix_ms, upstream};
+use crate::{Provider, RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, upstream};
 
 /// The largest request body that is relayed. It is twice the size that providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;

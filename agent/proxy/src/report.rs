@@ -12,12 +12,13 @@ use std::io;
 use std::path::PathBuf;
 
 use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, UsageItem, UsageReport};
+use stratavore_settings::clock::unix_ms;
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, Waiting};
 use crate::ledger::{Ledger, Slot, Tally};
 use crate::price::{Service, Tariff};
 use crate::usage::Tokens;
-use crate::{Clocks, Dir, Route, unix_ms};
+use crate::{Clocks, Dir, Route};
 
 /// The name of the ledger in which the host agent records usage that it has estimated from transcripts.
 const TRANSCRIPT_LEDGER: &str = "transcript";

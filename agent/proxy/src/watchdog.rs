@@ -17,6 +17,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
+use stratavore_settings::dirs::CURRENT_EXE;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +30,6 @@ const SERVE_ARGUMENT: &str = "serve";
 /// The proxy's `argv[0]`. It differs from the host agent's name, so that a user who kills the host agent by name does not also
 /// kill the proxy, which the runners still need.
 const PROCESS_NAME: &str = "stratavore-proxy";
-const CURRENT_EXE: &str = "/proc/self/exe";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LISTEN_BACKLOG: i32 = 4096;
 /// The maximum number of threads for blocking disk I/O.

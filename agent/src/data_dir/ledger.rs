@@ -16,6 +16,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use stratavore_proto::v1;
+use stratavore_settings::clock::signed_unix_ms;
 use tracing::{error, warn};
 
 use crate::data_dir::DataDir;
@@ -24,7 +25,6 @@ use crate::data_dir::retention;
 use crate::data_dir::watermarks::{CounterFile, DurableCounters};
 use crate::epoch::{RunnerKey, StatePosition};
 use crate::event_loop::missing_intents::MissingIntents;
-use crate::machine::clock;
 use crate::machine::disk::{Disk, is_no_space};
 use crate::runner;
 use crate::supervisor::{RunnerEvent, blank_report};
@@ -207,7 +207,7 @@ impl Ledger {
     ) {
         let path = self.dir.epoch_dir(&key);
         let record =
-            Unstarted { state: state.as_str_name().to_owned(), reason, ended_at_unix_ms: clock::unix_ms() };
+            Unstarted { state: state.as_str_name().to_owned(), reason, ended_at_unix_ms: signed_unix_ms() };
         match self.retry_if_disk_full(result, || make_dir(&path).and_then(|()| write_record(&path, &record)))
         {
             Ok(()) => {

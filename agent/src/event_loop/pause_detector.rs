@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use rustix::io::Errno;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
+use stratavore_settings::clock::signed_unix_ms;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tracing::{info, warn};
@@ -144,7 +145,7 @@ fn set_all_frozen(launcher: &Launcher, registry: &Registry, frozen: bool) {
 
 /// Returns the wall clock minus the time since boot.
 fn wall_clock_offset_ms() -> i64 {
-    clock::unix_ms() - i64::try_from(clock::boottime_ns() / 1_000_000).unwrap_or(i64::MAX)
+    signed_unix_ms() - i64::try_from(clock::boottime_ns() / 1_000_000).unwrap_or(i64::MAX)
 }
 
 /// Creates a timer that never fires. When the wall clock is set, the kernel cancels the timer, and the timer's file descriptor

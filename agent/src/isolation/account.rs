@@ -26,10 +26,10 @@ use rustix::thread::{self, CapabilitySet};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use stratavore_proto::v1;
+use stratavore_settings::dirs::CURRENT_EXE;
 
 use crate::config::{AgentSection, Isolation};
 use crate::data_dir::membership::Membership;
-use crate::isolation::CURRENT_EXE;
 use crate::program::failure::{Code, Failure};
 
 /// The lowest uid that an account can have. Lower uids belong to system users.

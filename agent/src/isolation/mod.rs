@@ -10,11 +10,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use stratavore_settings::dirs::CURRENT_EXE;
+
 use self::account::Account;
 use crate::runner::search_path;
 
-/// The binary that is running, even when an upgrade has replaced the file.
-pub(crate) const CURRENT_EXE: &str = "/proc/self/exe";
 /// As the first argument of `stratavore-agent`, this selects the runner of a session.
 pub const SESSION: &str = "session";
 /// As the first argument, this selects a command of `stratavore exec`.

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use stratavore_settings::backoff::doubled;
+
 /// Shortest and longest wait.
 const WAIT_MIN: Duration = Duration::from_millis(200);
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(8);
@@ -23,7 +25,7 @@ impl Backoff {
 
     /// The next wait: a random time between [`WAIT_MIN`] and a ceiling that doubles with each call, up to [`WAIT_MAX`].
     pub(super) fn next_wait(&mut self) -> Duration {
-        let ceiling = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.wait_count.min(16))).min(WAIT_MAX);
+        let ceiling = doubled(WAIT_MIN, self.wait_count, WAIT_MAX);
         self.wait_count = self.wait_count.saturating_add(1);
         let spread = ceiling.saturating_sub(WAIT_MIN);
         WAIT_MIN + spread.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX))

@@ -6,17 +6,17 @@ use std::time::Duration;
 use stratavore_certs::Credentials;
 use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message;
+use stratavore_settings::clock::unix_s;
 use tracing::{info, warn};
 
 use crate::data_dir::DataDir;
-use crate::machine::clock;
 
 /// How often the certificate's age is checked; a refused renewal is retried at the same interval.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(600);
 
 /// Builds a renewal request once two thirds of the certificate's lifetime have passed.
 pub(super) fn request_if_due(credentials: &Credentials) -> Option<v1::AgentMessage> {
-    let now_s = u64::try_from(clock::unix_ms() / 1000).unwrap_or(0);
+    let now_s = unix_s();
     let due = credentials.validity().is_ok_and(|validity| validity.renewal_due(now_s));
     if !due {
         return None;

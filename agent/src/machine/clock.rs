@@ -1,6 +1,6 @@
-//! The clocks that the host agent reads.
+//! The monotonic clock that the host agent reads.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -23,11 +23,4 @@ pub(crate) fn boottime_ms() -> u64 {
 #[must_use]
 pub(crate) fn time_until(at_ns: u64) -> Duration {
     Duration::from_nanos(at_ns.saturating_sub(boottime_ns()))
-}
-
-/// Returns the wall-clock time in milliseconds since the Unix epoch. No lease or deadline depends on it (rule P4).
-#[must_use]
-pub(crate) fn unix_ms() -> i64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }

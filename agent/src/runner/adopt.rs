@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use stratavore_proto::v1;
+use stratavore_settings::clock::signed_unix_ms;
 use stratavore_settings::format_error_chain;
 
 use super::client::{Client, ClientError};
@@ -187,7 +188,7 @@ impl Launcher {
         };
         // These two numbers together identify the epoch.
         let epoch = v1::Epoch { incarnation: identity.incarnation, index: identity.index };
-        let observation = dead_shim.into_exit_record(&identity.runner, epoch, log_end, now_unix_ms());
+        let observation = dead_shim.into_exit_record(&identity.runner, epoch, log_end, signed_unix_ms());
         match write_exit_record(dir, &observation) {
             // A read-only file system is tolerated: the end is reported even though it cannot be stored.
             Err(error) if error.kind() != io::ErrorKind::ReadOnlyFilesystem => return Err(error),
@@ -226,8 +227,4 @@ pub fn remove_dir(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
-}
-
-fn now_unix_ms() -> i64 {
-    i64::try_from(log::wall_ms()).unwrap_or(i64::MAX)
 }

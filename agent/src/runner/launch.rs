@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use prost::Message;
 use stratavore_proto::v1;
+use stratavore_settings::dirs::CURRENT_EXE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
@@ -104,7 +105,7 @@ impl Launcher {
             shared: Arc::new(Shared {
                 zygote: Zygote::new(&socket_dir, Arc::new(host), None),
                 socket_dir,
-                program: crate::isolation::CURRENT_EXE.into(),
+                program: CURRENT_EXE.into(),
                 base_env: BaseEnvironment::from_host_agent(),
                 boot_id: boot_id(),
                 log_limits: (0, 0),

@@ -20,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use stratavore_adapter::Kind;
 use stratavore_checkpoint::ProgressReport;
 use stratavore_journal::progress::{Meter, Unit};
+use stratavore_settings::dirs::CURRENT_EXE;
 
 use super::core::NOT_STARTED;
 use super::lock_ignoring_poison;
 use super::session_dir::{self, RunPlan, SessionDir};
-use crate::isolation::{CURRENT_EXE, SESSION};
+use crate::isolation::SESSION;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

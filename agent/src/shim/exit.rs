@@ -101,11 +101,7 @@ fn truncate_to_fit(mut record: EpochStatus) -> EpochStatus {
 }
 
 fn truncate_text(text: &mut String) {
-    let mut end = TEXT_BYTES_MAX.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.truncate(end);
+    text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
 }
 
 /// Computes the FNV-1a hash. This weak hash is enough, because it only has to tell a complete record from a partly written or

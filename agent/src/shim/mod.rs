@@ -49,6 +49,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
+use stratavore_settings::clock::{signed_unix_ms, unix_ms};
 
 use deadline::Deadline;
 use exit::ExitFile;
@@ -198,7 +199,7 @@ fn is_peer_allowed(stream: &UnixStream) -> bool {
 /// Durably records a start that failed before the exit file was created, and reports it.
 fn record_early_failure(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
     let mut state = RunnerReport::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
-    state.mark_failed(reason, message, log::wall_ms());
+    state.mark_failed(reason, message, unix_ms());
     let exit_file = ExitFile::create(dir)?;
     exit_file.write(state.record())?;
     exit_file.sync()?;
@@ -336,7 +337,7 @@ fn record_start_failure(
     exit_file: &ExitFile,
     failure: StartFailure,
 ) -> io::Result<()> {
-    state.mark_failed(failure.reason, failure.message, log::wall_ms());
+    state.mark_failed(failure.reason, failure.message, unix_ms());
     exit_file.write(state.record())?;
     exit_file.sync()?;
     send_readiness(&Readiness { record: Some(state.record().clone()), ..Default::default() });
@@ -383,7 +384,7 @@ fn build_identity(order: &Order, child: i32, fence_kind: fence::Kind) -> Identit
         socket: PathBuf::from(&order.socket),
         fence: fence_kind.name().to_owned(),
         cgroup: order.fence.as_ref().map(|fence| PathBuf::from(&fence.cgroup)).unwrap_or_default(),
-        started_at_unix_ms: i64::try_from(log::wall_ms()).unwrap_or(i64::MAX),
+        started_at_unix_ms: signed_unix_ms(),
     }
 }
 

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use stratavore_proto::typed::AcceptedInput;
 use stratavore_screen::Screen;
+use stratavore_settings::clock::unix_ms;
 
 use super::deadline::{self, Deadline};
 use super::ended::{ProcessExit, WaitResult};
@@ -22,8 +23,8 @@ use super::fence::{Fence, Kind, descendants};
 use super::footprint::release_code_pages;
 use super::fork;
 use super::listeners::Listeners;
+use super::log::kind as log_kind;
 use super::log::writer::LogWriter;
-use super::log::{kind as log_kind, wall_ms};
 use super::program::Program;
 use super::queries::Queries;
 use super::signals::next_signal;
@@ -357,7 +358,7 @@ impl Shim {
             leftovers,
             dropped_bytes: self.log.dropped_bytes(),
         };
-        self.state.mark_ended(outcome, self.log.end_offset(), wall_ms());
+        self.state.mark_ended(outcome, self.log.end_offset(), unix_ms());
         // The file's disk block was allocated in advance, so this write fails only on a device error. The exit is then recorded
         // only in memory.
         drop(self.exit_file.write(self.state.record()));

@@ -21,6 +21,7 @@ use std::process::Command;
 use prost::Message;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::Signal;
+use stratavore_settings::dirs::CURRENT_EXE;
 
 use super::ended::WaitResult;
 use super::fork::{self, Side};
@@ -61,7 +62,7 @@ fn start_under_systemd() -> io::Result<()> {
     rustix::io::write(rustix::stdio::stdin(), format!("{}\n", std::process::id()).as_bytes())?;
     // Execute the binary again, with the arguments and stdout that the zygote gets when the agent starts it directly. `exec`
     // returns only if it fails.
-    Err(Command::new(crate::isolation::CURRENT_EXE)
+    Err(Command::new(CURRENT_EXE)
         .arg0(COMMAND_NAME)
         .args([SUBCOMMAND, &padded_socket_argument(socket)])
         .env_clear()

@@ -2,7 +2,6 @@
 //! the types of `stratavore_model`, and read the system's clock and random source.
 
 use std::str::FromStr;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use stratavore_model::{Epoch, EventId, IdError, Millis, Rejected};
 use stratavore_proto::v1;
@@ -11,8 +10,7 @@ use uuid::Uuid;
 /// Returns the wall-clock time, which goes into the entries that are proposed to Raft. The wall clock can jump back, but the
 /// state machine keeps the cluster's time monotonic (rule P4 in docs/protocol.md).
 pub(crate) fn now() -> Millis {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Millis(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
+    Millis(stratavore_settings::clock::unix_ms())
 }
 
 /// The operating system gave no random bytes.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use stratavore_model::event::history::HELD_MAX as CURSOR_KEYS_MAX;
 use stratavore_model::{EventId, Held, RecordedEvent, RelayCursor};
+use stratavore_settings::backoff::doubled;
 
 use crate::history::envelope::Envelope;
 
@@ -317,8 +318,7 @@ impl KeyQueues {
 }
 
 fn backoff(attempts: u32) -> Duration {
-    let factor = 1_u32.checked_shl(attempts.saturating_sub(1)).unwrap_or(u32::MAX);
-    BACKOFF_FIRST.saturating_mul(factor).min(BACKOFF_MAX)
+    doubled(BACKOFF_FIRST, attempts.saturating_sub(1), BACKOFF_MAX)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use stratavore_model::{EventId, Millis};
+use stratavore_settings::backoff::doubled;
 use tokio::sync::watch;
 
 use crate::history::error::HistoryError;
@@ -228,7 +229,7 @@ impl Backoff {
     const MAX: Duration = Duration::from_secs(5);
 
     pub(crate) async fn wait(&mut self) {
-        let pause = Self::FIRST.saturating_mul(1_u32.checked_shl(self.0).unwrap_or(u32::MAX)).min(Self::MAX);
+        let pause = doubled(Self::FIRST, self.0, Self::MAX);
         self.0 = self.0.saturating_add(1);
         tokio::time::sleep(pause).await;
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use stratavore_model::inbox::channel::{Cursor, Priority, Progress, QuietHours};
 use stratavore_model::{EventId, Millis};
+use stratavore_settings::backoff::doubled;
 
 /// When this many events are queued, no more are read from the cluster's event log until the queue shrinks.
 const QUEUED_MAX: usize = 10_000;
@@ -233,7 +234,7 @@ impl Outbox {
 /// Returns the wait after a failed attempt, given the number of earlier failures in a row and the delay that the server asked
 /// for.
 pub(super) fn backoff(failures: u32, retry_after: Duration) -> Duration {
-    Duration::from_secs(1 << failures.min(16)).min(BACKOFF_MAX).max(retry_after.min(RETRY_AFTER_MAX))
+    doubled(Duration::from_secs(1), failures, BACKOFF_MAX).max(retry_after.min(RETRY_AFTER_MAX))
 }
 
 /// Whether `minute`, counted from midnight, is within the quiet hours. They can span midnight.

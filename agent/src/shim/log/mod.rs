@@ -117,11 +117,3 @@ pub fn list_segment_offsets(log_dir: &Path) -> io::Result<Vec<u64>> {
     offsets.sort_unstable();
     Ok(offsets)
 }
-
-/// Wall-clock time in milliseconds since the Unix epoch. It is only displayed; no safety decision depends on it (rule P4 in
-/// docs/protocol.md).
-#[must_use]
-pub fn wall_ms() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}

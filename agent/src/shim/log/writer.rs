@@ -13,10 +13,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use stratavore_settings::clock::unix_ms;
+
 use super::reader::Cursor;
 use super::{
     FRAME_HEADER_BYTES, Header, PAYLOAD_MAX, SEGMENT_BYTES, SEGMENTS_KEPT, kind, list_segment_offsets,
-    segment_path, wall_ms,
+    segment_path,
 };
 
 /// How large the ring may get.
@@ -203,11 +205,11 @@ impl LogWriter {
                 drop(fs::remove_file(segment_path(&self.dir, oldest)));
             }
         }
-        self.write_head(wall_ms());
+        self.write_head(unix_ms());
     }
 
     fn append(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let now_ms = wall_ms();
+        let now_ms = unix_ms();
         let since_head =
             |base_time_ms| now_ms.checked_sub(base_time_ms).and_then(|dt_ms| u32::try_from(dt_ms).ok());
         // `dt_ms` is a `u32`, so it covers only the 49 days after the base time. A time outside that range, such as after the clock
@@ -350,14 +352,14 @@ mod tests {
     fn timestamps_stay_correct_across_clock_jumps() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits::default()).unwrap();
-        let before = wall_ms();
+        let before = unix_ms();
         log.record_output(kind::OUT, b"a");
         // Simulates a write sixty days later in the same segment, and one after the clock was set back by an hour.
         for (base_time_ms, text) in [(before - 60 * 24 * 3_600_000, b"b"), (before + 3_600_000, b"c")] {
             log.base_time_ms = base_time_ms;
             log.record_output(kind::OUT, text);
         }
-        let after = wall_ms();
+        let after = unix_ms();
         let (pieces, _) = read_to_end(dir.path(), 0, 100);
         assert_eq!(concat_data(&pieces), b"abc");
         assert!(pieces.iter().all(|piece| (before..=after).contains(&piece.wall_ms)), "{pieces:?}");
