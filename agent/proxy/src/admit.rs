@@ -8,15 +8,16 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use stratavore_proto::v1::{RateLimit, Usage, UsageItem};
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
 use crate::ledger::{Ledger, Position, Slot, Tally};
 use crate::price::{Service, Tariff};
 use crate::usage::{Counter, Tokens, cost};
-use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, lock_ignoring_poison, random_bytes};
+use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, random_bytes};
 
 /// The most models whose rate limits are remembered for one runner.
 const LIMITS_MAX: usize = 16;
@@ -109,7 +110,7 @@ impl PendingRequest {
         if has_ended(dir, name) {
             return Ok(AdmitDecision::Refused(RUNNER_ENDED_MESSAGE.into()));
         }
-        let (mut accounting, _lock) = (lock_ignoring_poison(accounting), files::lock(path)?);
+        let (mut accounting, _lock) = (accounting.lock(), files::lock(path)?);
         if route.payer.is_some() && !path.join(TERMS).try_exists()? {
             // The cluster hears of a command that is no session only now, and says which budgets bind it.
             self.publish_waiting(Waiting::default(), boot_ms())?;
@@ -175,10 +176,8 @@ impl PendingRequest {
     /// that needs a grant takes priority over one that waits for a rate limit, since the host agent must ask the cluster for the
     /// grant.
     fn publish_waiting(&self, waiting: Waiting, now: u64) -> io::Result<()> {
-        let (mut published_waiting, mut new) = (
-            lock_ignoring_poison(&self.runner.published_waiting),
-            Waiting { request_number: self.number, ..waiting },
-        );
+        let (mut published_waiting, mut new) =
+            (self.runner.published_waiting.lock(), Waiting { request_number: self.number, ..waiting });
         if let Some(old) = &*published_waiting {
             new.written_ms = old.written_ms;
             let must_yield =
@@ -196,7 +195,7 @@ impl PendingRequest {
 
     /// Removes the file `waiting` if it names this request.
     fn clear_waiting(&self) {
-        let mut published_waiting = lock_ignoring_poison(&self.runner.published_waiting);
+        let mut published_waiting = self.runner.published_waiting.lock();
         if published_waiting.take_if(|waiting| waiting.request_number == self.number).is_some() {
             std::fs::remove_file(self.runner.path.join(WAITING)).ok();
         }

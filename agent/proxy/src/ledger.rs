@@ -12,8 +12,9 @@ use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message;
 use stratavore_proto::v1::{Cost, Usage, UsageItem, UsageTotal};
 
@@ -72,7 +73,7 @@ impl Ledger {
     }
 
     pub(crate) fn append(&self, slot: &Slot) -> io::Result<Position> {
-        let mut next_offset = crate::lock_ignoring_poison(&self.next_offset);
+        let mut next_offset = self.next_offset.lock();
         if next_offset.is_multiple_of((SLOT_BYTES * PREALLOCATED_SLOTS) as u64) {
             self.file.write_all_at(&vec![0; SLOT_BYTES * PREALLOCATED_SLOTS], *next_offset)?;
         }

@@ -34,8 +34,6 @@ mod upstream;
 mod usage;
 pub mod watchdog;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use stratavore_settings::clock::unix_ms;
 
 pub use files::{Dir, Waiting};
@@ -86,10 +84,6 @@ fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
     Ok(bytes)
-}
-
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Shortens a name, such as that of a model, so that it fits into a 512-byte record of the ledger. Also replaces control

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use stratavore_proto::v1::UsageItem;
 use subtle::ConstantTimeEq;
 use tokio::net::{TcpListener, TcpStream};
@@ -27,7 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admit::RunnerContext;
 use crate::network::Network;
-use crate::{Clocks, Dir, HasRunnerEnded, boot_ms, lock_ignoring_poison, relay, watchdog};
+use crate::{Clocks, Dir, HasRunnerEnded, boot_ms, relay, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
 /// The limit for a connection's buffer. It is small because a buffer keeps its peak size for as long as the response streams.
@@ -86,7 +87,7 @@ impl Proxy {
     pub(crate) fn authenticate<'a>(&self, path: &'a str) -> Option<(Arc<RunnerContext>, &'a str, &'a str)> {
         let mut parts = path.strip_prefix("/r/")?.splitn(3, '/');
         let ((name, secret), provider) = (parts.next()?.split_once('_')?, parts.next()?);
-        let mut runners = lock_ignoring_poison(&self.runners);
+        let mut runners = self.runners.lock();
         if !runners.contains_key(name) {
             runners.insert(
                 name.into(),
@@ -99,7 +100,7 @@ impl Proxy {
     }
 
     pub(crate) fn client(&self, network: &Network) -> Result<reqwest::Client, String> {
-        let mut clients = lock_ignoring_poison(&self.clients);
+        let mut clients = self.clients.lock();
         if !clients.contains_key(network) {
             clients.insert(network.clone(), network.build_client()?);
         }
@@ -108,20 +109,16 @@ impl Proxy {
 
     /// The gate for the account and model that a request uses. Both are taken from `item`, the request's usage record.
     pub(crate) fn gate(&self, item: &UsageItem) -> Arc<Gate> {
-        Arc::clone(
-            lock_ignoring_poison(&self.gates).entry((item.account.clone(), item.model.clone())).or_default(),
-        )
+        Arc::clone(self.gates.lock().entry((item.account.clone(), item.model.clone())).or_default())
     }
 
     /// Drops the runners whose directory is gone, and the clients and gates that are no longer in use.
     fn drop_unused(&self) {
-        let mut runners = lock_ignoring_poison(&self.runners);
+        let mut runners = self.runners.lock();
         runners.retain(|_, runner| runner.path.exists());
         let endpoints = || runners.values().flat_map(|runner| runner.route.endpoints.values());
-        lock_ignoring_poison(&self.clients)
-            .retain(|network, _| endpoints().any(|endpoint| endpoint.network == *network));
-        lock_ignoring_poison(&self.gates)
-            .retain(|_, gate| Arc::strong_count(gate) > 1 || gate.closed_until_ms() > boot_ms());
+        self.clients.lock().retain(|network, _| endpoints().any(|endpoint| endpoint.network == *network));
+        self.gates.lock().retain(|_, gate| Arc::strong_count(gate) > 1 || gate.closed_until_ms() > boot_ms());
     }
 }
 

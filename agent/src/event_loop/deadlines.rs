@@ -13,8 +13,9 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use stratavore_settings::format_error_chain;
 use tracing::warn;
 
@@ -42,7 +43,7 @@ pub struct Deadlines {
 impl Deadlines {
     /// Queues a deadline. Returns true if the caller must start a delivery task, because none is running for this runner.
     pub fn enqueue(&self, key: &RunnerKey, deadline: Deadline, allow_earlier: bool) -> bool {
-        match self.lock().entry(key.clone()) {
+        match self.queued.lock().entry(key.clone()) {
             Entry::Vacant(slot) => {
                 slot.insert(Some(QueuedDeadline { deadline, allow_earlier }));
                 true
@@ -59,16 +60,12 @@ impl Deadlines {
 
     /// Takes the next deadline to send. `None` means that the delivery task must end.
     pub fn take_next(&self, key: &RunnerKey) -> Option<QueuedDeadline> {
-        let mut queued = self.lock();
+        let mut queued = self.queued.lock();
         let next = queued.get_mut(key).and_then(Option::take);
         if next.is_none() {
             queued.remove(key);
         }
         next
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Option<QueuedDeadline>>> {
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

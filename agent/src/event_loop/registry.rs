@@ -3,7 +3,8 @@
 //! The tasks that supervise runners add and remove connections; the tasks that serve users' requests look them up.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
@@ -27,28 +28,23 @@ impl Registry {
     }
 
     pub(crate) fn insert(&self, key: RunnerKey, client: Client) {
-        self.lock().insert(key, client);
+        self.clients.lock().insert(key, client);
     }
 
     pub(crate) fn remove(&self, key: &RunnerKey) -> Option<Client> {
-        self.lock().remove(key)
+        self.clients.lock().remove(key)
     }
 
     pub(crate) fn client(&self, key: &RunnerKey) -> Option<Client> {
-        self.lock().get(key).cloned()
+        self.clients.lock().get(key).cloned()
     }
 
     pub(crate) fn shim_clients(&self) -> Vec<(RunnerKey, Client)> {
-        self.lock().iter().map(|(key, client)| (key.clone(), client.clone())).collect()
+        self.clients.lock().iter().map(|(key, client)| (key.clone(), client.clone())).collect()
     }
 
     /// Removes and returns every client.
     pub(crate) fn drain(&self) -> Vec<(RunnerKey, Client)> {
-        std::mem::take(&mut *self.lock()).into_iter().collect()
-    }
-
-    /// Poisoning is ignored: no operation leaves the map half changed.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Client>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.clients.lock()).into_iter().collect()
     }
 }

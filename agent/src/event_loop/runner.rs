@@ -10,9 +10,10 @@
 //! policy. The shim stores the policy only so that a restarted host agent can read it back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stratavore_proto::v1;
 use stratavore_settings::format_error_chain;
 use tokio::sync::mpsc;
@@ -47,18 +48,18 @@ pub(super) struct PendingStops(Mutex<BTreeMap<RunnerKey, (bool, Option<Instant>)
 
 impl PendingStops {
     fn insert(&self, key: &RunnerKey, force: bool) {
-        let mut stops = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stops = self.0.lock();
         stops.entry(key.clone()).or_default().0 |= force;
     }
 
     fn remove(&self, key: &RunnerKey) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+        self.0.lock().remove(key);
     }
 
     /// Returns `Some(force)` if the unreachable shim of `key` must be signalled now. The first signal uses the `force` flag of
     /// the request. After [`STOP_TIMEOUT`], `force` is always true.
     fn signal_due(&self, key: &RunnerKey) -> Option<bool> {
-        let mut stops = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stops = self.0.lock();
         let (force, first_signalled_at) = stops.get_mut(key)?;
         match first_signalled_at {
             None => {

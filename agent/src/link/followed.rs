@@ -4,9 +4,10 @@
 //! docs/protocol.md). The mere existence of a later incarnation is no reason to switch. The later one could have been created
 //! from a backup, or from a node that was cut off, while a quorum of the old nodes is still serving.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long all nodes of the followed incarnation must be silent before the host is allowed to switch. This is enough time for
@@ -49,7 +50,7 @@ impl FollowedIncarnation {
     /// Records an *idle grant*: an answer that allows an idle host to pause its renewals. The timeout starts after `pause`,
     /// because the host sends nothing until then and so expects no answer.
     pub(super) fn record_idle_grant(&self, pause: Duration) {
-        *self.timeout_start.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
+        *self.timeout_start.lock() = Instant::now() + pause;
     }
 
     /// Whether the nodes have been silent for so long that the host is allowed to switch.
@@ -58,7 +59,7 @@ impl FollowedIncarnation {
     }
 
     fn has_timed_out_at(&self, now: Instant) -> bool {
-        let timeout_start = *self.timeout_start.lock().unwrap_or_else(PoisonError::into_inner);
+        let timeout_start = *self.timeout_start.lock();
         may_switch_incarnation(now.saturating_duration_since(timeout_start))
     }
 }

@@ -9,9 +9,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -88,7 +89,7 @@ impl Zygote {
 
     /// The host's capabilities as seen by the shims that the zygote forks.
     pub(super) fn host_capabilities(&self) -> Arc<HostCapabilities> {
-        Arc::clone(&self.capabilities.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.capabilities.read())
     }
 
     pub(super) fn service(&self) -> Option<Service> {
@@ -144,7 +145,7 @@ impl Zygote {
             io::Error::other("the zygote's service exited immediately; see the systemd journal")
         })?;
         // Shims now start in the cgroup that systemd has delegated to the zygote, so determine the capabilities for that cgroup.
-        *self.capabilities.write().unwrap_or_else(PoisonError::into_inner) =
+        *self.capabilities.write() =
             Arc::new(HostCapabilities::prepare_in_runner_service(&service.scope, pid));
         Ok(RunningZygote::Service(stream))
     }

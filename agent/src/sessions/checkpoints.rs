@@ -25,8 +25,8 @@ use super::core::{Entry, Event};
 use super::owner::{Access, CheckpointSource};
 use super::session_run::outcome_of;
 use super::{
-    Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, lock_ignoring_poison,
-    now_ms, run_blocking, session_dir,
+    Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking,
+    session_dir,
 };
 
 /// An *isolated* session runs under a separate Unix account, and has a second vault, which that account owns. Only the host
@@ -370,13 +370,13 @@ impl SessionRun {
         let uses_same_tree = |other: &&Arc<Self>| {
             other.work_tree() == self.work_tree() && other.session_dir.session != self.session_dir.session
         };
-        if let Some(other) = lock_ignoring_poison(&self.sessions.active_runs).values().find(uses_same_tree) {
+        if let Some(other) = self.sessions.active_runs.lock().values().find(uses_same_tree) {
             return Err(Error::Failed(format!(
                 "session {} works in that directory as well, so a rewind would change its files",
                 other.plan.start.name
             )));
         }
-        if lock_ignoring_poison(&self.core).is_within_turn() {
+        if self.core.lock().is_within_turn() {
             return Err(Error::Failed(
                 "the coding agent is in the middle of a turn: wait for it to end, or interrupt it".into(),
             ));

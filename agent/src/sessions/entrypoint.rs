@@ -12,9 +12,9 @@ use std::os::fd::IntoRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::fs::{Access, Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::Kind;
@@ -23,7 +23,6 @@ use stratavore_journal::progress::{Meter, Unit};
 use stratavore_settings::dirs::CURRENT_EXE;
 
 use super::core::NOT_STARTED;
-use super::lock_ignoring_poison;
 use super::session_dir::{self, RunPlan, SessionDir};
 use crate::isolation::SESSION;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
@@ -201,7 +200,7 @@ impl StatusWriter {
 
     /// Writes why the session cannot start yet, unless the reason is unchanged or it is too early for another message.
     pub(super) fn report_wait(&self, reason: &str) {
-        let (meter, last_reason) = &mut *lock_ignoring_poison(&self.throttle);
+        let (meter, last_reason) = &mut *self.throttle.lock();
         if last_reason != reason && meter.is_due(Instant::now()) {
             reason.clone_into(last_reason);
             self.write_line(&format!("waiting: {reason}"));
@@ -209,9 +208,7 @@ impl StatusWriter {
     }
 
     pub(super) fn report_progress(&self, activity: &str, unit: Unit, done: u64, total: u64) {
-        if let Some(line) =
-            lock_ignoring_poison(&self.throttle).0.line_if_due(Instant::now(), activity, unit, done, total)
-        {
+        if let Some(line) = self.throttle.lock().0.line_if_due(Instant::now(), activity, unit, done, total) {
             self.write_line(&line);
         }
     }

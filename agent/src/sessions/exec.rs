@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::journal::SECRET_BYTES_MIN;
 use super::proxy::Client;
-use super::{Error, SessionRun, lock_ignoring_poison, session_env_vars};
+use super::{Error, SessionRun, session_env_vars};
 use crate::runner::base_environment;
 
 /// A command that is ready to be spawned.
@@ -43,7 +43,9 @@ impl SessionRun {
             .iter()
             .filter(|var| secret_names.contains(&var.name) && stratavore_proto::is_hidden_in_files(&var.name))
             .map(|var| var.value.clone());
-        lock_ignoring_poison(&self.sessions.exec_secrets)
+        self.sessions
+            .exec_secrets
+            .lock()
             .entry(self.session_dir.session.clone())
             .or_default()
             .extend(values.filter(|value| value.len() >= SECRET_BYTES_MIN));

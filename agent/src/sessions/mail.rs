@@ -1,9 +1,10 @@
 //! Fetches the messages that wait for this host's sessions in the cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stratavore_adapter::ChatCommand;
 use stratavore_adapter::mail::Message;
 use stratavore_journal::{names, remote};
@@ -12,7 +13,7 @@ use stratavore_proto::v1::{MailCall, MailMessage, Words};
 use tokio::sync::{Notify, oneshot};
 use tracing::{debug, warn};
 
-use super::{Error, GatewayClient, Sessions, lock_ignoring_poison};
+use super::{Error, GatewayClient, Sessions};
 
 /// The shortest time between two calls, since a node that lags can announce a message that is gone.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,7 +34,7 @@ impl Waiters {
     /// Returns when a message might wait for the session.
     pub(super) async fn wait(&self, session: &str) {
         let (sender, receiver) = oneshot::channel();
-        lock_ignoring_poison(&self.waiting).insert(session.into(), sender);
+        self.waiting.lock().insert(session.into(), sender);
         self.added.notify_one();
         receiver.await.ok();
     }
@@ -45,17 +46,16 @@ pub(super) async fn listen(sessions: Arc<Sessions>) {
         (&sessions.mail_waiters, sessions.gateway("", 0), sessions.node_connection.subscribe());
     loop {
         let words: Vec<_> = {
-            let mut waiting = lock_ignoring_poison(&waiters.waiting);
+            let mut waiting = waiters.waiting.lock();
             waiting.retain(|_, sender| !sender.is_closed());
             waiting.keys().cloned().collect()
         };
         let has_waiters = !words.is_empty();
         let call = async {
             match Box::pin(gateway.call_once(Call::AwaitMail(Words { words }))).await {
-                Ok(answer) => answer
-                    .words
-                    .iter()
-                    .for_each(|session| drop(lock_ignoring_poison(&waiters.waiting).remove(session))),
+                Ok(answer) => {
+                    answer.words.iter().for_each(|session| drop(waiters.waiting.lock().remove(session)))
+                }
                 Err(Error::Transient(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(_) => tokio::time::sleep(REFUSAL_DELAY).await,
             }

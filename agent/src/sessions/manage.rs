@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::entrypoint::StatusWriter;
 use super::pressure::ParkingRank;
-use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, lock_ignoring_poison, now_ms, prepare};
+use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, now_ms, prepare};
 use crate::data_dir::ledger::read_unstarted_exit;
 use crate::epoch::RunnerKey;
 use crate::shim::exit;
@@ -28,7 +28,7 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
     if plan.start.kind != Kind::Command {
         // If memory runs short, the run with the lowest rank is parked first. Plain commands get no rank.
         let rank = ParkingRank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
-        lock_ignoring_poison(&sessions.parking_ranks).insert(runner.clone(), rank);
+        sessions.parking_ranks.lock().insert(runner.clone(), rank);
     }
     let _guard = loop {
         let guard = lock.lock().await;
@@ -45,8 +45,8 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
         warn!(session = session_dir.session, %error, "managing the session run failed; retrying");
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    lock_ignoring_poison(&sessions.parking_ranks).remove(&runner);
-    lock_ignoring_poison(&sessions.ports).remove(&runner); // Frees the run's reserved network ports.
+    sessions.parking_ranks.lock().remove(&runner);
+    sessions.ports.lock().remove(&runner); // Frees the run's reserved network ports.
 }
 
 async fn prepare_and_run(
@@ -79,13 +79,13 @@ async fn prepare_and_run(
     }
     if plan.ready {
         let run = SessionRun::load(sessions, session_dir, plan.clone()).await?;
-        lock_ignoring_poison(&sessions.active_runs).insert(session_dir.session.clone(), Arc::clone(&run));
+        sessions.active_runs.lock().insert(session_dir.session.clone(), Arc::clone(&run));
         let ended = CancellationToken::new();
         // Once the program has ended, commands such as `exec` wait for the session's lock instead.
         let forward_questions = async {
             Box::pin(super::questions::forward(&run, &ended)).await;
             ended.cancelled().await;
-            lock_ignoring_poison(&sessions.active_runs).remove(&session_dir.session);
+            sessions.active_runs.lock().remove(&session_dir.session);
         };
         (plan.stored, ()) = tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions);
         let SessionSummary { activity, detail, .. } = run.summary();

@@ -9,9 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prost::Message;
 use stratavore_adapter::Summary;
 use stratavore_proto::SessionState;
@@ -22,7 +23,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use super::{Error, Sessions, lock_ignoring_poison, now_ms, proxy, run_blocking};
+use super::{Error, Sessions, now_ms, proxy, run_blocking};
 use crate::machine::clock::boottime_ms;
 
 /// The longest time between two reports. A changed budget or price reaches this host with the answer to the next report.
@@ -61,7 +62,7 @@ impl Meter {
         if self.dir.route(runner).is_some_and(|route| route.is_metered()) {
             // `run` drops `done` when the report has been sent and answered.
             let (done, flushed) = oneshot::channel();
-            lock_ignoring_poison(&self.flush_waiters).push(done);
+            self.flush_waiters.lock().push(done);
             self.wake.notify_one();
             flushed.await.ok();
         }
@@ -118,9 +119,8 @@ impl Meter {
     fn apply_answer(&self, runners: &[String], answer: UsageAnswer) -> Result<(), Error> {
         answer.prices.map_or(Ok(()), |prices| self.dir.set_prices(&prices))?;
         for (runner, terms) in runners.iter().zip(answer.terms) {
-            if let Some(Err(error)) = lock_ignoring_poison(&self.reporters)
-                .get_mut(runner)
-                .map(|reporter| reporter.apply_reply(terms))
+            if let Some(Err(error)) =
+                self.reporters.lock().get_mut(runner).map(|reporter| reporter.apply_reply(terms))
             {
                 warn!(runner, %error, "cannot pass a session's spending limit to the model proxy");
             }
@@ -133,7 +133,7 @@ impl Meter {
 pub(super) async fn run(sessions: Arc<Sessions>) {
     let (meter, mut flush_waiters) = (&sessions.meter, Vec::new());
     loop {
-        flush_waiters.append(&mut lock_ignoring_poison(&meter.flush_waiters));
+        flush_waiters.append(&mut meter.flush_waiters.lock());
         let outcome = report_once(&sessions).await;
         match &outcome {
             Err(Error::Transient(why)) => debug!(why, "usage will be reported later"),
@@ -157,9 +157,7 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
         {
             let shared_sessions = Arc::clone(&sessions);
             if run_blocking(move || {
-                Ok(lock_ignoring_poison(&shared_sessions.meter.reporters)
-                    .values()
-                    .any(Reporter::is_report_urgent))
+                Ok(shared_sessions.meter.reporters.lock().values().any(Reporter::is_report_urgent))
             })
             .await
             .unwrap_or(false)
@@ -194,7 +192,7 @@ async fn report_once(sessions: &Arc<Sessions>) -> Result<bool, Error> {
 /// Builds a report for each runner, and groups the reports into batches of limited size. Each batch comes with the names of its
 /// runners. This function also restarts the proxy if necessary.
 fn build_batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
-    let (dir, mut reporters) = (&sessions.meter.dir, lock_ignoring_poison(&sessions.meter.reporters));
+    let (dir, mut reporters) = (&sessions.meter.dir, sessions.meter.reporters.lock());
     if let Err(error) = proxy::ensure_running(dir) {
         warn!(%error, "the model proxy cannot be started on its port; restart this host's sessions if this persists");
     }
@@ -220,7 +218,7 @@ fn build_batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
         // `ports` holds the network ports that are reserved for each runner. The host agent removes a runner's entry only after
         // finishing all work for that runner, so a missing entry shows that the runner has ended.
         let has_ended = match reporter.is_session() {
-            true => !lock_ignoring_poison(&sessions.ports).contains_key(&runner),
+            true => !sessions.ports.lock().contains_key(&runner),
             false => proxy::has_command_ended(dir, &runner),
         };
         let report = reporter

@@ -34,10 +34,11 @@ pub mod worker;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stratavore_journal::names;
 use stratavore_proto::v1;
 use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
@@ -151,7 +152,7 @@ impl Sessions {
         // A run is unfinished if its plan has no end time.
         for session_dir in SessionDir::list_all(sessions.registry.data_dir()) {
             for plan in session_dir.read_plans().into_iter().filter(|plan| plan.ended_ms == 0) {
-                lock_ignoring_poison(&sessions.ports).insert(plan.runner.clone(), plan.port);
+                sessions.ports.lock().insert(plan.runner.clone(), plan.port);
                 sessions.session_runs.spawn(manage::manage(Arc::clone(&sessions), session_dir.clone(), plan));
             }
         }
@@ -235,7 +236,7 @@ impl Sessions {
         let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
         let release_new_ports = |_: &Error| {
             if is_new_run {
-                lock_ignoring_poison(&self.ports).remove(&key.to_string());
+                self.ports.lock().remove(&key.to_string());
             }
         };
         // The names of the environment variables that now hold credentials for a model provider. They are treated as secrets.
@@ -257,7 +258,7 @@ impl Sessions {
     /// a block derived from the session's id. As a result, a session usually keeps its ports when it moves to another host, and
     /// two host agents on one machine rarely pick the same block.
     fn reserve_ports(&self, key: &RunnerKey, session: &str) -> Result<(u16, bool), Error> {
-        let mut ports = lock_ignoring_poison(&self.ports);
+        let mut ports = self.ports.lock();
         if let Some(port) = ports.get(&key.to_string()) {
             return Ok((*port, false));
         }
@@ -297,7 +298,7 @@ impl Sessions {
     ) -> Result<(Arc<SessionRun>, Option<OwnedMutexGuard<()>>), Error> {
         let session_dir = SessionDir::new(self.registry.data_dir(), session)?;
         loop {
-            if let Some(session_run) = lock_ignoring_poison(&self.active_runs).get(session) {
+            if let Some(session_run) = self.active_runs.lock().get(session) {
                 return Ok((Arc::clone(session_run), None));
             }
             if let Ok(guard) = self.lock_of(session).try_lock_owned() {
@@ -316,7 +317,7 @@ impl Sessions {
     /// Returns the lock with this name, and creates it if necessary. Before creating a lock, it removes the locks that nobody
     /// uses.
     fn lock_of(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = lock_ignoring_poison(&self.locks);
+        let mut locks = self.locks.lock();
         if !locks.contains_key(name) {
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         }
@@ -348,10 +349,6 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
-}
-
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Never 0, which stands for "not yet" in stored times.

@@ -3,8 +3,9 @@
 //! so that each batch becomes only one entry in the Raft log.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message;
 use stratavore_journal::names;
 use stratavore_proto::v1::host_call::Call;
@@ -12,7 +13,7 @@ use stratavore_proto::v1::{SessionNote, SessionNotes, SessionSummary};
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
 
-use super::{Sessions, lock_ignoring_poison};
+use super::Sessions;
 
 /// A batch takes no further note once it has reached this size.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -47,14 +48,14 @@ impl NoteQueue {
             epoch: Some(names::unpack_epoch(epoch)),
             summary: Some(summary),
         };
-        lock_ignoring_poison(&self.queued).push_back((note, wake_on_drop));
+        self.queued.lock().push_back((note, wake_on_drop));
         self.has_notes.notify_one();
         handled.await.ok();
     }
 
     /// Takes the next batch from the queue.
     fn take_batch(&self) -> (Vec<SessionNote>, Vec<oneshot::Sender<()>>) {
-        let (mut queued, mut bytes) = (lock_ignoring_poison(&self.queued), 0);
+        let (mut queued, mut bytes) = (self.queued.lock(), 0);
         std::iter::from_fn(|| {
             (bytes < BATCH_BYTES)
                 .then(|| queued.pop_front())?

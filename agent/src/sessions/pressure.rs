@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::core::Event;
-use super::{Error, Sessions, lock_ignoring_poison, run_blocking};
+use super::{Error, Sessions, run_blocking};
 use crate::epoch::RunnerKey;
 use crate::machine::memory::{
     MemoryGauge, MemoryLevel, NEXT_TO_PARK_SCORES, session_oom_score, set_oom_score,
@@ -107,8 +107,7 @@ fn running_sessions(sessions: &Sessions) -> Vec<(ParkingRank, RunnerKey, Client)
         Some((*rank, key, client))
     };
     // `parking_ranks` holds the parking rank of each session, by runner.
-    let mut running: Vec<_> =
-        lock_ignoring_poison(&sessions.parking_ranks).iter().filter_map(with_client).collect();
+    let mut running: Vec<_> = sessions.parking_ranks.lock().iter().filter_map(with_client).collect();
     running.sort_by_key(|(rank, ..)| *rank);
     running
 }
@@ -137,9 +136,7 @@ fn park_next_session(
         Instant::now()
     });
     let runner = key.to_string();
-    if let Some(run) =
-        lock_ignoring_poison(&sessions.active_runs).values().find(|run| run.plan.runner == runner)
-    {
+    if let Some(run) = sessions.active_runs.lock().values().find(|run| run.plan.runner == runner) {
         return run.observe(Event::MemoryShort { force });
     }
     // The session is still being prepared.

@@ -11,8 +11,9 @@ use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use stratavore_adapter::Kind;
 use stratavore_journal::names;
 use stratavore_proto::v1;
@@ -23,7 +24,7 @@ use stratavore_proxy::{
 };
 
 use super::owner::Access;
-use super::{Error, Owner, RunPlan, Sessions, lock_ignoring_poison, run_blocking};
+use super::{Error, Owner, RunPlan, Sessions, run_blocking};
 use crate::config::ModelProxy;
 use crate::data_dir::membership::Membership;
 use crate::epoch::RunnerKey;
@@ -67,7 +68,7 @@ fn must_refuse(dir: &Dir, runner: &str) -> bool {
 
 /// Ensures that the proxy is running and uses the same binary as this host agent. Does nothing if no runner needs the proxy.
 pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
-    let _guard = lock_ignoring_poison(&STARTING);
+    let _guard = STARTING.lock();
     // Runners already have the proxy's port in their environment, so a new proxy must listen on the same port.
     let may_move_port = false;
     if watchdog::is_needed(dir, must_refuse) {
@@ -268,7 +269,7 @@ impl Sessions {
         // Wake the task that reports usage, because it might have a new route to watch.
         self.meter.wake.notify_one();
         if route.is_proxied() {
-            let _guard = lock_ignoring_poison(&STARTING);
+            let _guard = STARTING.lock();
             // If the proxy has to be started and its previous port is taken, it can use another port.
             let may_move_port = true;
             let port = watchdog::ensure_running(dir, may_move_port)?;

@@ -9,9 +9,10 @@
 //! files, and by an *id* in the cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stratavore_adapter::Kind;
 use stratavore_adapter::questions::{Answer, Question, QuestionState, Receipt, wakeup};
 use stratavore_proto::SessionState;
@@ -23,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::journal::redact;
-use super::{Error, Owner, SessionRun, Sessions, lock_ignoring_poison, run_blocking};
+use super::{Error, Owner, SessionRun, Sessions, run_blocking};
 
 /// How often the files are checked without a wakeup: `POLL_INTERVAL` while a question is open, and `IDLE_POLL_INTERVAL`
 /// otherwise.
@@ -66,7 +67,7 @@ struct OpenQuestion {
 
 impl Inbox {
     pub(crate) fn full_text(&self, id: &str) -> Option<QuestionReply> {
-        lock_ignoring_poison(&self.open).get(id).map(|question| question.full_text.clone())
+        self.open.lock().get(id).map(|question| question.full_text.clone())
     }
 }
 
@@ -77,7 +78,9 @@ pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
     let (inbox, gateway, mut connection) =
         (&sessions.inbox, sessions.gateway("", 0), sessions.node_connection.subscribe());
     loop {
-        let ids: Vec<_> = lock_ignoring_poison(&inbox.open)
+        let ids: Vec<_> = inbox
+            .open
+            .lock()
             .iter()
             .filter(|(_, question)| question.update.is_none())
             .map(|(id, _)| id.clone())
@@ -94,7 +97,7 @@ pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         for update in updates {
-            if let Some(question) = lock_ignoring_poison(&inbox.open).get_mut(&update.id) {
+            if let Some(question) = inbox.open.lock().get_mut(&update.id) {
                 question.update = Some(update);
                 question.wake.notify_one();
             }
@@ -112,7 +115,7 @@ pub(super) async fn forward(session_run: &Arc<SessionRun>, ended: &CancellationT
         Forwarder { session_run, sent: BTreeMap::new(), wake: Arc::default(), dialog_since: None };
     ended.run_until_cancelled(Box::pin(forwarder.run())).await;
     tokio::time::timeout(LAST_RECEIPTS_TIMEOUT, Box::pin(forwarder.forward_changes())).await.ok();
-    let mut open_questions = lock_ignoring_poison(&session_run.sessions.inbox.open);
+    let mut open_questions = session_run.sessions.inbox.open.lock();
     forwarder.sent.values().for_each(|sent| drop(open_questions.remove(&sent.id)));
 }
 
@@ -172,7 +175,7 @@ impl Forwarder<'_> {
     /// Writes the answers that have arrived to the coding agent's files.
     async fn deliver_answers(&mut self) -> Result<(), Error> {
         let updates: Vec<_> = {
-            let open_questions = lock_ignoring_poison(&self.session_run.sessions.inbox.open);
+            let open_questions = self.session_run.sessions.inbox.open.lock();
             let undelivered = self.sent.iter().filter(|(_, sent)| !sent.is_delivered);
             undelivered
                 .filter_map(|(key, sent)| Some((key.clone(), open_questions.get(&sent.id)?.update.clone()?)))
@@ -288,7 +291,7 @@ impl Forwarder<'_> {
             wake: Arc::clone(&self.wake),
         };
         let inbox = &self.session_run.sessions.inbox;
-        lock_ignoring_poison(&inbox.open).insert(id.clone(), open_question);
+        inbox.open.lock().insert(id.clone(), open_question);
         inbox.question_added.notify_one();
         self.sent.insert(key, SentQuestion { id, is_delivered: false });
         Ok(())
@@ -310,7 +313,7 @@ impl Forwarder<'_> {
 
     fn remove_sent(&mut self, key: &str) {
         if let Some(sent) = self.sent.remove(key) {
-            lock_ignoring_poison(&self.session_run.sessions.inbox.open).remove(&sent.id);
+            self.session_run.sessions.inbox.open.lock().remove(&sent.id);
         }
     }
 }

@@ -1,12 +1,13 @@
 //! The shell around [`Run`]: it carries out the core's actions on files, program and cluster, and tells it what came of them.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use stratavore_adapter::mail::Handed;
 use stratavore_adapter::{Activity, Kind, Mode};
 use stratavore_journal::{CheckpointReason, names, remote};
@@ -20,10 +21,7 @@ use tracing::warn;
 use super::core::{Action, Collected, Event, Look, Process, Run, Settings};
 use super::journal::{Journal, SECRET_BYTES_MIN, redact, redact_record};
 use super::manage::runner_state;
-use super::{
-    Error, GatewayClient, RunPlan, SessionDir, Sessions, lock_ignoring_poison, mail, memory, pressure,
-    run_blocking,
-};
+use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, memory, pressure, run_blocking};
 use crate::runner::Client;
 use crate::shim::exit;
 
@@ -117,7 +115,7 @@ impl SessionRun {
 
     /// The values to redact from everything that is stored: the run's own secrets, and those that `exec` has brought into the session.
     pub(super) fn secrets(&self) -> Vec<String> {
-        let of_exec = lock_ignoring_poison(&self.sessions.exec_secrets);
+        let of_exec = self.sessions.exec_secrets.lock();
         self.secrets
             .iter()
             .chain(of_exec.get(&self.session_dir.session).into_iter().flatten())
@@ -143,16 +141,16 @@ impl SessionRun {
     }
 
     pub(super) fn observe(&self, event: Event) {
-        lock_ignoring_poison(&self.core).observe(event, self.now_ms());
+        self.core.lock().observe(event, self.now_ms());
         self.observed.notify_one();
     }
 
     pub(super) fn summary(&self) -> SessionSummary {
-        lock_ignoring_poison(&self.core).summary(self.now_ms())
+        self.core.lock().summary(self.now_ms())
     }
 
     pub(super) fn journal_length(&self) -> u64 {
-        lock_ignoring_poison(&self.core).journal().length
+        self.core.lock().journal().length
     }
 
     /// Carries out the core's actions until it closes the run. Returns whether everything is stored. `ended` is cancelled once the
@@ -163,7 +161,7 @@ impl SessionRun {
         loop {
             let now_ms = self.now_ms();
             let (actions, wake_at_ms) = {
-                let mut core = lock_ignoring_poison(&self.core);
+                let mut core = self.core.lock();
                 if core.has_ended() {
                     ended.cancel();
                 }
@@ -226,7 +224,7 @@ impl SessionRun {
     ) -> Result<T, Error> {
         let run = Arc::clone(self);
         run_blocking(move || {
-            let mut journal = lock_ignoring_poison(&run.journal);
+            let mut journal = run.journal.lock();
             let result = work(&run, &mut journal);
             run.new_facts(&journal).into_iter().for_each(|facts| run.observe(facts));
             Ok(result?)
@@ -277,7 +275,7 @@ impl SessionRun {
                 Look { process, state, detail: redact(secrets, detail), until_ms, is_attached, asking };
             // Both at once, so that no report has the new state with the old number of turns.
             let events = run.new_facts(journal).into_iter().chain([Event::Looked(look.into())]);
-            let mut core = lock_ignoring_poison(&run.core);
+            let mut core = run.core.lock();
             events.for_each(|event| core.observe(event, run.now_ms()));
             drop(core);
             run.observed.notify_one();
@@ -358,7 +356,7 @@ impl SessionRun {
     /// Returns when the cluster has committed the current summary.
     pub(super) async fn report_summary(&self) {
         let _in_order = self.report_lock.lock().await;
-        let summary = lock_ignoring_poison(&self.core).take_report(self.now_ms());
+        let summary = self.core.lock().take_report(self.now_ms());
         if let Some(summary) = summary {
             self.sessions.pending_summaries.submit(&self.session_dir.session, self.plan.epoch, summary).await;
         }

@@ -113,7 +113,7 @@ impl Sessions {
     /// has recorded (rule S3). The terminal output of the session's runs contains the conversation, so that output is removed
     /// too.
     async fn delete(&self, session: &str) -> Result<(), Error> {
-        super::lock_ignoring_poison(&self.exec_secrets).remove(session);
+        self.exec_secrets.lock().remove(session);
         let Ok(_guard) = self.lock_of(session).try_lock_owned() else { return Ok(()) };
         let (session_dir, data_dir) =
             (SessionDir::new(self.registry.data_dir(), session)?, self.registry.data_dir().clone());

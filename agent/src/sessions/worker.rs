@@ -11,9 +11,9 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ExitCode, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -22,7 +22,7 @@ use rustix::net::{
 use rustix::process::DumpableBehavior;
 use serde_json::Value;
 
-use super::{Error, lock_ignoring_poison, owner};
+use super::{Error, owner};
 use crate::isolation::account::{self, Account};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
@@ -51,13 +51,13 @@ impl Workers {
         let to_error = |error| {
             Error::Failed(format!("the files of account {} cannot be reached: {error}", self.account.name()))
         };
-        let mut idle = lock_ignoring_poison(&self.idle).take();
+        let mut idle = self.idle.lock().take();
         // Discard the idle worker if its process has ended.
         idle.take_if(|worker| !matches!(worker.process.try_wait(), Ok(None)));
         let mut worker = idle.map_or_else(|| Worker::start(&self.account), Ok).map_err(to_error)?;
         let outcome = worker.call(job, arguments, timeout).map_err(to_error)?;
         // If another job has left an idle worker meanwhile, that worker is dropped on return, after the lock is released.
-        let _replaced_worker = lock_ignoring_poison(&self.idle).replace(worker);
+        let _replaced_worker = self.idle.lock().replace(worker);
         outcome.map_err(Error::Failed)
     }
 }

@@ -10,10 +10,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_model::command::NodeNote;
 use stratavore_model::{Millis, NodeId};
 use stratavore_proto::v1::ClockRequest;
@@ -211,7 +212,7 @@ impl Clock {
     }
 
     fn lock(&self) -> MutexGuard<'_, VoterClocks> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clocks.lock()
     }
 
     /// The timestamp for a Raft entry that is proposed now.

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts};
 use stratavore_model::{EventKind, RecordedEvent, RunnerId};
 use stratavore_raft::Handle;
@@ -90,7 +91,7 @@ impl EventMetrics {
     }
 
     fn record_event(&self, event: &RecordedEvent, placed_at: &mut BTreeMap<RunnerId, Instant>) {
-        *self.events.lock().unwrap_or_else(PoisonError::into_inner).entry(event.kind).or_default() += 1;
+        *self.events.lock().entry(event.kind).or_default() += 1;
         let Some(runner) = event.runner else { return };
         match event.kind {
             EventKind::RunnerPlaced if placed_at.len() < STARTS_TRACKED_MAX => {
@@ -115,7 +116,7 @@ impl EventMetrics {
 
     /// The number of events of this kind, as the float that Prometheus needs.
     pub(crate) fn event_count(&self, kind: EventKind) -> f64 {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         u64_to_f64(events.get(&kind).copied().unwrap_or(0))
     }
 }

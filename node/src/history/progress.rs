@@ -5,9 +5,10 @@
 //! If Postgres is configured, the relay reads its messages from a table that the projector fills. The projector therefore also
 //! uses the status to wake the relay after each commit.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stratavore_model::{EventId, Millis};
 use stratavore_settings::backoff::doubled;
 use tokio::sync::watch;
@@ -110,37 +111,33 @@ impl ExportStatus {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn counters(&self) -> &HistoryCounters {
         &self.0.counters
     }
 
     /// Returns a copy of the current progress.
     pub(crate) fn progress(&self) -> Progress {
-        self.lock().clone()
+        self.0.progress.lock().clone()
     }
 
     /// Resets the status when this node becomes the leader.
     pub(crate) fn begin_term(&self) {
-        *self.lock() = Progress { is_leader: true, ..Progress::default() };
+        *self.0.progress.lock() = Progress { is_leader: true, ..Progress::default() };
     }
 
     /// Clears the status when this node stops being the leader.
     pub(crate) fn end_term(&self) {
-        *self.lock() = Progress::default();
+        *self.0.progress.lock() = Progress::default();
     }
 
     /// The last event in Postgres. `None` until the projector has looked that event up during this Raft term.
     pub(crate) fn last_projected_event(&self) -> Option<PostgresCursor> {
-        self.lock().projected
+        self.0.progress.lock().projected
     }
 
     /// Records that Postgres has all events up to `upto`. `at` is the time of that event.
     pub(crate) fn record_commit(&self, upto: EventId, at: Millis) {
-        self.lock().projected = Some(PostgresCursor { last_event: upto, at });
+        self.0.progress.lock().projected = Some(PostgresCursor { last_event: upto, at });
         self.0.commit_count.send_modify(|n| *n = n.wrapping_add(1));
     }
 
@@ -151,7 +148,7 @@ impl ExportStatus {
 
     /// Records the problem that blocks the projector, and logs it unless it is already recorded.
     pub(crate) fn set_projector_problem(&self, problem: HistoryError) {
-        let mut progress = self.lock();
+        let mut progress = self.0.progress.lock();
         if progress.projector_problem.as_ref() != Some(&problem) {
             log_problem(PROJECTOR_LABEL, &problem);
             progress.projector_problem = Some(problem);
@@ -160,7 +157,7 @@ impl ExportStatus {
 
     /// Records the problem that blocks the relay, and logs it unless it is already recorded.
     pub(crate) fn set_relay_problem(&self, problem: HistoryError) {
-        let mut progress = self.lock();
+        let mut progress = self.0.progress.lock();
         if progress.relay_problem.as_ref() != Some(&problem) {
             log_problem(RELAY_LABEL, &problem);
             progress.relay_problem = Some(problem);
@@ -168,12 +165,12 @@ impl ExportStatus {
     }
 
     pub(crate) fn clear_projector_problem(&self) {
-        self.lock().projector_problem = None;
+        self.0.progress.lock().projector_problem = None;
     }
 
     /// Records or clears the problem with next month's partition, and logs it when it first appears.
     pub(crate) fn set_next_partition_problem(&self, problem: Option<HistoryError>) {
-        let mut progress = self.lock();
+        let mut progress = self.0.progress.lock();
         if let (None, Some(problem)) = (&progress.next_partition_problem, &problem) {
             tracing::warn!("{PROJECTOR_LABEL} will stop: {problem}");
         }
@@ -182,7 +179,7 @@ impl ExportStatus {
 
     /// Records the number of parked messages, and logs an error when it rises above zero.
     pub(crate) fn set_parked_count(&self, count: u64) {
-        let mut progress = self.lock();
+        let mut progress = self.0.progress.lock();
         if std::mem::replace(&mut progress.parked_count, count) == 0
             && let Some(problem) = progress.full_queue_error()
         {
@@ -193,21 +190,21 @@ impl ExportStatus {
     /// Counts a message that RabbitMQ could not route to any queue.
     pub(crate) fn record_unrouted(&self, routing_key: String) {
         self.counters().count_unrouted();
-        let mut progress = self.lock();
+        let mut progress = self.0.progress.lock();
         progress.unrouted = Some((progress.unrouted.as_ref().map_or(1, |(count, _)| count + 1), routing_key));
     }
 
     pub(crate) fn clear_relay_problem(&self) {
-        self.lock().relay_problem = None;
+        self.0.progress.lock().relay_problem = None;
     }
 
     pub(crate) fn set_outbox_depth(&self, depth: OutboxDepth) {
-        self.lock().outbox = depth;
+        self.0.progress.lock().outbox = depth;
     }
 
     /// Records how far the relay has delivered the event log to RabbitMQ, when Postgres is not configured.
     pub(crate) fn set_relayed(&self, position: DeliveryProgress) {
-        self.lock().relayed = Some(position);
+        self.0.progress.lock().relayed = Some(position);
     }
 }
 

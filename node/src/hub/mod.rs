@@ -8,8 +8,9 @@ pub(crate) mod relay;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_model::HostId;
 use stratavore_model::host::HostRecord;
 use stratavore_proto::v1::{LoadReport, NodeMessage, node_message};
@@ -107,7 +108,7 @@ impl LinkHandle {
     }
 
     fn lock_load(&self) -> MutexGuard<'_, Load> {
-        self.inner.load.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.load.lock()
     }
 
     /// Asks the link's task to close the connection. Only the first reason is kept.
@@ -157,7 +158,7 @@ impl Hub {
     /// Registers the link and closes the host's previous one. Returns false, and changes nothing, if the host
     /// already has a newer connection here.
     pub(crate) fn register(&self, link: &LinkHandle) -> bool {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         if let Some(existing) = links.get(&link.host()) {
             if existing.connection_number() > link.connection_number() {
                 return false;
@@ -170,7 +171,7 @@ impl Hub {
 
     /// Unregisters the link, unless a newer link of the host has replaced it.
     pub(crate) fn unregister(&self, link: &LinkHandle) {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         if links.get(&link.host()).is_some_and(|existing| existing.serial() == link.serial()) {
             links.remove(&link.host());
         }
@@ -178,7 +179,7 @@ impl Hub {
 
     /// The link of `host`, if its agent is connected to this node.
     pub(crate) fn get(&self, host: HostId) -> Option<LinkHandle> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).get(&host).cloned()
+        self.links.lock().get(&host).cloned()
     }
 
     /// As [`Self::get`], but returns `None` if the cluster has recorded a newer connection of the host. The agent has then moved
@@ -189,12 +190,12 @@ impl Hub {
 
     /// All links of this node.
     pub(crate) fn all(&self) -> Vec<LinkHandle> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.links.lock().values().cloned().collect()
     }
 
     /// Hosts connected to this node whose disk is full.
     pub(crate) fn hosts_with_full_disk(&self) -> Vec<HostId> {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let links = self.links.lock();
         let is_full =
             |link: &&LinkHandle| link.lock_load().latest.as_ref().is_some_and(|load| load.disk_full);
         links.values().filter(is_full).map(LinkHandle::host).collect()
@@ -202,7 +203,7 @@ impl Hub {
 
     /// The latest load report of each host that has sent one since the previous call.
     pub(crate) fn take_new_load_reports(&self) -> Vec<(HostId, LoadReport)> {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let links = self.links.lock();
         let take_unread = |link: &LinkHandle| {
             let mut load = link.lock_load();
             let is_unread = std::mem::take(&mut load.is_unread);
@@ -213,7 +214,7 @@ impl Hub {
 
     /// The number of agents connected to this node.
     pub(crate) fn len(&self) -> usize {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.links.lock().len()
     }
 
     /// The number of links created since this node started. Each reconnection counts as a new link.

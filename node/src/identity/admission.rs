@@ -8,11 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use stratavore_certs::tls::{Admission, KeyStatus};
 use stratavore_certs::{Identity, SpkiHash};
@@ -78,16 +79,16 @@ impl Registry {
 
     /// Connects the registry to Raft. From now on the applied state decides which keys are admitted.
     pub(crate) fn attach(&self, raft: Handle) {
-        *self.raft.lock().unwrap_or_else(PoisonError::into_inner) = Some(raft);
+        *self.raft.lock() = Some(raft);
     }
 
     /// Disconnects the registry from Raft. From now on the applied state admits no key.
     pub(crate) fn detach(&self) {
-        self.raft.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.raft.lock().take();
     }
 
     fn raft(&self) -> Option<Handle> {
-        self.raft.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.raft.lock().clone()
     }
 
     /// The Raft address of `node` in the applied state.
@@ -113,14 +114,14 @@ impl Registry {
     /// its applied state does not contain yet.
     pub(crate) fn add_reported_keys(&self, nodes: Vec<v1::TrustedNode>) {
         let keys = nodes.into_iter().map(|node| (NodeId(node.id), node.spki_sha256.to_vec()));
-        self.reported_keys.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
+        self.reported_keys.lock().extend(keys);
     }
 
     /// Whether another node has told this node that `spki` is the key of `node`, either when this node joined or in a later
     /// report. Such keys are needed while this node replays the Raft log from its beginning: the applied state then contains
     /// hardly any nodes, but the leader must still be admitted.
     fn is_known_from_other_nodes(&self, node: NodeId, spki: &[u8; 32]) -> bool {
-        let reported_keys = self.reported_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported_keys = self.reported_keys.lock();
         self.keys_from_join.contains(node.0, spki)
             || reported_keys.get(&node).is_some_and(|known| known == spki)
     }
@@ -237,7 +238,7 @@ impl ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.connections.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        self.connections.open.lock().remove(&self.id);
     }
 }
 
@@ -249,7 +250,7 @@ impl Connections {
 
     /// Registers a connection, or returns `None` if the node has too many.
     pub(crate) fn register(&self, peer: Option<&Peer>) -> Option<ConnectionGuard> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if open.len() >= OPEN_CONNECTIONS_MAX {
             return None;
         }
@@ -261,13 +262,13 @@ impl Connections {
 
     /// The number of open connections.
     pub(crate) fn len(&self) -> usize {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.open.lock().len()
     }
 
     /// Closes the connections whose identity or key is no longer admitted. It also closes those of demoted users (users who
     /// have lost a role), so that their streaming calls are authorized again when they reconnect.
     fn close_unauthorized(&self, registry: &Registry, is_demoted: impl Fn(&Actor) -> bool) {
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.lock();
         for connection in open.values() {
             let Some(peer) = &connection.peer else { continue };
             if connection.cancellation.is_cancelled()

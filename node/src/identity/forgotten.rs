@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stratavore_model::command::RecordForgottenHost;
 use stratavore_model::{Actor, Command, Entry, FORGOTTEN_HOSTS_MAX, HostId, NodeId, Reply, SpkiHash};
 use stratavore_raft::Handle;
@@ -36,7 +37,7 @@ impl ForgottenHosts {
         if !raft.read(|state| state.should_record_as_forgotten(host, &spki)) {
             return;
         }
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         if refused.len() < FORGOTTEN_HOSTS_MAX {
             refused.insert(host, spki);
             self.added.notify_one();
@@ -44,7 +45,7 @@ impl ForgottenHosts {
     }
 
     fn take_queued(&self) -> BTreeMap<HostId, SpkiHash> {
-        std::mem::take(&mut self.refused.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.refused.lock())
     }
 }
 

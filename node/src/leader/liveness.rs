@@ -7,9 +7,10 @@
 //!
 //! When a host stays silent, the leader proposes a fence (rule P7). Each host epoch has its own silence timer.
 
-use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use stratavore_model::{Command, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, HostId, LeaseSettings, State};
 use stratavore_proto::v1;
 use tokio::sync::{Mutex, mpsc};
@@ -58,18 +59,14 @@ pub(crate) struct RenewalRequest {
 /// lock `leases`.
 struct TermTimers {
     created_at: Instant,
-    leases: StdMutex<Leases>,
-}
-
-fn lock_ignoring_poison<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    leases: SyncMutex<Leases>,
 }
 
 /// The handle through which the rest of the node queues renewals and reads how long a host has been silent.
 #[derive(Clone)]
 pub(crate) struct RenewalQueue {
     /// A weak reference, because the timers must be dropped when the term ends (rule P7).
-    timers: Arc<StdMutex<Weak<TermTimers>>>,
+    timers: Arc<SyncMutex<Weak<TermTimers>>>,
     /// The receiving end of the queue. The task of the current term holds this lock while it runs.
     requests: Arc<Mutex<mpsc::Receiver<RenewalRequest>>>,
     sender: mpsc::Sender<RenewalRequest>,
@@ -90,8 +87,8 @@ impl RenewalQueue {
     /// How long the host has been silent in this host epoch. `None` if this node does not lead or has no timer for the host
     /// epoch.
     pub(crate) fn silence_duration(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
-        let timers = lock_ignoring_poison(&self.timers).upgrade()?;
-        let since = lock_ignoring_poison(&timers.leases).silent_since(host, host_epoch)?;
+        let timers = self.timers.lock().upgrade()?;
+        let since = timers.leases.lock().silent_since(host, host_epoch)?;
         Some(timers.created_at.elapsed().saturating_sub(since))
     }
 }
@@ -113,7 +110,7 @@ impl LivenessTask {
         let lease_length = Duration::from_millis(term.raft.read(|state| lease_settings(state).ttl_ms));
         let timers =
             Arc::new(TermTimers { created_at: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
-        *lock_ignoring_poison(&renewals.timers) = Arc::downgrade(&timers);
+        *renewals.timers.lock() = Arc::downgrade(&timers);
         Self { term, renewals, lease_length, timers, idle_renewals_per_second }
     }
 
@@ -123,7 +120,7 @@ impl LivenessTask {
     }
 
     fn leases(&self) -> MutexGuard<'_, Leases> {
-        lock_ignoring_poison(&self.timers.leases)
+        self.timers.leases.lock()
     }
 
     /// Runs until the term ends. Renewals that still await an answer are dropped then, because a leader must not grant a renewal

@@ -8,9 +8,10 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -57,7 +58,7 @@ impl Runtime for DriverThreadRuntime {
 
     /// quinn spawns the endpoint's driver first, so the first task goes to the dedicated thread.
     fn spawn(&self, task: Task) {
-        match self.driver_sender.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self.driver_sender.lock().take() {
             // The send cannot fail, because the thread is blocked on the receiver.
             Some(sender) => drop(sender.send(task)),
             None => TokioRuntime.spawn(task),

@@ -7,9 +7,10 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stratavore_certs::tls::ALPN_HTTP2;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -200,7 +201,7 @@ impl Handshake {
             }
             AdmissionPolicy::Unauthenticated { lifetime, rate_limiter } => {
                 // The rate limit applies after the handshake, so that bare TCP connections do not use it up.
-                let mut limiter = rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut limiter = rate_limiter.lock();
                 if !limiter.allow(self.address.ip(), Instant::now()) {
                     return None;
                 }

@@ -2,8 +2,9 @@
 //! or channel.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::proto::MetricFamily;
 use stratavore_model::State;
 use stratavore_model::inbox::channel::Service;
@@ -29,7 +30,7 @@ pub(super) struct Counters(Arc<Mutex<Counts>>);
 
 impl Counters {
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn count_attempt(&self, service: Service, delivered: bool) {

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use stratavore_model::NodeId;
 use stratavore_proto::window;
 use stratavore_raft::Handle;
@@ -67,7 +68,7 @@ impl Channels {
         let address = self.raft.read(|state| {
             state.node(node).filter(|node| !node.removed).map(|node| node.addresses.grpc.clone())
         });
-        let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_node = self.by_node.lock();
         let Some(address) = address else {
             by_node.remove(&node);
             return Err(PeerError::Unknown(node));
@@ -89,7 +90,7 @@ impl Channels {
     pub(crate) fn channel_for_viewer(&self, node: NodeId) -> Result<Arc<Channel>, PeerError> {
         // This creates the node's entry in the cache, or replaces an outdated one.
         self.channel(node)?;
-        let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_node = self.by_node.lock();
         let cached = by_node.get_mut(&node).ok_or(PeerError::Unknown(node))?;
         if let Some(with_capacity) =
             cached.viewer_channels.iter().find(|channel| Arc::strong_count(channel) < STREAMS_MAX as usize)

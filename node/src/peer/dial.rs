@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::select_ok;
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_certs::Credentials;
 use stratavore_certs::tls::{self, KeyStatus, Refusal};
 use stratavore_model::{Actor, NodeId};
@@ -122,7 +123,7 @@ impl Dialer {
     }
 
     fn dial_results(&self) -> MutexGuard<'_, DialResults> {
-        self.dial_results.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dial_results.lock()
     }
 
     /// Records that `node` was seen at `address`. Raft connections to it try that address first from now on.
@@ -227,7 +228,7 @@ struct DialErrors {
 
 impl DialErrors {
     fn log_if_changed(&self, node: NodeId, address: &str, error: Option<&io::Error>) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let key = (node, address.to_owned());
         let Some(error) = error else {
             if last.remove(&key).is_some() {

@@ -2,9 +2,10 @@
 //! port, start it here.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use stratavore_model::{NodeAddresses, NodeId};
 use stratavore_raft::{Handle, RaftServer};
 use tokio::net::TcpListener;

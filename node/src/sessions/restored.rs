@@ -5,10 +5,11 @@
 //! the earlier runs that its hosts mention, and proposes `AdoptSession`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_journal::trees::Trees;
 use stratavore_model::command::AdoptSession;
 use stratavore_model::{Actor, Command, Epoch, SessionRecord, State, VERSION_7};
@@ -49,7 +50,7 @@ struct Mention {
 
 impl EarlierRuns {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Uuid, Mention>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn mention(&self, run: SessionRun, is_report: bool) -> Mention {

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -17,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use futures::{SinkExt, StreamExt, TryFutureExt};
 use http::request::Parts;
 use http::{StatusCode, header};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use serde_json::Value;
@@ -115,7 +115,7 @@ struct Registry {
 
 impl Streams {
     fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Passes the messages in `body`, a JSON array, to the caller's stream that was opened with `channel=NAME`.

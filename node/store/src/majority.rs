@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Semaphore;
 
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::wire::{Reply, Request, decode, encode};
 use crate::{Error, Result};
 
@@ -28,7 +28,9 @@ impl Node {
     /// dropped. A slow node therefore still receives a write after the caller has its majority and has stopped waiting.
     pub(crate) fn ask(self: &Arc<Self>, peer: u64, request: Request) -> BoxFuture<'static, Result<Reply>> {
         let node = self.clone();
-        let call_limit = lock(&self.call_limits)
+        let call_limit = self
+            .call_limits
+            .lock()
             .entry(peer)
             .or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX)))
             .clone();

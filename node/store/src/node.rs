@@ -1,9 +1,10 @@
 //! The state that all parts of the session store share on one node.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use crate::archive::Archive;
@@ -72,7 +73,7 @@ impl Node {
         let node = self.clone();
         self.machine
             .run_blocking(move || {
-                let is_closed = node.is_closed.read().unwrap_or_else(PoisonError::into_inner);
+                let is_closed = node.is_closed.read();
                 let result = (!*is_closed && !node.disk.is_broken()).then(|| job(&node));
                 result.filter(|_| !node.disk.is_broken()).unwrap_or_else(|| {
                     Err(Error::Unavailable(
@@ -85,7 +86,7 @@ impl Node {
 
     /// Closes this instance. Blocks until no file operation is in progress.
     pub(crate) fn close(&self) {
-        *self.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_closed.write() = true;
         self.search.close();
     }
 
@@ -109,8 +110,4 @@ impl Node {
     pub(crate) async fn sleep_rounds(&self, rounds: f64) {
         self.machine.sleep_until(self.machine.now() + self.pace.round_interval.mul_f64(rounds)).await;
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::majority::is_majority;
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::wire::{Request, Verb};
 use crate::{Error, Key, Result};
 
@@ -61,12 +61,12 @@ impl Node {
 
     /// Acknowledges no write until the voters change. The time limit is for a removal that never comes.
     pub(crate) fn pause(&self) {
-        *lock(&self.pause) = Some((self.cluster.voters(), self.machine.now() + self.pace.max_wait * 3));
+        *self.pause.lock() = Some((self.cluster.voters(), self.machine.now() + self.pace.max_wait * 3));
     }
 
     /// Call this after a write and before its acknowledgement.
     pub(crate) fn check_not_paused(&self) -> Result<()> {
-        match &*lock(&self.pause) {
+        match &*self.pause.lock() {
             Some((voters, until)) if self.machine.now() < *until && *voters == self.cluster.voters() => {
                 Err(Error::Unavailable("a node is being removed".into()))
             }

@@ -6,16 +6,17 @@
 //! The handle validates its input, retries operations, and reopens the store if its directory has been emptied or has failed.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::answer::check_chunk_length;
 use crate::machine::{Task, ThisMachine};
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::wire::{Reply, Request, Verb, decode, encode};
 use crate::{
     ArchiveConfig, Cluster, Config, Key, Machine, Removal, Result, SearchHit, Status, StreamInfo, Timing,
@@ -61,7 +62,7 @@ impl Store {
     }
 
     fn node(&self) -> Arc<Node> {
-        lock(&self.node).clone()
+        self.node.lock().clone()
     }
 
     /// Runs the background loops: repair, cleanup, compaction, damage checks, search indexing and archiving. It never returns.
@@ -96,7 +97,7 @@ impl Store {
         if !self.closed.load(SeqCst) {
             tracing::warn!("the store's directory was emptied or has failed; opening it again");
             let new = Node::open(old.config.clone(), old.cluster.clone(), old.machine.clone(), old.pace)?;
-            *lock(&self.node) = new;
+            *self.node.lock() = new;
         }
         Ok(())
     }

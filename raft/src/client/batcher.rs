@@ -9,10 +9,11 @@
 //! the callers are spread over two entries. The threshold is never more than a full batch.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{Command as ModelCommand, Entry, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_model as model;
 use tokio::runtime;
 use tokio::sync::oneshot;
@@ -132,7 +133,7 @@ impl Batcher {
     }
 
     fn lock(&self) -> MutexGuard<'_, ProposalQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Replicates `entry`, whose encoded form is `bytes`. Fails unless this node is the leader.

@@ -4,8 +4,8 @@
 //! [`Core`] holds no reference to this node's databases. A task that serves a connection from another node can therefore keep a
 //! `Core` without preventing the databases from closing.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use model::{Millis, NodeId};
@@ -15,6 +15,7 @@ use openraft::errors::{
     RaftError,
 };
 use openraft::{LogIdOptionExt, ReadPolicy};
+use parking_lot::RwLock;
 use stratavore_model as model;
 use tokio::sync::watch;
 
@@ -106,12 +107,12 @@ impl Core {
 
     /// Sets the clock from which entries get their timestamps.
     pub(crate) fn set_leader_clock(&self, clock: LeaderClock) {
-        *self.clock.write().unwrap_or_else(PoisonError::into_inner) = Some(clock);
+        *self.clock.write() = Some(clock);
     }
 
     /// The time by the clock with which this node, as leader, timestamps entries; `None` if no clock has been set.
     pub(crate) fn clock_time(&self) -> Option<Millis> {
-        self.clock.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|clock| clock())
+        self.clock.read().as_ref().map(|clock| clock())
     }
 
     /// Why openraft has stopped: the failure that this node has recorded, or else openraft's own error.

@@ -4,12 +4,13 @@
 //! "The core" is the running openraft instance. Events are the records of changes that applied entries produce. Old events are
 //! deleted (trimmed) by the retention settings.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::{EventId, NodeId, RecordedEvent, Reply, RunnerId};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use stratavore_model as model;
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -149,7 +150,7 @@ impl Handle {
         // A node stays out of elections while it is unwilling to lead, for example because its replicated state differs from the
         // majority's (rule P24). This task makes it a candidate anyway if no other node can win.
         let fallback = tokio::spawn(fallback_election::run(Arc::downgrade(&shared), election_max));
-        shared.request_tasks.lock().unwrap_or_else(PoisonError::into_inner).extend([freshness, fallback]);
+        shared.request_tasks.lock().extend([freshness, fallback]);
         Self { shared }
     }
 
@@ -291,8 +292,7 @@ impl Handle {
     /// detect missing entries. If this was the last handle, it also waits for the databases to close.
     pub async fn shutdown(self) {
         self.shared.proposal_permits.close();
-        let request_tasks =
-            std::mem::take(&mut *self.shared.request_tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let request_tasks = std::mem::take(&mut *self.shared.request_tasks.lock());
         for task in request_tasks {
             task.abort();
             // The task was aborted, so its result does not matter.

@@ -6,9 +6,10 @@
 //! begins only when enough readers are waiting, or after a short timeout. "Enough" is half of the highest number of concurrent
 //! readers seen recently.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime;
 use tokio::sync::oneshot;
 
@@ -118,7 +119,7 @@ impl ReadRounds {
     }
 
     fn lock(&self) -> MutexGuard<'_, RoundQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Confirms that this node is the leader, and waits until it has applied everything that was committed before this call.

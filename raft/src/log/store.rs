@@ -8,10 +8,11 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rocksdb::{DB, Direction, IteratorMode, WriteBatch};
 use tokio::sync::{Notify, watch};
@@ -116,7 +117,7 @@ impl LogStore {
     }
 
     fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.inner.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.tail.lock()
     }
 
     /// Waits until the log has outgrown its limit, and returns the index up to which it must be purged.

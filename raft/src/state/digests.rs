@@ -4,12 +4,12 @@
 //! This module only reports the result. A node that learns that it differs from a majority of the voters then quarantines itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_model as model;
 use stratavore_proto::raft as pb;
 
@@ -41,7 +41,7 @@ pub(crate) struct Digests {
 
 impl Digests {
     fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, Digest)>> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recorded.lock()
     }
 
     pub(crate) fn record(&self, digests: Vec<(u64, Digest)>) {

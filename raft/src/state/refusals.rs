@@ -4,8 +4,9 @@
 //! has happened, so the leader must not write the earlier attempt when it arrives. Every node keeps the list, since any might lead.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use stratavore_model::{Command, Entry, Reply};
 use uuid::Uuid;
 
@@ -24,7 +25,7 @@ impl Refusals {
                 parts.iter().zip(replies).for_each(|(part, reply)| self.record(index, part, reply));
             }
             (_, Reply::Rejected(_), Some(request)) => {
-                let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut kept = self.0.lock();
                 if kept.len() == KEPT_MAX {
                     kept.pop_front();
                 }
@@ -40,7 +41,7 @@ impl Refusals {
             return parts.iter().any(|part| self.has_since(index, part));
         }
         entry.request_id.is_some_and(|request| {
-            let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let kept = self.0.lock();
             kept.iter().rev().take_while(|(at, _)| *at > index).any(|(_, refused)| *refused == request)
         })
     }

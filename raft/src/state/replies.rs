@@ -3,9 +3,10 @@
 //! the reply that this node computes equals the leader's.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_model::Reply;
 use tokio::sync::oneshot;
 
@@ -49,7 +50,7 @@ fn weight(reply: &Reply) -> usize {
 
 impl Replies {
     fn lock(&self) -> MutexGuard<'_, KeptReplies> {
-        self.inner.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.kept.lock()
     }
 
     /// Starts keeping replies, until the returned value is dropped. Call this before forwarding the proposal.

@@ -8,9 +8,10 @@ mod rebuild;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use model::{Changes, HostId, LogPosition, RecordedEvent, RunnerId};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rocksdb::WriteBatch;
 use stratavore_model as model;
 use tokio::sync::{broadcast, watch};
@@ -239,19 +240,19 @@ impl StateStore {
     }
 
     pub(crate) fn image(&self) -> RwLockReadGuard<'_, Image> {
-        self.inner.image.read().unwrap_or_else(PoisonError::into_inner)
+        self.inner.image.read()
     }
 
     fn image_mut(&self) -> RwLockWriteGuard<'_, Image> {
-        self.inner.image.write().unwrap_or_else(PoisonError::into_inner)
+        self.inner.image.write()
     }
 
     pub(crate) fn db(&self) -> Arc<StateDb> {
-        self.inner.db.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.db.read().clone()
     }
 
     pub(crate) fn lock_newest_snapshot(&self) -> MutexGuard<'_, Option<(SnapshotMeta, Arc<SnapshotDir>)>> {
-        self.inner.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.snapshot.lock()
     }
 
     pub(crate) fn subscribe_to_applied_index(&self) -> watch::Receiver<u64> {
@@ -277,7 +278,7 @@ impl StateStore {
     }
 
     fn lock_damage(&self) -> MutexGuard<'_, Option<String>> {
-        self.inner.damage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.damage.lock()
     }
 
     /// Returns a description of the damage, if the database is known to differ from the state that the applied log entries
@@ -306,7 +307,7 @@ impl StateStore {
         // The old image is dropped after the locks are released, because freeing a large state takes a second.
         let _replaced = {
             let mut current = self.image_mut();
-            let mut active = self.inner.db.write().unwrap_or_else(PoisonError::into_inner);
+            let mut active = self.inner.db.write();
             // The old database's directory is deleted when its last user drops it.
             active.mark_superseded();
             *active = Arc::new(db);

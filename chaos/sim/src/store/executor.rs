@@ -1,13 +1,14 @@
 //! Runs tasks on one thread in virtual time. Tasks run in the order in which they are woken, and time moves only when all of them wait.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, poll_fn};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The owner of the tasks that belong to no node.
 pub(super) const OUTSIDE: u64 = 0;
@@ -39,7 +40,7 @@ impl Wake for Wakeup {
 impl Executor {
     /// Dropping a task wakes others, so no task may be dropped while this is held.
     fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -8,9 +8,10 @@
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stratavore_model::State;
 use stratavore_proto::v1::{GetOverviewRequest, GetOverviewResponse};
 use stratavore_raft::{AppliedBatch, Handle, ReadError};
@@ -57,7 +58,7 @@ pub(crate) struct OverviewCache(Arc<Mutex<Option<SharedTable>>>);
 impl OverviewCache {
     /// Returns the table's id and the table. If there is no table, this creates one and starts the task that maintains it.
     fn subscribe(&self, api: &Api) -> (Uuid, watch::Receiver<Table>) {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.lock();
         let shared = shared.get_or_insert_with(|| {
             let (sender, table) = watch::channel(Table::default());
             let (stop, work) =
@@ -73,7 +74,7 @@ impl OverviewCache {
 
     /// Drops the table if no client has asked for it lately, and returns whether it did.
     fn drop_table_if_unused(&self) -> bool {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.lock();
         shared.take_if(|shared| shared.requested_at.elapsed() >= PASS_PERIOD).is_some()
     }
 

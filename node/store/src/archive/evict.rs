@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::object::{BLOCK_BYTES, furthest_object};
 use super::{Archive, record_outcome};
 use crate::disk::ignore_deleted;
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::wire::{Entry, StreamState};
 use crate::{Error, JOURNAL, Key, Result};
 
@@ -22,12 +22,16 @@ impl Node {
     pub(super) async fn run_eviction_loop(self: &Arc<Self>, archive: &Archive) {
         loop {
             let outcome = self.free_space(archive).await;
-            record_outcome(&mut lock(&archive.status).evict_error, &outcome);
-            lock(&archive.recent_reads)
+            record_outcome(&mut archive.status.lock().evict_error, &outcome);
+            archive
+                .recent_reads
+                .lock()
                 .retain(|cached| cached.fetched_at.elapsed() < self.pace.round_interval * 10);
             // A prioritized session is uploaded without the usual delay. The priority lasts for two rounds, because the Raft
             // leader, which does the uploads, might be the last node to receive the session's newest bytes.
-            lock(&archive.status)
+            archive
+                .status
+                .lock()
                 .prioritized
                 .retain(|_, prioritized_at| prioritized_at.elapsed() < self.pace.round_interval * 2);
             self.sleep_rounds(if outcome.is_ok() { 1.0 } else { 5.0 }).await;

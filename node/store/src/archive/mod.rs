@@ -12,11 +12,12 @@ mod object;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -24,7 +25,6 @@ pub use self::config::ArchiveConfig;
 use self::object::{Object, furthest_object};
 use crate::disk::ignore_not_found;
 use crate::machine::ThisMachine;
-use crate::node::lock;
 use crate::wire::Chunk;
 use crate::{Cluster, Error, Key, Machine, Result, Timing};
 
@@ -89,7 +89,7 @@ impl Archive {
     /// Asks the background upload loop to add the archive's contents to this node's catalog. Returns whether the loop has
     /// finished doing so. A node that is catching up needs this if the archive might have data that its peers lack.
     pub(crate) fn request_adoption(&self) -> bool {
-        let mut status = lock(&self.status);
+        let mut status = self.status.lock();
         status.adoption_requested_at.get_or_insert_with(Instant::now);
         status.is_adoption_finished
     }
@@ -98,7 +98,7 @@ impl Archive {
     /// loop is failing. It is also the case if the adoption is overdue and no listing has returned an object yet. The adoption is
     /// overdue after half of `pace.max_wait`, the time for which an operation keeps retrying.
     pub(crate) fn is_unavailable(&self, pace: Timing) -> bool {
-        let status = lock(&self.status);
+        let status = self.status.lock();
         let is_overdue =
             status.adoption_requested_at.is_some_and(|since| since.elapsed() > pace.max_wait / 2);
         status.upload_error.is_some() || (is_overdue && !status.has_listed_an_object)
@@ -106,23 +106,23 @@ impl Archive {
 
     /// Has the scope's new bytes uploaded without the usual delay.
     pub(crate) fn prioritize(&self, scope: &str) {
-        lock(&self.status).prioritized.insert(scope.to_owned(), Instant::now());
+        self.status.lock().prioritized.insert(scope.to_owned(), Instant::now());
     }
 
     pub(crate) fn set_leader_error(&self, leader_error: Option<String>) {
-        lock(&self.status).leader_error = leader_error;
+        self.status.lock().leader_error = leader_error;
     }
 
     /// This node's current error in using the archive, if any.
     pub(crate) fn local_error(&self) -> Option<String> {
-        let status = lock(&self.status);
+        let status = self.status.lock();
         status.upload_error.as_ref().or(status.evict_error.as_ref()).cloned()
     }
 
     /// The error to show to users: this node's own error or, on a Raft follower without one, the leader's error.
     pub(crate) fn error(&self) -> Option<String> {
         let is_follower = !self.cluster.is_leader();
-        self.local_error().or_else(|| lock(&self.status).leader_error.clone().filter(|_| is_follower))
+        self.local_error().or_else(|| self.status.lock().leader_error.clone().filter(|_| is_follower))
     }
 
     async fn client(&self) -> Result<&Arc<dyn ObjectStore>> {
@@ -138,7 +138,7 @@ impl Archive {
     async fn list(&self, prefix: &str, mut on_object: impl FnMut(ObjectMeta)) -> Result<()> {
         let mut listing = self.client().await?.list(Some(&prefix.into()));
         while let Some(meta) = listing.try_next().await.map_err(|error| self.config.archive_error(&error))? {
-            lock(&self.status).has_listed_an_object = true;
+            self.status.lock().has_listed_an_object = true;
             on_object(meta);
         }
         Ok(())
@@ -230,7 +230,7 @@ impl Archive {
 
     /// Returns the bytes of an object that contains `offset` of the stream, or an empty chunk if there is no such object.
     pub(crate) async fn read(&self, key: &Key, offset: u64) -> Result<Chunk> {
-        let cached = lock(&self.recent_reads).iter().find(|read| read.key == *key).cloned();
+        let cached = self.recent_reads.lock().iter().find(|read| read.key == *key).cloned();
         if let Some(cached) = cached {
             if (cached.chunk.start.offset..cached.chunk.end_offset()).contains(&offset) {
                 return Ok(cached.chunk);
@@ -248,7 +248,7 @@ impl Archive {
     async fn read_and_cache(&self, key: &Key, offset: u64, objects: Arc<[Object]>) -> Result<Option<Chunk>> {
         let Some(object) = furthest_object(&objects, offset) else { return Ok(None) };
         let chunk = self.get(key, object).await?;
-        let mut recent = lock(&self.recent_reads);
+        let mut recent = self.recent_reads.lock();
         recent.retain(|read| read.key != *key);
         recent.push_front(CachedRead {
             key: key.clone(),

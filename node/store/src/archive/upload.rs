@@ -18,7 +18,7 @@ use super::object::{BLOCK_BYTES, Object, contiguous_end};
 use super::run_blocking;
 use super::{Archive, Contents, record_outcome};
 use crate::disk::{ignore_deleted, make_dir};
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::wire::{Entry, Point};
 use crate::{Error, Key, Result};
 
@@ -62,7 +62,7 @@ impl Node {
             // A node that is still catching up requests an adoption, because the archive might have data that the other nodes
             // lack. Such a node has no use for the resulting plan, and drops it in the next iteration.
             let is_adoption_requested = {
-                let status = lock(&archive.status);
+                let status = archive.status.lock();
                 status.adoption_requested_at.is_some() && !status.is_adoption_finished
             };
             let outcome = match &mut plan {
@@ -75,7 +75,7 @@ impl Node {
             pause_rounds = if outcome.is_ok() { 0.25 } else { f64::min(pause_rounds * 2.0, 5.0) };
             let job_error = plan.as_ref().and_then(|plan| plan.failed.values().next().cloned());
             record_outcome(
-                &mut lock(&archive.status).upload_error,
+                &mut archive.status.lock().upload_error,
                 &outcome.and_then(|()| job_error.map_or(Ok(()), Err)),
             );
             self.sleep_rounds(pause_rounds).await;
@@ -105,7 +105,7 @@ impl Node {
             tokio::task::consume_budget().await;
         }
         self.run_disk_job(|node| node.disk.sync()).await?;
-        lock(&archive.status).is_adoption_finished = true;
+        archive.status.lock().is_adoption_finished = true;
         Ok(UploadPlan {
             contents,
             listed_at: Instant::now(),
@@ -303,7 +303,7 @@ fn take_due_jobs(
     plan: &mut UploadPlan,
     is_disk_nearly_full: bool,
 ) -> Vec<(Key, Vec<Object>)> {
-    let (now, prioritized) = (Instant::now(), lock(&archive.status).prioritized.clone());
+    let (now, prioritized) = (Instant::now(), archive.status.lock().prioritized.clone());
     let mut earliest = BTreeSet::new();
     for (key, due_at) in &mut plan.due {
         if (is_disk_nearly_full || prioritized.contains_key(&key.scope)) && !plan.failed.contains_key(key) {

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use super::catalog::Catalog;
 use super::pieces::{PieceTable, damage_error, is_damage};
 use super::{Disk, ignore_not_found, make_dir, sync_parent};
-use crate::node::lock;
 use crate::wire::{Chunk, Point, StreamState};
 use crate::{CHUNK_MAX, Error, Key, Result};
 
@@ -24,7 +23,7 @@ impl Disk {
     /// Reads at most `max` bytes. The chunk is empty if this node has no intact bytes at `offset`.
     pub(crate) fn read(&self, key: &Key, offset: u64, max: u64) -> Result<Chunk> {
         let stream_lock = self.stream_lock(key);
-        let mut table = lock(&stream_lock);
+        let mut table = stream_lock.lock();
         let state = self.state(key)?;
         if !state.has_byte_at(offset) {
             return Ok(Chunk::default());
@@ -44,7 +43,7 @@ impl Disk {
     /// all bytes before `base`, so a copy that ends before `base` skips ahead to it.
     pub(crate) fn write(&self, key: &Key, base: Point, chunk: &Chunk) -> Result<StreamState> {
         let stream_lock = self.stream_lock(key);
-        let mut table = lock(&stream_lock);
+        let mut table = stream_lock.lock();
         let mut state = self.state(key)?;
         if state.end.offset < base.offset {
             state = self.reset_to(key, base, &mut table)?;
@@ -181,7 +180,7 @@ impl Disk {
     /// `end`.
     pub(crate) fn evict_up_to(&self, key: &Key, end: Point) -> Result<()> {
         let stream_lock = self.stream_lock(key);
-        let mut table = lock(&stream_lock);
+        let mut table = stream_lock.lock();
         if self.state(key)?.end.offset <= end.offset {
             self.reset_to(key, end, &mut table)?;
         }
@@ -192,7 +191,7 @@ impl Disk {
     /// repair loop fetches the majority's bytes.
     pub(crate) fn discard_diverged(&self, key: &Key, majority_state: StreamState) -> Result<()> {
         let stream_lock = self.stream_lock(key);
-        let mut table = lock(&stream_lock);
+        let mut table = stream_lock.lock();
         *table = None;
         ignore_not_found(fs::remove_file(self.path(key)))?;
         self.update(key, |_| majority_state)?;
@@ -204,7 +203,7 @@ impl Disk {
     pub(crate) fn remove_files_if_unused(&self, key: &Key) -> Result<()> {
         if self.path(key).exists() || self.damaged_file_path(key).exists() {
             let stream_lock = self.stream_lock(key);
-            let _table = lock(&stream_lock);
+            let _table = stream_lock.lock();
             self.sync()?;
             self.remove_unused_without_sync(key)?;
         }

@@ -19,14 +19,15 @@ use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::catalog::Catalog;
 pub(crate) use self::files::conflict_error;
 use self::ledger::{Ledger, Record};
 use self::pieces::PieceTable;
-use crate::node::lock;
 use crate::wire::{Entry, StreamState};
 use crate::{DiskShortage, DiskSpace, Error, JOURNAL, Key, Machine, Result};
 
@@ -82,7 +83,7 @@ impl Disk {
     }
 
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        lock(&self.catalog)
+        self.catalog.lock()
     }
 
     pub(crate) fn state(&self, key: &Key) -> Result<StreamState> {
@@ -105,12 +106,12 @@ impl Disk {
     /// True if the catalog can no longer be trusted to match the disk: a sync has failed, or the ledger file was removed,
     /// replaced or truncated.
     pub(crate) fn is_broken(&self) -> bool {
-        self.sync_failed.load(SeqCst) || lock(&self.ledger).was_changed_externally()
+        self.sync_failed.load(SeqCst) || self.ledger.lock().was_changed_externally()
     }
 
     /// Changes a stream's state. The change is durable once `sync` has returned.
     fn update(&self, key: &Key, change: impl FnOnce(StreamState) -> StreamState) -> Result<StreamState> {
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         let old = self.state(key)?;
         let new = change(old);
         if new != old {
@@ -121,10 +122,10 @@ impl Disk {
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
-        let needed = lock(&self.ledger).write_count;
-        let mut synced = lock(&self.synced_lines);
+        let needed = self.ledger.lock().write_count;
+        let mut synced = self.synced_lines.lock();
         if *synced < needed {
-            let ledger = lock(&self.ledger);
+            let ledger = self.ledger.lock();
             let (file, written) = (ledger.file.clone(), ledger.write_count);
             drop(ledger);
             file.map_or(Ok(()), |file| file.sync_data())
@@ -135,7 +136,7 @@ impl Disk {
     }
 
     pub(crate) fn mark_caught_up(&self) -> Result<()> {
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         if !self.is_caught_up() {
             // `Whole` is the ledger's marker for "caught up".
             ledger.add(&Record::Whole)?;
@@ -156,16 +157,17 @@ impl Disk {
     }
 
     fn rewrite_ledger(&self) -> io::Result<()> {
-        let (mut ledger, mut cursor) = (lock(&self.ledger), 0);
+        let (mut ledger, mut cursor) = (self.ledger.lock(), 0);
         let states = self.changes(&mut cursor).map(|entry| Record::Set(entry.key, entry.state));
         ledger.replace(states.chain(self.is_caught_up().then_some(Record::Whole)))
     }
 
     /// Drops the tables of idle streams from memory, and rewrites the ledger if most of its lines are obsolete.
     pub(crate) fn trim_cache_and_ledger(&self) -> Result<()> {
-        lock(&self.stream_locks)
+        self.stream_locks
+            .lock()
             .retain(|_, (stream_lock, used)| std::mem::take(used) || Arc::strong_count(stream_lock) > 1);
-        let lines = lock(&self.ledger).line_count;
+        let lines = self.ledger.lock().line_count;
         if lines > 2 * self.catalog().count() + 200 {
             self.rewrite_ledger()?;
         }
@@ -173,7 +175,7 @@ impl Disk {
     }
 
     fn stream_lock(&self, key: &Key) -> StreamLock {
-        let mut stream_locks = lock(&self.stream_locks);
+        let mut stream_locks = self.stream_locks.lock();
         let (stream_lock, used) = stream_locks.entry(key.clone()).or_default();
         *used = true;
         stream_lock.clone()

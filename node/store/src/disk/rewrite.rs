@@ -9,7 +9,6 @@ use std::io;
 
 use super::pieces::PieceTable;
 use super::{Disk, conflict_error, ignore_not_found, make_dir, sync_parent};
-use crate::node::lock;
 use crate::wire::{Chunk, Point, StreamState};
 use crate::{CHUNK_MAX, Key, Result};
 
@@ -58,7 +57,7 @@ impl Disk {
         // Appends wait while the stream's lock is held, so sync what the draft has so far before taking the lock.
         draft.file.sync_data()?;
         let table_mutex = self.stream_lock(key);
-        let mut table = lock(&table_mutex);
+        let mut table = table_mutex.lock();
         let (state, path) = (self.state(key)?, self.path(key));
         let truncates = draft.end().offset < draft.initial_state.end.offset;
         // Abandon the draft if the file now begins at another position, or if truncating would drop newly appended bytes.

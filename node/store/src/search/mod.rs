@@ -9,16 +9,17 @@ mod index;
 mod words;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Buf;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tantivy::Searcher;
 
 use self::index::Index;
 use crate::disk::ignore_not_found;
-use crate::node::{Node, lock};
+use crate::node::Node;
 use crate::streams::ReportedStates;
 use crate::wire::Entry;
 use crate::{Error, JOURNAL, Key, Result, SearchHit};
@@ -68,8 +69,8 @@ enum Lane {
 
 impl Search {
     pub(crate) fn close(&self) {
-        let mut index = lock(&self.index);
-        *lock(&self.progress) = IndexProgress::default();
+        let mut index = self.index.lock();
+        *self.progress.lock() = IndexProgress::default();
         index.take().into_iter().for_each(Index::close);
     }
 }
@@ -93,7 +94,7 @@ impl Node {
         if search_words.is_empty() || limit == 0 || self.is_unused() {
             return Ok(Vec::new());
         }
-        let is_complete = || lock(&self.search.progress).has_completed == [true; 2];
+        let is_complete = || self.search.progress.lock().has_completed == [true; 2];
         let deadline = self.machine.now() + self.pace.max_wait;
         while !is_complete() && self.machine.now() < deadline {
             // A round is the base interval of the store's background loops.
@@ -105,16 +106,16 @@ impl Node {
                 "this node has not yet indexed all transcripts of the other nodes and the archive; try again"
                     .into(),
             )),
-            Err(error @ Error::Io(_)) => Err(lock(&self.search.progress).search_error.insert(error).clone()),
+            Err(error @ Error::Io(_)) => Err(self.search.progress.lock().search_error.insert(error).clone()),
             other => other,
         }
     }
 
     fn find_lines(&self, search_words: &[String], limit: usize) -> Result<Vec<SearchHit>> {
-        let Some(searcher) = lock(&self.search.progress).searcher.clone() else { return Ok(Vec::new()) };
+        let Some(searcher) = self.search.progress.lock().searcher.clone() else { return Ok(Vec::new()) };
         // The `scope` in a journal's key names its session. A deleted journal yields `None`, which hides its lines.
         let scope_of = |id| {
-            let key = lock(&self.search.progress).journals.get(&id)?.key.clone();
+            let key = self.search.progress.lock().journals.get(&id)?.key.clone();
             self.disk.state(&key).is_ok().then_some(key.scope)
         };
         index::find(&searcher, search_words, limit, scope_of).map_err(index_error)
@@ -156,14 +157,16 @@ impl Node {
                 && !state.deleted
                 && let Some(indexed_upto) = indexed_offsets.remove(&journal_id(&key))
             {
-                lock(&self.search.progress)
+                self.search
+                    .progress
+                    .lock()
                     .journals
                     .insert(journal_id(&key), JournalPosition { key, indexed_upto, read_upto: indexed_upto });
             }
         }
         // The remaining journals no longer exist.
         indexed_offsets.into_keys().try_for_each(|id| index.remove(id)).map_err(index_error)?;
-        *lock(&self.search.index) = Some(index);
+        *self.search.index.lock() = Some(index);
         let has_deletions = false;
         self.commit_index(has_deletions)
     }
@@ -205,7 +208,7 @@ impl Node {
                 self.run_disk_job(move |node| node.commit_index(has_deletions)).await?;
                 last_commit = self.machine.now();
             }
-            lock(&self.search.progress).has_completed[lane as usize] |= is_caught_up && due_times.is_empty();
+            self.search.progress.lock().has_completed[lane as usize] |= is_caught_up && due_times.is_empty();
             if !has_more {
                 self.sleep_rounds(if is_caught_up { 1.0 } else { 0.25 }).await;
             }
@@ -214,8 +217,8 @@ impl Node {
 
     /// Makes the added lines searchable. If `has_deletions` is true, it first removes the deleted journals from the index.
     fn commit_index(&self, has_deletions: bool) -> Result<()> {
-        let mut index = lock(&self.search.index);
-        let mut progress = lock(&self.search.progress);
+        let mut index = self.search.index.lock();
+        let mut progress = self.search.progress.lock();
         progress.search_error.take().map_or(Ok(()), Err)?;
         let mut deleted_journals = Vec::new();
         if has_deletions {
@@ -227,7 +230,7 @@ impl Node {
         deleted_journals.iter().try_for_each(|(id, _)| index.remove(*id)).map_err(index_error)?;
         index.commit().map_err(index_error)?;
         // The binding makes the old searcher drop after the lock is released.
-        let _old_searcher = lock(&self.search.progress).searcher.replace(index.searcher());
+        let _old_searcher = self.search.progress.lock().searcher.replace(index.searcher());
         Ok(())
     }
 
@@ -237,7 +240,7 @@ impl Node {
         let Ok(state) = self.disk.state(key) else { return Ok(Ok(true)) };
         let at_start = || JournalPosition { key: key.clone(), indexed_upto: 0, read_upto: 0 };
         let position =
-            lock(&self.search.progress).journals.entry(journal_id(key)).or_insert_with(at_start).clone();
+            self.search.progress.lock().journals.entry(journal_id(key)).or_insert_with(at_start).clone();
         if position.read_upto >= state.end.offset {
             return Ok(Ok(true));
         }
@@ -293,8 +296,8 @@ impl Node {
         // The store reserves some disk space for the Raft log. Indexing must leave all of it free.
         let reserve_percent = 100;
         self.disk.check_free(lines.len() as u64, reserve_percent)?;
-        let (id, mut index_slot) = (journal_id(&new_position.key), lock(&self.search.index));
-        let read_upto = lock(&self.search.progress).journals.get(&id).map(|journal| journal.read_upto);
+        let (id, mut index_slot) = (journal_id(&new_position.key), self.search.index.lock());
+        let read_upto = self.search.progress.lock().journals.get(&id).map(|journal| journal.read_upto);
         if read_upto != Some(expected_read_upto) || self.disk.state(&new_position.key).is_err() {
             return Ok(false);
         }
@@ -313,7 +316,7 @@ impl Node {
                 index.add(id, end, &text.unwrap_or_default()).map_err(index_error)?;
             }
         }
-        lock(&self.search.progress).journals.insert(id, new_position);
+        self.search.progress.lock().journals.insert(id, new_position);
         Ok(true)
     }
 }

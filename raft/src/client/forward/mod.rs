@@ -8,10 +8,10 @@ mod link;
 pub(crate) mod serve;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use stratavore_model as model;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -91,7 +91,7 @@ impl Forwarder {
     }
 
     fn lock_links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 
     /// Returns the request queue for `node`. `member` is that node's entry in the Raft membership, and holds its address. Starts
