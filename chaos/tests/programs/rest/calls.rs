@@ -91,6 +91,28 @@ fn runners_are_launched_and_stopped_through_legacy_paths_and_resource_paths() {
 }
 
 #[test]
+fn the_node_makes_the_command_and_the_session_from_the_choices_of_a_launch() {
+    let farm = Plan::default().agents(0).start();
+    let api = admin(&farm);
+    farm.project("web");
+    let choices = json!({"agent": "claude", "model": "sonnet", "task": "Fix the tests"});
+    let launched = api.post("runners", &json!({"project": "web", "choices": choices})).ok();
+    let spec = &launched["runners"][0]["spec"];
+    assert_eq!(spec["command"], json!(["claude", "--model=sonnet", "-p", "--", "Fix the tests"]));
+    assert_eq!(spec["session"]["agent"], "claude", "{spec}");
+    assert_eq!(spec["on_disconnect"], "ON_DISCONNECT_STOP", "{spec}");
+
+    let plain = json!({"project": "web", "spec": {"command": ["cat"]}, "choices": {"model": "sonnet"}});
+    let refusal = api.post("runners", &plain);
+    assert_eq!(refusal.json["error"]["field"], "choices.model", "{refusal:?}");
+    refusal.refused(400, "bad_argument");
+    api.post("runners", &json!({"project": "shop", "choices": choices})).refused(404, "project_not_found");
+
+    let listed = api.post("rpc/ListCodingAgents", &json!({})).ok();
+    assert!(listed["agents"].as_array().unwrap().iter().any(|it| it["agent"] == "claude"), "{listed}");
+}
+
+#[test]
 fn hostile_text_is_treated_as_data_and_malformed_requests_are_refused_with_a_reason() {
     let farm = Plan::default().agents(0).start();
     let api = Rest::certified(&farm, &farm.admin_context(), false);
