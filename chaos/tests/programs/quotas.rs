@@ -88,7 +88,20 @@ fn a_runner_without_a_memory_flag_is_killed_when_it_exceeds_its_share() {
 }
 
 #[test]
-fn a_global_quota_goes_by_priority_and_fair_share_and_the_configuration_sets_it_once() {
+fn a_global_quota_goes_by_priority_and_fair_share() {
+    let farm = LocalFarm::start();
+    run(&farm, "quotas set max-runners 2 --global").ok();
+    ["web", "api"].iter().for_each(|name| farm.project(name));
+    all(&farm, &["launch web --count 4 -- cat", "wait web-2 --for running", "launch api --count 2 -- cat"]);
+    shows(&farm, "explain api-1", "the global quota max-runners is 2");
+    all(&farm, &["kill web-1", "wait api-1 --for running", "launch api --name urgent --priority 5 -- cat"]);
+    all(&farm, &["kill web-2", "wait urgent --for running", "quotas set max-runners 3 --global"]);
+    all(&farm, &["wait web-3 --for running"]);
+    assert_eq!(farm.runners().iter().filter(|runner| runner["state"] == "pending").count(), 2);
+}
+
+#[test]
+fn the_configuration_sets_the_global_quotas_once_for_each_change() {
     let mut farm = Plan::default()
         .configured("quotas:\n  max_concurrent_runners: 2\n  max_tokens_per_day: 5M\n")
         .start();
@@ -102,13 +115,9 @@ fn a_global_quota_goes_by_priority_and_fair_share_and_the_configuration_sets_it_
     };
     eventually_true("the configured quotas", SOON, || limits(&farm) == [2, 5_000_000]);
     assert_eq!(budget(&farm, "global", "daily")["amount"], 5_000_000);
-    ["web", "api"].iter().for_each(|name| farm.project(name));
-    all(&farm, &["launch web --count 4 -- cat", "wait web-2 --for running", "launch api --count 2 -- cat"]);
-    shows(&farm, "explain api-1", "the global quota max-runners is 2");
-    all(&farm, &["kill web-1", "wait api-1 --for running", "launch api --name urgent --priority 5 -- cat"]);
-    all(&farm, &["kill web-2", "wait urgent --for running", "quotas set max-runners 3 --global"]);
-    all(&farm, &["wait web-3 --for running", "quotas set --global max-tokens-per-day none"]);
-    assert_eq!(farm.runners().iter().filter(|runner| runner["state"] == "pending").count(), 2);
+    farm.project("web");
+    all(&farm, &["quotas set max-runners 3 --global", "quotas set --global max-tokens-per-day none"]);
+    all(&farm, &["launch web --count 3 -- cat", "wait web-3 --for running"]);
 
     // The `quotas` section is unchanged, so a restart keeps the values that were set with the CLI. Once the schedule has
     // fired, the new leader's background loops have run.
