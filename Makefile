@@ -30,7 +30,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual page deny lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual stub page deny lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -55,6 +55,11 @@ up: build ## build, start a local cluster, run the demo
 
 demo: ## start the demo runner on a local cluster that is up
 	@deploy/demo.sh target/release/stratavore
+
+stub: build ## install Claude Code and build a stand-in for its model, to follow the tutorial without a key
+	@deploy/packages.sh agents && deploy/agents.sh claude
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
+	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" stratavore-stub
 
 demo-claude: build ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
 	@deploy/packages.sh agents && deploy/agents.sh claude
@@ -122,8 +127,9 @@ record: packages cargo ## keep what a release promises and stores, for the tests
 	$(DEBUG_ENV) cargo build --workspace --bins
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
 
-manual: ## write the generated parts of the manual, after a change of a command's help
-	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='test(=manual::lists::commands)'
+# The tests in manual::text write nothing, and would judge the pages before they are written.
+manual: ## write the manual's lists and its examples' output; ONLY='test(/^manual::lists::/)' for the lists alone
+	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='$(or $(ONLY),test(/^manual::/) - test(/^manual::text::/))'
 
 page: ## build the web page into node/ui/dist, after a change of its sources
 	@deploy/packages.sh agents

@@ -1,117 +1,129 @@
-//! Checks that the lists in `docs/` match the code exactly.
+//! Generates the lists in `docs/`: commands, configuration keys, events, metrics and exit codes. They come from the programs
+//! where those can tell, and otherwise from the declaration in the source.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use serde_json::Value;
+use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::http;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::release::grammar;
+use stratavore_settings::agent::AgentSection;
 
-use super::{assert_none, files, path, read, spans};
-
-/// For each table row in `text` that begins with a code span, maps that span to the row's other cells.
-fn rows(text: &str) -> BTreeMap<&str, Vec<&str>> {
-    let rows = text.lines().filter(|line| line.starts_with("| `"));
-    rows.map(|row| (spans(row).next().unwrap(), row.split('|').skip(2).map(str::trim).collect())).collect()
-}
-
-fn compare(page: &str, listed: &[&str], real: &[&str]) {
-    assert!(real.len() > 3, "the code has only {real:?}; has it moved?");
-    let missing = real.iter().filter(|name| !listed.contains(name));
-    let stale = listed.iter().filter(|name| !real.contains(name));
-    let mut faults: Vec<_> = missing.map(|name| format!("{page}: add the line  | `{name}` | … |")).collect();
-    faults.extend(stale.map(|name| format!("{page}: remove the line of `{name}`, which the code lacks")));
-    assert_none(&faults);
-}
-
-fn names<'a>(rows: &BTreeMap<&'a str, Vec<&str>>) -> Vec<&'a str> {
-    rows.keys().copied().collect()
-}
-
-/// Returns the part of `text` between `start` and `end`.
-#[track_caller]
-fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    let (_, rest) = text.split_once(start).unwrap_or_else(|| panic!("{start:?} is not found"));
-    rest.split(end).next().unwrap()
-}
+use super::tables::{Entries, generate};
+use super::{edit, files, is_writing, path, read};
 
 fn printed(farm: &LocalFarm, program: &Path, arguments: &[&str]) -> String {
     run(farm.command(program).args(arguments)).ok().stdout
 }
 
+/// Entries that have no generated column but their name.
+fn named<'a>(names: impl Iterator<Item = &'a str>) -> Entries {
+    names.map(|name| (name.to_owned(), Vec::new())).collect()
+}
+
+/// Returns the values of the lines `Variant = VALUE,` in the declaration that begins with `start`.
+#[track_caller]
+fn variants<'a>(source: &'a str, start: &str) -> Vec<&'a str> {
+    let (_, rest) = source.split_once(start).unwrap_or_else(|| panic!("{start:?} is not found"));
+    let lines = rest.lines().take_while(|line| *line != "}");
+    lines.filter_map(|line| line.split_once(" = ")?.1.strip_suffix(',')).collect()
+}
+
 #[test]
 fn events() {
     let source = read("model/src/event.rs");
-    let kinds = between(&source, "\ndefine_event_kinds! {", "\n}").lines();
-    let kinds: Vec<_> = kinds.filter_map(|line| line.split_once(" = \"")?.1.strip_suffix("\",")).collect();
-    compare("docs/events.md", &names(&rows(&read("docs/events.md"))), &kinds);
+    let kinds = variants(&source, "\ndefine_event_kinds! {");
+    generate("docs/events.md", "events", &named(kinds.into_iter().map(|kind| kind.trim_matches('"'))));
 }
 
-/// The metric names come from the sources, since a node exports some only as the leader, with Postgres or RabbitMQ, or
-/// after a first sample.
+/// Returns the name and the type of each metric that `code` declares, as in `counter_family("stratavore_…", …)`.
+fn declared_metrics(code: &str) -> Vec<(&str, &'static str)> {
+    let mut metrics = Vec::new();
+    for (at, _) in code.match_indices("\"stratavore_") {
+        let name = code[at + 1..].split('"').next().unwrap();
+        let Some(call) = code[..at].trim_end().strip_suffix('(') else { continue };
+        let function = call.rsplit([' ', '(', '[']).next().unwrap().to_lowercase();
+        let kind = ["counter", "gauge", "histogram"].into_iter().find(|kind| function.contains(*kind));
+        metrics.extend(kind.map(|kind| (name, kind)));
+    }
+    metrics
+}
+
+/// Returns the names of a metric's labels, if `scraped` has a sample of it.
+fn labels(scraped: &str, metric: &str) -> Option<String> {
+    let mut samples = scraped.lines().filter_map(|line| line.strip_prefix(metric));
+    let sample = samples.find(|rest| rest.starts_with(['{', ' ']))?;
+    let names = sample.split('"').step_by(2).filter_map(|part| part.strip_suffix('='));
+    let names: BTreeSet<_> = names.map(|name| format!("`{}`", name.trim_start_matches(['{', ',']))).collect();
+    Some(Vec::from_iter(names).join(", "))
+}
+
+/// Names and types come from the sources, since a node exports some metrics only with Postgres or RabbitMQ, or after a first
+/// sample. Labels come from a running node, for all that it exports.
 #[test]
 fn metrics() {
-    let sources = files("node/src", ".rs").into_iter().filter(|file| !file.contains("test"));
-    let sources: Vec<_> =
-        sources.map(|file| read(&file)).filter(|text| text.contains("prometheus::")).collect();
-    let code = sources.iter().map(|text| text.split("#[cfg(test)]").next().unwrap());
-    let is_name = |text: &&str| text.starts_with("stratavore_") && !text.contains([' ', ':', '{']);
-    let metrics: Vec<_> = code.flat_map(|code| code.split('"')).filter(is_name).collect();
-    compare("docs/metrics.md", &names(&rows(&read("docs/metrics.md"))), &metrics);
+    let farm = LocalFarm::start();
+    farm.project("web");
+    let scraped = eventually("the metrics", SOON, || match http::get(farm.ports().metrics, "/metrics") {
+        Ok((200, text)) => Ok(text),
+        other => Err(format!("{other:?}")),
+    });
+    let mut entries = Entries::new();
+    for file in files("node/src", ".rs").iter().filter(|file| !file.contains("test")) {
+        let source = read(file);
+        for (name, kind) in declared_metrics(source.split("#[cfg(test)]").next().unwrap()) {
+            entries.insert(name.to_owned(), vec![Some(kind.to_owned()), labels(&scraped, name)]);
+        }
+    }
+    for (name, kind) in scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
+        let declared = entries.get(name).and_then(|cells| cells[0].as_deref());
+        assert_eq!(declared, Some(kind), "the declaration of {name}");
+    }
+    generate("docs/metrics.md", "metrics", &entries);
+}
+
+/// The cell for a default that is written as JSON.
+fn default_cell(value: &str) -> Vec<Option<String>> {
+    let is_unset = ["null", "\"\""].contains(&value);
+    vec![Some(if is_unset { String::new() } else { format!("`{}`", value.trim_matches('"')) })]
 }
 
 #[test]
 fn configuration_keys_and_their_defaults() {
-    let (farm, example) = (LocalFarm::empty(), "deploy/config/stratavore.yaml");
-    let file = path(example).canonicalize().unwrap();
+    let farm = LocalFarm::empty();
+    let example = path("deploy/config/stratavore.yaml").canonicalize().unwrap();
     // Another test checks the example against the defaults; the example names the ports, which are absent without a file.
     let mut show = farm.command(&farm.binaries().node());
-    show.env_remove("STRATAVORE_RAFT__HEARTBEAT_MS").args(["config", "show", "--config"]).arg(file);
+    show.env_remove("STRATAVORE_RAFT__HEARTBEAT_MS").args(["config", "show", "--config"]).arg(example);
     let shown = run(&mut show).ok().stdout;
-    let mut real: BTreeMap<_, _> = shown
-        .lines()
-        .filter_map(|line| line.split_once(" = "))
-        .map(|(key, value)| (key.to_owned(), value))
-        .collect();
+    let keys = shown.lines().filter_map(|line| line.split_once(" = "));
+    let mut entries: Entries = keys.map(|(key, value)| (key.to_owned(), default_cell(value))).collect();
 
-    // The agent has no `config show`, so take its keys from the source and their defaults from the example file.
-    let (source, example) = (read("settings/src/agent.rs"), read(example));
-    let fields = between(&source, "pub struct AgentSection {", "\n}").lines();
-    for (field, _) in fields.filter_map(|line| line.trim().strip_prefix("pub ")?.split_once(':')) {
-        let line = between(between(&example, "\nagent:", "\n\n"), &format!("\n  {field}: "), "\n");
-        real.insert(format!("agent.{field}"), line.split('#').next().unwrap().trim());
+    // The host agent has no `config show`.
+    let agent: Value = serde_json::to_value(AgentSection::default()).unwrap();
+    for (key, value) in agent.as_object().unwrap() {
+        entries.insert(format!("agent.{key}"), default_cell(&value.to_string()));
     }
-
-    let page = read("docs/configuration.md");
-    let listed = rows(between(&page, "\n## Keys", "\n## "));
-    compare("docs/configuration.md", &names(&listed), &Vec::from_iter(real.keys().map(String::as_str)));
-    for (key, value) in &real {
-        let value = if *value == "null" { "" } else { value.trim_matches('"') };
-        assert_eq!(
-            listed[key.as_str()][0].trim_matches('`'),
-            value,
-            "docs/configuration.md: the default of {key}"
-        );
-    }
+    generate("docs/configuration.md", "keys", &entries);
 }
 
 #[test]
 fn exit_codes() {
-    let page = read("docs/exit-codes.md");
-    for (program, file, start) in [
-        ("stratavore", "cli/src/errors.rs", "enum Exit {"),
-        ("stratavored", "node/src/exit.rs", "enum Code {"),
-        ("stratavore-agent", "agent/src/program/failure.rs", "enum Code {"),
-    ] {
+    let (farm, page) = (LocalFarm::empty(), "docs/exit-codes.md");
+    let table = printed(&farm, &farm.binaries().cli(), &["help", "exit-codes"]);
+    generate(
+        page,
+        "stratavore",
+        &named(table.lines().skip(1).filter_map(|row| row.split_whitespace().next())),
+    );
+    for (program, file) in
+        [("stratavored", "node/src/exit.rs"), ("stratavore-agent", "agent/src/program/failure.rs")]
+    {
         let source = read(file);
-        let variants = between(&source, start, "\n}").lines();
-        let codes = variants.filter_map(|line| line.split_once(" = ")?.1.strip_suffix(','));
-        let listed = rows(between(&page, &format!("\n## {program}\n"), "\n## "));
-        compare(
-            &format!("docs/exit-codes.md, {program}"),
-            &names(&listed),
-            &Vec::from_iter(codes.chain(["0"])),
-        );
+        generate(page, program, &named(variants(&source, "enum Code {").into_iter().chain(["0"])));
     }
 }
 
@@ -142,8 +154,8 @@ fn commands() {
     for program in [programs.cli(), programs.node(), programs.agent()] {
         add_help(&mut generated, &farm, &program, &[]);
     }
-    if std::env::var_os("STRATAVORE_WRITE_MANUAL").is_some() {
-        return std::fs::write(path("docs/commands.md"), generated).unwrap();
+    if is_writing() {
+        return edit("docs/commands.md", |text| *text = generated);
     }
     let first = page.lines().zip(generated.lines()).find(|(old, new)| old != new);
     assert!(page == generated, "docs/commands.md is out of date at {first:?}; next: make manual");

@@ -1,10 +1,14 @@
 //! Checks the README and `docs/` against the programs: commands parse and run, links resolve, and lists are complete.
+//! `make manual` runs the same tests to write the generated lists and the examples' output.
 
 mod lists;
 mod operator;
+mod output;
 mod reader;
 mod reference;
+mod tables;
 mod text;
+mod tutorial;
 mod user;
 
 use std::fs;
@@ -19,6 +23,21 @@ fn path(name: &str) -> PathBuf {
 
 fn read(name: &str) -> String {
     fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// Whether this is `make manual`, in which the tests write the generated parts of the pages instead of checking them.
+fn is_writing() -> bool {
+    std::env::var_os("STRATAVORE_WRITE_MANUAL").is_some()
+}
+
+/// Changes a page. Tests run in separate processes, so writers take turns, and a reader never sees half a page.
+fn edit(name: &str, change: impl FnOnce(&mut String)) {
+    let lock = fs::File::open(path("docs")).unwrap();
+    lock.lock().unwrap();
+    let (mut text, draft) = (read(name), path(&format!("{name}.new")));
+    change(&mut text);
+    fs::write(&draft, text).unwrap();
+    fs::rename(draft, path(name)).unwrap();
 }
 
 /// Returns the files below `dir` that end in `suffix`, as paths relative to the repository root.

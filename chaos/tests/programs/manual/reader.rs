@@ -1,10 +1,12 @@
 //! Follows a documentation page as a reader would: runs every line of its `sh` blocks, in order, in a real shell.
 //!
 //! Only machine-specific values are replaced: addresses, data directories and host names become the farm's. `sudo` is dropped,
-//! `systemctl` starts and stops the farm's processes, and building and installing are skipped.
+//! `systemctl` starts and stops the farm's processes, and building and installing are skipped. What a block prints is
+//! recorded if the page shows it: see [`output`].
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use stratavore_chaos::eventually::{SOON, eventually};
@@ -13,7 +15,7 @@ use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::terminal::Terminal;
 
-use super::{read, shell_lines};
+use super::{output, read};
 
 /// Prefixes of lines that are skipped because they would change the machine that runs the test.
 const SKIPPED: [&str; 2] = ["make ", "export PATH="];
@@ -28,39 +30,63 @@ pub(super) struct Reader {
     page: String,
     lines: Vec<String>,
     next: usize,
+    /// The blocks whose output the page shows: the index of each, and the indexes of its lines.
+    shown: Vec<(usize, Range<usize>)>,
+    /// What each line printed when it last ran.
+    printed: Vec<String>,
     examples: BTreeMap<String, String>,
     /// Indexes of the node and the host on whose machines the commands are taken to run.
     pub(super) node: usize,
     pub(super) host: usize,
     /// Whether commands get the admin's context. If not, the page has to create a context itself.
     pub(super) is_admin: bool,
+    /// Where the page has gone with `cd`. Each line has a shell of its own, which forgets that.
+    pub(super) directory: Option<PathBuf>,
 }
 
 impl Reader {
     pub(super) fn open(page: &str) -> Self {
-        let lines = shell_lines(&read(page));
+        let (mut lines, mut shown) = (Vec::new(), Vec::new());
+        for (index, example) in output::examples(&read(page)).into_iter().enumerate() {
+            if example.output.is_some() {
+                shown.push((index, lines.len()..lines.len() + example.lines.len()));
+            }
+            lines.extend(example.lines);
+        }
         assert!(!lines.is_empty(), "{page} has no commands");
-        let examples = BTreeMap::new();
-        Self { page: page.to_owned(), lines, next: 0, examples, node: 0, host: 0, is_admin: true }
+        let (page, printed, examples) = (page.to_owned(), vec![String::new(); lines.len()], BTreeMap::new());
+        Self {
+            page,
+            lines,
+            next: 0,
+            shown,
+            printed,
+            examples,
+            node: 0,
+            host: 0,
+            is_admin: true,
+            directory: None,
+        }
     }
 
-    /// Replaces the page's placeholder `example` with `real` in all later lines.
+    /// Replaces the page's placeholder `example` with `real` in all later lines, and the reverse in recorded output.
     pub(super) fn means(&mut self, example: &str, real: &str) {
         self.examples.insert(example.to_owned(), real.to_owned());
     }
 
-    /// Runs the lines up to and including the next one that contains `words`, and returns its output.
+    /// Runs the lines up to and including the next one that contains `words`, and returns its output. If the page shows
+    /// that output, it includes stderr.
     #[track_caller]
     pub(super) fn through(&mut self, farm: &mut LocalFarm, words: &str) -> String {
         let line = self.up_to(farm, words);
-        self.carry_out(farm, &line)
+        self.carry_out(farm, self.next - 1, &line)
     }
 
     /// Like [`Self::through`], and types `input` at the prompt of the last line.
     #[track_caller]
     pub(super) fn typing(&mut self, farm: &mut LocalFarm, words: &str, input: &str) -> String {
         let line = self.up_to(farm, words);
-        self.carry_out(farm, &format!("printf %s '{input}' | {line}"))
+        self.carry_out(farm, self.next - 1, &format!("printf %s '{input}' | {line}"))
     }
 
     /// Like [`Self::through`], but runs the last line on a terminal and returns that terminal.
@@ -79,10 +105,11 @@ impl Reader {
 
     /// Runs the remaining lines and returns the output of the last one.
     #[track_caller]
-    pub(super) fn finish(self, farm: &mut LocalFarm) -> String {
+    pub(super) fn finish(mut self, farm: &mut LocalFarm) -> String {
         let mut printed = String::new();
-        for line in &self.lines[self.next..] {
-            printed = self.carry_out(farm, line);
+        for at in self.next..self.lines.len() {
+            let line = self.lines[at].clone();
+            printed = self.carry_out(farm, at, &line);
         }
         printed
     }
@@ -92,15 +119,43 @@ impl Reader {
     fn up_to(&mut self, farm: &mut LocalFarm, words: &str) -> String {
         let found = (self.next..self.lines.len()).find(|at| self.lines[*at].contains(words));
         let found = found.unwrap_or_else(|| panic!("{} has no further line with {words:?}", self.page));
-        for line in &self.lines[self.next..found] {
-            self.carry_out(farm, line);
+        for at in self.next..found {
+            let line = self.lines[at].clone();
+            self.carry_out(farm, at, &line);
         }
         self.next = found + 1;
         self.lines[found].clone()
     }
 
+    /// Runs `line`, which stands for the line with the index `at`. After the last line of a block, it records the block's output.
     #[track_caller]
-    fn carry_out(&self, farm: &mut LocalFarm, line: &str) -> String {
+    fn carry_out(&mut self, farm: &mut LocalFarm, at: usize, line: &str) -> String {
+        let Some((index, block)) = self.shown.iter().find(|(_, block)| block.contains(&at)).cloned() else {
+            return self.execute(farm, line, "");
+        };
+        // One pipe for both streams keeps them in the order in which a terminal shows them.
+        self.printed[at] = self.execute(farm, line, "exec 2>&1; ");
+        if at + 1 == block.end {
+            output::record(&self.page, index, &self.printed[block].concat(), &self.names_in_the_manual(farm));
+        }
+        self.printed[at].clone()
+    }
+
+    /// Pairs the real values with the page's placeholders.
+    fn names_in_the_manual(&self, farm: &LocalFarm) -> Vec<(String, String)> {
+        let mut names = output::names_in_the_manual(farm);
+        for (example, real) in &self.examples {
+            // The placeholder for an id stands for its beginning.
+            let is_id = example.chars().all(|letter| letter.is_ascii_hexdigit());
+            let real = real.get(..example.len()).filter(|_| is_id).unwrap_or(real);
+            names.push((real.to_owned(), example.clone()));
+        }
+        names
+    }
+
+    /// Runs one line. The shell runs `prelude` before it.
+    #[track_caller]
+    fn execute(&self, farm: &mut LocalFarm, line: &str, prelude: &str) -> String {
         let line = line.trim_start_matches("sudo ");
         eprintln!("{}: {line}", self.page);
         if let Some(arguments) = line.strip_prefix("systemctl ") {
@@ -111,7 +166,7 @@ impl Reader {
             farm.nodes[self.node].process = Some(process);
         } else if !SKIPPED.iter().any(|start| line.starts_with(start)) {
             let ran: Ran = eventually(line, 2 * SOON, || {
-                let ran = run(&mut self.shell(farm, line));
+                let ran = run(&mut self.shell(farm, &format!("{prelude}{line}")));
                 if TRY_AGAIN.contains(&ran.code) { Err(ran) } else { Ok(ran) }
             });
             eprintln!("{}{}", ran.stdout, ran.stderr);
@@ -182,6 +237,9 @@ impl Reader {
     fn shell(&self, farm: &LocalFarm, line: &str) -> Command {
         let mut shell = farm.command(Path::new("bash"));
         shell.args(["-e", "-o", "pipefail", "-c", &self.on_farm(farm, line)]);
+        if let Some(directory) = &self.directory {
+            shell.current_dir(directory);
+        }
         let programs = farm.binaries().cli();
         shell.env(
             "PATH",

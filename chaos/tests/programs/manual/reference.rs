@@ -39,7 +39,7 @@ fn the_queue() {
 
 #[test]
 fn output_formats() {
-    let farm = follow("docs/command-line.md", 0, |farm, _| drop(farm.launch("web", &[], &["true"])));
+    let farm = follow("docs/output.md", 0, |farm, _| drop(farm.launch("web", &[], &["true"])));
     assert_ne!(farm.runner(&id_of(&farm, "web-1"))["state"], "pending");
 }
 
@@ -101,9 +101,9 @@ fn the_inbox() {
     follow("docs/inbox.md", 1, |farm, page| {
         let session = farm.asking_script();
         let id = farm.ask(&session, "one");
+        page.means("3f2a", &id);
         let watching = page.on_terminal(farm, "--watch");
         watching.shows("echo one");
-        page.means("3f2a", &id);
         page.through(farm, "allow");
         farm.went_on_once(&session, &id, "one");
         page.means("7b1c", &farm.ask(&session, "two"));

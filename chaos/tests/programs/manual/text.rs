@@ -7,7 +7,7 @@ use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::release::grammar;
 
-use super::{assert_none, files, pages, path, prose, read, shell_lines, spans};
+use super::{assert_none, files, output, pages, path, prose, read, shell_lines, spans};
 
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
 
@@ -201,6 +201,22 @@ fn the_readme_or_the_architecture_links_every_page() {
         let target = format!("./{page}");
         if !links(index).iter().any(|(file, _)| *file == target) {
             faults.push(format!("{index}: add a link to {page}"));
+        }
+    }
+    assert_none(&faults);
+}
+
+#[test]
+fn every_output_block_follows_an_example_and_is_recorded() {
+    let mut faults = Vec::new();
+    for page in pages() {
+        let text = read(&page);
+        let shown: Vec<_> = output::examples(&text).into_iter().filter(|it| it.output.is_some()).collect();
+        if shown.len() != text.matches("```output\n").count() {
+            faults.push(format!("{page}: an output block does not directly follow an sh block"));
+        }
+        for example in shown.iter().filter(|it| it.output.as_ref().unwrap().is_empty()) {
+            faults.push(format!("{page}: {:?} has no output; next: make manual", example.lines));
         }
     }
     assert_none(&faults);

@@ -21,7 +21,7 @@ pub(super) fn laptop(hosts: usize) -> SessionFarm {
 }
 
 #[track_caller]
-fn ends_with(mut terminal: Terminal, keys: &[u8]) {
+pub(super) fn ends_with(mut terminal: Terminal, keys: &[u8]) {
     terminal.type_bytes(keys);
     assert!(terminal.wait().success(), "{}", terminal.grid());
 }
@@ -54,6 +54,8 @@ fn the_readme_examples() {
     attached.shows("Heard: ");
     ends_with(attached, b"\x1dd");
     assert!(page.through(farm, "sessions diff").contains("+second"));
+    page.through(farm, "stratavore kill");
+    farm.await_session("web-1", "closed", |session| session["closed"] == true);
     page.finish(farm);
     assert_eq!(farm.laptop("git show stratavore/web-1:README"), "first\nsecond\n");
     farm.await_runner(&id_of(farm, "web-1"), "terminated");
