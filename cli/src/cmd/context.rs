@@ -63,6 +63,11 @@ struct ContextJson {
     endpoints: Vec<String>,
 }
 
+#[derive(Debug, Serialize)]
+struct CaJson<'a> {
+    pem: &'a str,
+}
+
 /// Runs a subcommand of `context`.
 ///
 /// # Errors
@@ -82,7 +87,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
             match app.output() {
                 crate::args::Output::Table => view::print(ca)?,
                 crate::args::Output::Json => {
-                    view::json::print(&view::json::Object::new("Ca", serde_json::json!({ "pem": ca })))?
+                    view::json::print(&view::json::Object::new("Ca", CaJson { pem: ca }))?
                 }
             }
         }

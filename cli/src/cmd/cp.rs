@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Args;
+use serde::Serialize;
 use stratavore_journal::progress::{self, Meter, Unit};
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{Session, TunnelExec};
@@ -48,6 +49,13 @@ fn split_remote(text: &str) -> Option<(&str, &str)> {
     text.split_once(':').filter(|(session, _)| !session.is_empty() && !session.contains(['/', '.']))
 }
 
+#[derive(Debug, Serialize)]
+struct CopiedJson<'a> {
+    from: &'a str,
+    to: &'a str,
+    bytes: u64,
+}
+
 pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
     // After an import or a restore, the cluster might have a session's files although its replicated state does not list the
     // session. `get_or_adopt` looks the session up, and adds it to the state if necessary.
@@ -76,7 +84,7 @@ pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
         app.output(),
         "Copied",
         &summary,
-        serde_json::json!({"from": args.from, "to": args.to, "bytes": bytes}),
+        CopiedJson { from: &args.from, to: &args.to, bytes },
     )?;
     OK
 }

@@ -1,12 +1,13 @@
 //! The `forward` command, which forwards a loopback port on this machine to a port on the host where a coding-agent session runs.
 //! Each connection goes through its own *tunnel*, a byte stream through the cluster.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use serde::Serialize;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,6 +30,15 @@ pub(crate) struct ForwardArgs {
     /// machine (default: the same number as PORT, if it is free).
     #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
     ports: Option<(Option<u16>, u16)>,
+}
+
+#[derive(Debug, Serialize)]
+struct ForwardJson<'a> {
+    session: &'a str,
+    /// Where this machine listens.
+    address: SocketAddr,
+    /// The port on the session's host.
+    port: u16,
 }
 
 /// Parses `[LOCAL:]PORT` into the local port, if given, and the port on the host.
@@ -63,7 +73,7 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
         app.output(),
         "Forward",
         &message,
-        serde_json::json!({"session": session.id, "address": address, "port": port}),
+        ForwardJson { session: &session.id, address, port },
     )?;
     let mut connections = FuturesUnordered::new();
     loop {

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{RemoveProjectRequest, UpdateProjectRequest};
 use uuid::Uuid;
@@ -169,6 +170,11 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
     OK
 }
 
+#[derive(Debug, Serialize)]
+struct RemovedProjectJson<'a> {
+    name: &'a str,
+}
+
 async fn remove_project(app: &App, project: &str, request_id: Option<Uuid>) -> Result<ExitCode> {
     let send_request = async |channel, request_id| {
         client::projects(channel)
@@ -178,7 +184,7 @@ async fn remove_project(app: &App, project: &str, request_id: Option<Uuid>) -> R
     app.client()?.mutate(&format!("remove project {project}"), request_id, send_request).await?;
     view::print_message(&format!("project {project} is removed"));
     if app.output() == crate::args::Output::Json {
-        view::json::print(&view::json::Object::new("RemovedProject", serde_json::json!({"name": project})))?;
+        view::json::print(&view::json::Object::new("RemovedProject", RemovedProjectJson { name: project }))?;
     }
     OK
 }

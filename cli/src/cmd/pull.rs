@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use stratavore_adapter::Conversation;
 use stratavore_checkpoint::{Checkpoint, Error, PulledBranch};
 use stratavore_proto::v1::Session;
@@ -40,6 +40,18 @@ impl PullArgs {
     }
 }
 
+#[derive(Debug, Default, Serialize)]
+pub(super) struct PulledJson {
+    session: String,
+    branch: Option<String>,
+    commit: Option<String>,
+    directory: Option<String>,
+    /// The shell command that resumes the conversation on this machine.
+    resume: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_branches: Vec<String>,
+}
+
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
     let local_dir = std::env::current_dir().map_err(failed_to("determine the current directory"))?;
     let (sentence, fields) = Box::pin(pull_session(app, &local_dir, args)).await?;
@@ -53,13 +65,12 @@ pub(super) async fn pull_session(
     app: &App,
     local_dir: &Path,
     args: PullArgs,
-) -> Result<(String, serde_json::Value)> {
+) -> Result<(String, PulledJson)> {
     let session = session::get(app, &args.session).await?;
     // Ask the machine that runs the session for a fresh checkpoint, and then read what the cluster has stored of the session.
     let mut content = content::checkpoint_and_read(app, &session, args.conversation).await?;
     let mut sentence_parts = Vec::new();
-    let mut fields =
-        json!({"session": session.id, "branch": null, "commit": null, "directory": null, "resume": null});
+    let mut fields = PulledJson { session: session.id.clone(), ..PulledJson::default() };
     // With `--conversation`, a session without a checkpoint is no error: only the conversation is pulled.
     if !(args.conversation && content.checkpoints.is_empty()) {
         // `None` selects the newest checkpoint, rather than that of a particular turn of the conversation.
@@ -76,10 +87,8 @@ pub(super) async fn pull_session(
         {
             sentence_parts
                 .push(format!("branch {} has the work of {}: {change_summary}", pulled.branch, session.name));
-            if !pulled.others.is_empty() {
-                fields["other_branches"] = pulled.others.into();
-            }
-            (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
+            (fields.branch, fields.commit) = (Some(pulled.branch), Some(pulled.commit));
+            fields.other_branches = pulled.others;
         } else {
             let dir = args.into.unwrap_or_else(|| unused_sibling(local_dir, &session.name));
             tree::restore(app, &session, checkpoint, &dir).await?;
@@ -88,7 +97,7 @@ pub(super) async fn pull_session(
                 dir.display(),
                 session.name
             ));
-            fields["directory"] = dir.to_string_lossy().into();
+            fields.directory = Some(dir.to_string_lossy().into_owned());
         }
     }
     if args.conversation {
@@ -107,7 +116,7 @@ pub(super) async fn pull_session(
             .install(&env_variable, local_dir)
             .map_err(failed_to("install the conversation on this machine"))?;
         sentence_parts.push(format!("continue the conversation here with: {command}"));
-        fields["resume"] = command.into();
+        fields.resume = Some(command);
     }
     Ok((sentence_parts.join("; "), fields))
 }

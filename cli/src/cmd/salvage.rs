@@ -19,6 +19,7 @@ use super::resume::{self, ResumeOptions};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, content, tree};
+use crate::view::session::ExportedDirectoryJson;
 use crate::view::table::Table;
 use crate::view::{self, time};
 
@@ -96,7 +97,8 @@ pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
                 .checkpoint
                 .clone();
             tree::restore(app, &session, checkpoint, &dir).await?;
-            let fields = serde_json::json!({"session": session.id, "directory": dir.to_string_lossy()});
+            let fields =
+                ExportedDirectoryJson { session: session.id, directory: dir.to_string_lossy().into_owned() };
             view::session::print_outcome(
                 app.output(),
                 "SessionExport",

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
-use serde_json::json;
+use serde::Serialize;
 use stratavore_proto::v1::{ListSecretsRequest, Secret, SetSecretRequest};
 
 use super::OK;
@@ -52,6 +52,13 @@ enum Action {
     },
 }
 
+#[derive(Debug, Serialize)]
+struct SecretJson {
+    name: String,
+    project: Option<String>,
+    set_at: Option<String>,
+}
+
 pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     let (client, project) = (app.client()?, args.project.unwrap_or_default());
     // The new value and the name of the secret to change. A value of `None` removes the secret.
@@ -84,7 +91,11 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         client::secrets(channel).list_secrets(ListSecretsRequest { project: project.clone() }).await
     };
     let secrets = client.read("list the secrets", call).await?.secrets;
-    let to_json = |secret: &Secret| json!({"name": secret.name, "project": non_empty(&secret.project), "set_at": time::format_rfc3339(secret.set_at_unix_ms)});
+    let to_json = |secret: &Secret| SecretJson {
+        name: secret.name.clone(),
+        project: non_empty(&secret.project),
+        set_at: time::format_rfc3339(secret.set_at_unix_ms),
+    };
     view::print_list(app.output(), "SecretList", secrets.iter().map(to_json).collect(), || {
         let mut table = Table::new(&["NAME", "FOR", "AGE"]);
         for secret in &secrets {

@@ -1,7 +1,7 @@
 //! Prints notification channels as a table or as JSON. Through some channels, the person can also answer the questions of
 //! coding agents.
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use stratavore_proto::v1::NotifyChannel;
 
 use super::json::non_empty;
@@ -10,40 +10,69 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
-fn to_json(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
-    let failure_json = |why: &str, since| {
-        non_empty(why).map(|why| json!({"why": why, "since": time::format_rfc3339(since)}))
+#[derive(Debug, Serialize)]
+struct ChannelJson<'a> {
+    name: &'a str,
+    owner: &'a str,
+    service: &'a str,
+    destination: &'a str,
+    state: &'a str,
+    events: &'a [String],
+    projects: &'a [String],
+    /// Whether the channel also reports on runners that other people have started.
+    everybody: bool,
+    /// The level of detail in a message: "none", "names" or "full".
+    text: &'a str,
+    min_priority: &'a str,
+    quiet_hours: Option<String>,
+    /// The lowest priority that is still sent during quiet hours.
+    wake_priority: &'a str,
+    time_zone: Option<String>,
+    remind_after_ms: u64,
+    /// How long the buttons and links in a message work.
+    buttons_ms: u64,
+    delivered: u64,
+    delivered_at: Option<String>,
+    /// A failure to send.
+    failure: Option<FailureJson>,
+    /// A failure to fetch people's answers.
+    answers_failure: Option<FailureJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signing_secret: Option<&'a str>,
+}
+
+#[derive(Debug, Serialize)]
+struct FailureJson {
+    why: String,
+    since: Option<String>,
+}
+
+fn to_json<'a>(channel: &'a NotifyChannel, new_secret: Option<&'a str>) -> ChannelJson<'a> {
+    let failure_json = |why: &str, since: i64| {
+        non_empty(why).map(|why| FailureJson { why, since: time::format_rfc3339(since) })
     };
-    let mut item = json!({
-        "name": channel.name,
-        "owner": channel.owner,
-        "service": channel.service,
-        "destination": channel.destination,
-        "state": channel.state,
-        "events": channel.events,
-        "projects": channel.projects,
-        // Whether the channel also reports on runners that other people have started.
-        "everybody": channel.everybody,
-        // The level of detail in a message: "none", "names" or "full".
-        "text": channel.text,
-        "min_priority": channel.min_priority,
-        "quiet_hours": non_empty(&channel.quiet_hours),
-        // The lowest priority that is still sent during quiet hours.
-        "wake_priority": channel.wake_priority,
-        "time_zone": non_empty(&channel.time_zone),
-        "remind_after_ms": channel.remind_after_ms,
-        // How long the buttons and links in a message work.
-        "buttons_ms": channel.buttons_ms,
-        "delivered": channel.delivered,
-        "delivered_at": time::format_rfc3339(channel.delivered_at_unix_ms),
-        "failure": failure_json(&channel.failure, channel.failing_since_unix_ms),
-        // A failure to fetch people's answers. `failure` above is a failure to send.
-        "answers_failure": failure_json(&channel.answers_failure, channel.answers_failing_since_unix_ms),
-    });
-    if let Some(secret) = new_secret {
-        item["signing_secret"] = secret.into();
+    ChannelJson {
+        name: &channel.name,
+        owner: &channel.owner,
+        service: &channel.service,
+        destination: &channel.destination,
+        state: &channel.state,
+        events: &channel.events,
+        projects: &channel.projects,
+        everybody: channel.everybody,
+        text: &channel.text,
+        min_priority: &channel.min_priority,
+        quiet_hours: non_empty(&channel.quiet_hours),
+        wake_priority: &channel.wake_priority,
+        time_zone: non_empty(&channel.time_zone),
+        remind_after_ms: channel.remind_after_ms,
+        buttons_ms: channel.buttons_ms,
+        delivered: channel.delivered,
+        delivered_at: time::format_rfc3339(channel.delivered_at_unix_ms),
+        failure: failure_json(&channel.failure, channel.failing_since_unix_ms),
+        answers_failure: failure_json(&channel.answers_failure, channel.answers_failing_since_unix_ms),
+        signing_secret: new_secret,
     }
-    item
 }
 
 /// The text of the STATE column. For a failing channel it says what fails (sending, or fetching people's answers), for how long

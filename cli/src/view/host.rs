@@ -52,13 +52,22 @@ struct ResourceUseJson {
     used: u64,
 }
 
+#[derive(Debug, Serialize)]
+struct SharedResourceJson {
+    name: String,
+    total: u64,
+    used: u64,
+}
+
 type ResourceUses = BTreeMap<String, v1::ResourceUse>;
 
 /// Prints the countable resources, such as licences, that belong to the whole cluster.
 pub(crate) fn print_shared_resources(output: Output, shared: &ResourceUses) -> Result<()> {
-    let json = shared
-        .iter()
-        .map(|(name, usage)| serde_json::json!({ "name": name, "total": usage.total, "used": usage.used }));
+    let json = shared.iter().map(|(name, usage)| SharedResourceJson {
+        name: name.clone(),
+        total: usage.total,
+        used: usage.used,
+    });
     super::print_list(output, "SharedResourceList", json.collect(), || {
         let mut table = Table::new(&["RESOURCE", "USED", "TOTAL"]);
         for (name, usage) in shared {

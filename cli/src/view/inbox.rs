@@ -2,7 +2,7 @@
 //! terminal.
 
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use stratavore_proto::v1::{GetQuestionResponse, Policy, Question};
 
 use super::json::{self, non_empty};
@@ -199,14 +199,29 @@ pub(crate) fn print_in_full(output: Output, response: GetQuestionResponse) -> Re
     Ok(())
 }
 
+#[derive(Debug, Serialize)]
+struct PolicyJson {
+    id: String,
+    project: Option<String>,
+    tool: String,
+    pattern: Option<String>,
+    choice: String,
+    created_by: String,
+    active: bool,
+    created_at: Option<String>,
+}
+
 /// Prints the policies.
 pub(crate) fn print_policies(output: Output, policies: &[Policy]) -> Result<()> {
-    let items = policies.iter().map(|policy| {
-        json!({
-            "id": policy.id, "project": non_empty(&policy.project), "tool": policy.tool, "pattern": non_empty(&policy.pattern),
-            "choice": policy.choice, "created_by": policy.created_by, "active": policy.active,
-            "created_at": time::format_rfc3339(policy.created_at_unix_ms),
-        })
+    let items = policies.iter().map(|policy| PolicyJson {
+        id: policy.id.clone(),
+        project: non_empty(&policy.project),
+        tool: policy.tool.clone(),
+        pattern: non_empty(&policy.pattern),
+        choice: policy.choice.clone(),
+        created_by: policy.created_by.clone(),
+        active: policy.active,
+        created_at: time::format_rfc3339(policy.created_at_unix_ms),
     });
     super::print_list(output, "PolicyList", items.collect(), || {
         let mut table =

@@ -59,6 +59,11 @@ pub(crate) fn print_line<T: Serialize>(value: &T) -> Result<()> {
     )
 }
 
+/// Converts a result for a caller that does not print it, such as a tool of `stratavore mcp`.
+pub(crate) fn to_value<T: Serialize>(value: &T) -> Result<serde_json::Value> {
+    serde_json::to_value(value).map_err(serialization_failure)
+}
+
 fn serialization_failure(error: serde_json::Error) -> Failure {
     Failure::new(Exit::Generic, "cannot write the answer as JSON").cause(error.to_string())
 }

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use stratavore_proto::v1;
 
+use super::quota::QuotaJson;
 use super::style::{CAUTION, PLAIN};
 use super::table::{Cell, Table};
 use super::time;
@@ -28,7 +29,7 @@ pub(crate) struct ProjectJson {
     #[serde(skip_serializing_if = "String::is_empty")]
     description: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    quotas: Vec<serde_json::Value>,
+    quotas: Vec<QuotaJson>,
     /// The minimum level of isolation for the project's runners on their host. `None` stands for the default level, `process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
@@ -46,7 +47,7 @@ impl From<&v1::Project> for ProjectJson {
             agent: project.agent.clone(),
             time_zone: project.time_zone.clone(),
             description: project.description.clone(),
-            quotas: project.quotas.iter().map(super::quota::quota_json).collect(),
+            quotas: project.quotas.iter().map(QuotaJson::from).collect(),
             isolation: isolation::non_default_name(project.isolation()),
         }
     }

@@ -2,7 +2,6 @@
 //! reserved), as tables or as JSON.
 
 use serde::Serialize;
-use serde_json::{Value, json};
 use stratavore_proto::v1::{self, Resources};
 
 use super::json::{self, List};
@@ -12,17 +11,55 @@ use super::table::{self, Cell, Table};
 use crate::args::Output;
 use crate::errors::Result;
 
-/// A JSON list with additional top-level fields.
-#[derive(Serialize)]
-struct ListWithExtra<T> {
-    #[serde(flatten)]
-    list: List<T>,
-    #[serde(flatten)]
-    extra: Value,
+#[derive(Debug, Serialize)]
+pub(super) struct QuotaJson {
+    name: String,
+    scope: String,
+    limit: u64,
+    used: u64,
 }
 
-pub(super) fn quota_json(quota: &v1::Quota) -> Value {
-    json!({"name": quota.name, "scope": quota.scope, "limit": quota.limit, "used": quota.used})
+impl From<&v1::Quota> for QuotaJson {
+    fn from(quota: &v1::Quota) -> Self {
+        Self { name: quota.name.clone(), scope: quota.scope.clone(), limit: quota.limit, used: quota.used }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct QuotaListJson {
+    #[serde(flatten)]
+    list: List<ProjectJson>,
+    global_quotas: Vec<QuotaJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct ResourceListJson {
+    #[serde(flatten)]
+    list: List<ReservationJson>,
+    /// What the ready hosts offer.
+    hosts: CapacityJson,
+}
+
+#[derive(Debug, Serialize)]
+struct ReservationJson {
+    project: String,
+    placed: u64,
+    waiting: u64,
+    #[serde(flatten)]
+    reserved: CapacityJson,
+}
+
+#[derive(Debug, Serialize)]
+struct CapacityJson {
+    slots: u64,
+    cpu_milli: u64,
+    memory_bytes: u64,
+}
+
+impl From<Resources> for CapacityJson {
+    fn from(Resources { slots, cpu_milli, memory_bytes, .. }: Resources) -> Self {
+        Self { slots, cpu_milli, memory_bytes }
+    }
 }
 
 /// Formats thousandths of a CPU core as a number of cores, without trailing zeros.
@@ -43,8 +80,8 @@ pub(super) fn format_memory(bytes: u64) -> String {
 pub(crate) fn print(output: Output, response: &v1::ListProjectsResponse) -> Result<()> {
     if output == Output::Json {
         let list = List::new("ProjectList", response.projects.iter().map(ProjectJson::from).collect());
-        let global: Vec<_> = response.global_quotas.iter().map(quota_json).collect();
-        return json::print(&ListWithExtra { list, extra: json!({"global_quotas": global}) });
+        let global_quotas = response.global_quotas.iter().map(QuotaJson::from).collect();
+        return json::print(&QuotaListJson { list, global_quotas });
     }
     let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).never_truncate(true);
     response.global_quotas.iter().for_each(|quota| table.add_row(quota_row("(global)", quota)));
@@ -92,19 +129,14 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
     let waiting =
         |project: &v1::Project| u64::from(project.runners).saturating_sub(reserved(project).runners);
     if output == Output::Json {
-        let item = |project: &v1::Project| {
-            let Resources { runners, slots, cpu_milli, memory_bytes } = reserved(project);
-            json!({
-                "project": project.name, "placed": runners, "waiting": waiting(project), "slots": slots,
-                "cpu_milli": cpu_milli, "memory_bytes": memory_bytes,
-            })
+        let item = |project: &v1::Project| ReservationJson {
+            project: project.name.clone(),
+            placed: reserved(project).runners,
+            waiting: waiting(project),
+            reserved: reserved(project).into(),
         };
-        let Resources { slots, cpu_milli, memory_bytes, .. } = offered;
-        let extra = json!({"hosts": {"slots": slots, "cpu_milli": cpu_milli, "memory_bytes": memory_bytes}});
-        return json::print(&ListWithExtra {
-            list: List::new("ResourceList", projects.iter().map(item).collect()),
-            extra,
-        });
+        let list = List::new("ResourceList", projects.iter().map(item).collect());
+        return json::print(&ResourceListJson { list, hosts: offered.into() });
     }
     let mut table =
         Table::new(&["PROJECT", "PLACED", "WAITING", "SLOTS", "CPU", "MEMORY"]).never_truncate(true);

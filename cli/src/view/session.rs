@@ -3,7 +3,6 @@
 //! Text that comes from a coding agent is untrusted, so it is filtered before it reaches the terminal.
 
 use serde::Serialize;
-use serde_json::{Value, json};
 use stratavore_journal::progress::format_size;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
@@ -20,47 +19,178 @@ use crate::session::{latest_report, session_launch_settings};
 
 const SHORT_ID_CHARS: usize = 8;
 
-/// Converts a session to JSON, in which `null` means unknown or absent.
-pub(crate) fn to_json(session: &Session) -> Value {
-    // The report is what the session's host last said about the session.
-    let (session_spec, report) = (session_launch_settings(session), latest_report(session));
-    let timestamp = |ms: u64| time::format_rfc3339(ms.try_into().unwrap_or(0));
-    // `origin.scope` names what the session was copied from: either another session (its parent) or files that a user uploaded.
-    // It is a UUID only in the first case.
-    let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
-    let tokens =
-        json!({"input": report.input_tokens, "output": report.output_tokens, "cache": report.cache_tokens});
-    // `left_out` lists the files that the checkpoint does not contain.
-    let checkpoint = non_empty(&report.checkpoint).map(|commit| {
-        json!({"commit": commit, "turn": report.checkpoint_turn, "bytes": report.checkpoint_bytes,
-            "taken_at": timestamp(report.checkpoint_at_ms), "left_out": report.left_out})
-    });
-    // - `own_id` is the id that the coding agent itself gave the conversation.
-    // - `tree` is the path of the tree on the session's host.
-    // - `kept_apart` is explained in `details_text`.
-    // - `closed` means that the runner has ended and the host has saved all of the session's data.
-    // - `parent_runner` is the runner that started this session. It is `null` if a person started the session.
-    // - `ancestors` are other sessions whose budgets are also charged for what this session spends.
-    json!({
-        "id": session.id, "name": session.name, "project": session.project, "agent": session_spec.agent,
-        "state": session.state, "detail": non_empty(&state_detail(session)), "until": timestamp(report.until_ms),
-        "runner": non_empty(&session.runner), "live": session.live, "host": non_empty(&session.host),
-        "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": non_empty(&report.own_id),
-        "title": non_empty(&report.title), "model": non_empty(&report.model), "turns": report.turns,
-        "last_sentence": non_empty(&report.last_sentence), "files_changed": report.files_changed, "tokens": tokens,
-        "waiting_messages": session.waiting_messages, "missing": non_empty(&report.missing),
-        "checkpoint": checkpoint, "problem": non_empty(&report.problem), "tree": non_empty(&report.tree),
-        "port": (session.live && report.port != 0).then_some(report.port), "kept_apart": report.apart,
-        "closed": report.closed && !session.live,
-        "parent": parent.map(|origin| json!({"id": origin.scope, "turn": origin.turn})),
-        "excerpt": non_empty(&session.excerpt), "created_by": session.created_by,
-        "parent_runner": non_empty(&session.parent_runner), "ancestors": session.ancestors,
-        "created_at": time::format_rfc3339(session.created_at_unix_ms), "active_at": time::format_rfc3339(session.active_at_unix_ms),
-    })
+/// The JSON form of a session, in which `null` means unknown or absent.
+#[derive(Debug, Serialize)]
+pub(crate) struct SessionJson {
+    id: String,
+    name: String,
+    project: String,
+    agent: String,
+    state: String,
+    detail: Option<String>,
+    until: Option<String>,
+    runner: Option<String>,
+    live: bool,
+    host: Option<String>,
+    command: Option<Vec<String>>,
+    /// The id that the coding agent itself gave the conversation.
+    own_id: Option<String>,
+    title: Option<String>,
+    model: Option<String>,
+    turns: u32,
+    last_sentence: Option<String>,
+    files_changed: u32,
+    tokens: TokensJson,
+    waiting_messages: u32,
+    missing: Option<String>,
+    checkpoint: Option<CheckpointJson>,
+    problem: Option<String>,
+    /// The path of the tree on the session's host.
+    tree: Option<String>,
+    port: Option<u32>,
+    /// Whether the cluster keeps files outside the checkpoints, which `stratavore salvage` lists.
+    kept_apart: bool,
+    /// Whether the runner has ended and the host has saved all of the session's data.
+    closed: bool,
+    parent: Option<ParentJson>,
+    excerpt: Option<String>,
+    created_by: String,
+    /// The runner that started this session, if no person did.
+    parent_runner: Option<String>,
+    /// Other sessions whose budgets are also charged for what this session spends.
+    ancestors: Vec<String>,
+    created_at: Option<String>,
+    active_at: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct TokensJson {
+    input: u64,
+    output: u64,
+    cache: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct CheckpointJson {
+    commit: String,
+    turn: u32,
+    bytes: u64,
+    taken_at: Option<String>,
+    /// The files that the checkpoint does not contain.
+    left_out: Vec<String>,
+}
+
+/// The session from which this one was copied.
+#[derive(Debug, Serialize)]
+struct ParentJson {
+    id: String,
+    turn: Option<u32>,
+}
+
+impl From<&Session> for SessionJson {
+    fn from(session: &Session) -> Self {
+        let (session_spec, report) = (session_launch_settings(session), latest_report(session));
+        let timestamp = |ms: u64| time::format_rfc3339(ms.try_into().unwrap_or(0));
+        // `origin.scope` names what the session was copied from: either another session (its parent) or files that a user
+        // uploaded. It is a UUID only in the first case.
+        let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
+        let checkpoint = non_empty(&report.checkpoint).map(|commit| CheckpointJson {
+            commit,
+            turn: report.checkpoint_turn,
+            bytes: report.checkpoint_bytes,
+            taken_at: timestamp(report.checkpoint_at_ms),
+            left_out: report.left_out,
+        });
+        Self {
+            id: session.id.clone(),
+            name: session.name.clone(),
+            project: session.project.clone(),
+            agent: session_spec.agent,
+            state: session.state.clone(),
+            detail: non_empty(&state_detail(session)),
+            until: timestamp(report.until_ms),
+            runner: non_empty(&session.runner),
+            live: session.live,
+            host: non_empty(&session.host),
+            command: session.spec.as_ref().map(|spec| spec.command.clone()),
+            own_id: non_empty(&report.own_id),
+            title: non_empty(&report.title),
+            model: non_empty(&report.model),
+            turns: report.turns,
+            last_sentence: non_empty(&report.last_sentence),
+            files_changed: report.files_changed,
+            tokens: TokensJson {
+                input: report.input_tokens,
+                output: report.output_tokens,
+                cache: report.cache_tokens,
+            },
+            waiting_messages: session.waiting_messages,
+            missing: non_empty(&report.missing),
+            checkpoint,
+            problem: non_empty(&report.problem),
+            tree: non_empty(&report.tree),
+            port: (session.live && report.port != 0).then_some(report.port),
+            kept_apart: report.apart,
+            closed: report.closed && !session.live,
+            parent: parent.map(|origin| ParentJson { id: origin.scope, turn: origin.turn }),
+            excerpt: non_empty(&session.excerpt),
+            created_by: session.created_by.clone(),
+            parent_runner: non_empty(&session.parent_runner),
+            ancestors: session.ancestors.clone(),
+            created_at: time::format_rfc3339(session.created_at_unix_ms),
+            active_at: time::format_rfc3339(session.active_at_unix_ms),
+        }
+    }
+}
+
+/// The part of [`SessionJson`] that the tools of `stratavore mcp` return.
+#[derive(Debug, Serialize)]
+pub(crate) struct BriefSessionJson {
+    id: String,
+    name: String,
+    project: String,
+    agent: String,
+    state: String,
+    detail: Option<String>,
+    title: Option<String>,
+    last_sentence: Option<String>,
+    turns: u32,
+    files_changed: u32,
+    tokens: TokensJson,
+    created_by: String,
+    parent_runner: Option<String>,
+}
+
+impl From<&Session> for BriefSessionJson {
+    fn from(session: &Session) -> Self {
+        let all = SessionJson::from(session);
+        Self {
+            id: all.id,
+            name: all.name,
+            project: all.project,
+            agent: all.agent,
+            state: all.state,
+            detail: all.detail,
+            title: all.title,
+            last_sentence: all.last_sentence,
+            turns: all.turns,
+            files_changed: all.files_changed,
+            tokens: all.tokens,
+            created_by: all.created_by,
+            parent_runner: all.parent_runner,
+        }
+    }
+}
+
+/// The outcome of writing a session's files to a directory.
+#[derive(Debug, Serialize)]
+pub(crate) struct ExportedDirectoryJson {
+    pub(crate) session: String,
+    pub(crate) directory: String,
 }
 
 pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
-    super::print_list(output, "SessionList", sessions.iter().map(to_json).collect(), || {
+    super::print_list(output, "SessionList", sessions.iter().map(SessionJson::from).collect(), || {
         let mut table = Table::new(&[
             "NAME", "ID", "STATE", "HOST", "ACTIVE", "TURNS", "FILES", "TOKENS", "PROJECT", "AGENT", "MODEL",
             "BY", "LAST",

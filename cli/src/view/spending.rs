@@ -2,7 +2,10 @@
 //!
 //! Money is stored in millionths of a dollar.
 
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::Value;
 use stratavore_proto::v1::{
     Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, Price, PriceList, RateLimit, RateWindow,
     Surcharges,
@@ -41,15 +44,41 @@ pub(crate) fn format_amount(budget: &Budget, amount: u64) -> String {
     if budget.unit == "tokens" { amount.to_string() } else { format!("${}", format_dollars(amount)) }
 }
 
-/// `scope` says what the budget applies to: the whole cluster, a project, a user or a session. `action` says what happens when
-/// the budget is exhausted. `since` and `until` are the start and the end of the current period.
-fn budget_json(budget: &Budget) -> Value {
-    json!({
-        "scope": budget.scope, "period": budget.period, "unit": budget.unit, "amount": budget.amount,
-        "spent": budget.spent, "granted": budget.granted, "exhausted": budget.exhausted, "action": budget.action,
-        "time_zone": budget.time_zone,
-        "since": time::format_rfc3339(budget.since_unix_ms), "until": time::format_rfc3339(budget.until_unix_ms),
-    })
+#[derive(Debug, Serialize)]
+struct BudgetJson {
+    /// What the budget applies to: the whole cluster, a project, a user or a session.
+    scope: String,
+    period: String,
+    unit: String,
+    amount: u64,
+    spent: u64,
+    granted: u64,
+    exhausted: bool,
+    /// What happens when the budget is exhausted.
+    action: String,
+    time_zone: String,
+    /// The start of the current period.
+    since: Option<String>,
+    /// The end of the current period.
+    until: Option<String>,
+}
+
+impl From<&Budget> for BudgetJson {
+    fn from(budget: &Budget) -> Self {
+        Self {
+            scope: budget.scope.clone(),
+            period: budget.period.clone(),
+            unit: budget.unit.clone(),
+            amount: budget.amount,
+            spent: budget.spent,
+            granted: budget.granted,
+            exhausted: budget.exhausted,
+            action: budget.action.clone(),
+            time_zone: budget.time_zone.clone(),
+            since: time::format_rfc3339(budget.since_unix_ms),
+            until: time::format_rfc3339(budget.until_unix_ms),
+        }
+    }
 }
 
 pub(crate) fn print_budgets(output: Output, budgets: &[Budget]) -> Result<()> {
@@ -57,7 +86,7 @@ pub(crate) fn print_budgets(output: Output, budgets: &[Budget]) -> Result<()> {
         super::print_message("no budget; to create one, run `stratavore budget set daily 50 --usd`");
         return Ok(());
     }
-    super::print_list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
+    super::print_list(output, "BudgetList", budgets.iter().map(BudgetJson::from).collect(), || {
         let mut table =
             Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"])
                 .never_truncate(true);
@@ -86,21 +115,43 @@ pub(crate) fn print_budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     })
 }
 
+#[derive(Debug, Serialize)]
+struct BudgetExplanationJson {
+    budgets: Vec<BudgetJson>,
+    sessions: Vec<GrantJson>,
+}
+
+/// A session that holds a grant or waits for one.
+#[derive(Debug, Serialize)]
+struct GrantJson {
+    name: String,
+    host: String,
+    granted: Option<CostJson>,
+    /// Why the session has to wait.
+    waits: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct CostJson {
+    tokens: u64,
+    micro_usd: u64,
+}
+
 /// Prints the budgets, and the sessions that hold a grant or wait for one. Despite its name, a `BudgetUser` stands for one
 /// such session. Its field `refusal` says why the session has to wait.
 pub(crate) fn print_budgets_and_grants(output: Output, answer: &ListBudgetsResponse) -> Result<()> {
     if output == Output::Json {
-        let session_json = |row: &BudgetUser| {
-            let granted = row.granted.map(|cost| json!({"tokens": cost.tokens, "micro_usd": cost.micro_usd}));
-            let wait_reason = non_empty(&row.refusal);
-            json!({"name": row.session, "host": row.host, "granted": granted, "waits": wait_reason})
+        let grant_json = |row: &BudgetUser| GrantJson {
+            name: row.session.clone(),
+            host: row.host.clone(),
+            granted: row.granted.map(|cost| CostJson { tokens: cost.tokens, micro_usd: cost.micro_usd }),
+            waits: non_empty(&row.refusal),
         };
-        let budgets: Value = answer.budgets.iter().map(budget_json).collect();
-        let sessions: Value = answer.sessions.iter().map(session_json).collect();
-        return json::print(&Object::new(
-            "BudgetExplanation",
-            json!({"budgets": budgets, "sessions": sessions}),
-        ));
+        let explanation = BudgetExplanationJson {
+            budgets: answer.budgets.iter().map(BudgetJson::from).collect(),
+            sessions: answer.sessions.iter().map(grant_json).collect(),
+        };
+        return json::print(&Object::new("BudgetExplanation", explanation));
     }
     print_budgets(output, &answer.budgets)?;
     if answer.sessions.is_empty() {
@@ -154,9 +205,12 @@ fn bill_row(group: Vec<String>, is_subscription: bool, [counts @ .., micro_usd]:
 
 /// Prints the bill. `group_by` lists the columns by which it is grouped, and each line's `group` has one value per listed column.
 pub(crate) fn print_bill(output: Output, group_by: &[String], lines: &[BillLine]) -> Result<()> {
+    // The keys depend on `group_by`, so no struct describes a line.
     let line_json = |line: &BillLine| -> Value {
-        let group =
-            group_by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(non_empty(name))));
+        let group = group_by
+            .iter()
+            .map(String::as_str)
+            .zip(line.group.iter().map(|name| Value::from(non_empty(name))));
         let figures = FIGURE_NAMES.into_iter().zip(bill_figures(line).map(Value::from));
         group.chain([("billing", billing_kind(line.subscription).into())]).chain(figures).collect()
     };
@@ -205,18 +259,47 @@ pub(crate) fn format_bill_as_csv(group_by: &[String], lines: &[BillLine]) -> Str
     lines.iter().fold(header_line, |text, line| text + &row(line).join(",") + "\r\n")
 }
 
+#[derive(Debug, Serialize)]
+struct PriceListJson {
+    date: String,
+    micro_usd_per_million_tokens: BTreeMap<String, Value>,
+    surcharges: BTreeMap<String, SurchargesJson>,
+}
+
 /// The keys of a price list's line that follow the prices of tokens.
-fn surcharge_fields(all: &Surcharges) -> impl Iterator<Item = (&'static str, Value)> + use<> {
-    let factor = |thousandths: u64| thousandths as f64 / 1e3;
-    let tiers: Value = all.tiers.iter().map(|(tier, thousandths)| (tier, factor(*thousandths))).collect();
-    let long =
-        json!({"above": all.long_above, "input": factor(all.long_input), "output": factor(all.long_output)});
-    let fields = [
-        (all.web_search > 0).then(|| ("web_search", json!(all.web_search as f64 / 1e6))),
-        (!all.tiers.is_empty()).then_some(("tiers", tiers)),
-        (all.long_above > 0).then_some(("long", long)),
-    ];
-    fields.into_iter().flatten()
+#[derive(Debug, Serialize)]
+struct SurchargesJson {
+    /// Dollars for one search.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    web_search: Option<f64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tiers: BTreeMap<String, f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    long: Option<LongRequestJson>,
+}
+
+/// The factors on the prices of a request whose prompt has more than `above` tokens.
+#[derive(Debug, Serialize)]
+struct LongRequestJson {
+    above: u64,
+    input: f64,
+    output: f64,
+}
+
+impl From<&Surcharges> for SurchargesJson {
+    fn from(all: &Surcharges) -> Self {
+        let factor = |thousandths: u64| thousandths as f64 / 1e3;
+        let long = LongRequestJson {
+            above: all.long_above,
+            input: factor(all.long_input),
+            output: factor(all.long_output),
+        };
+        Self {
+            web_search: (all.web_search > 0).then_some(all.web_search as f64 / 1e6),
+            tiers: all.tiers.iter().map(|(tier, thousandths)| (tier.clone(), factor(*thousandths))).collect(),
+            long: (all.long_above > 0).then_some(long),
+        }
+    }
 }
 
 pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
@@ -230,31 +313,52 @@ pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
         ]
     };
     if output == Output::Json {
-        let models: Value = list
+        let models = list
             .models
             .iter()
-            .map(|(name, price)| (name, Value::from_iter(price_per_token_kind(price))))
-            .collect();
-        let surcharges: Value = list
-            .surcharges
-            .iter()
-            .map(|(name, all)| (name, Value::from_iter(surcharge_fields(all))))
-            .collect();
-        return json::print(&Object::new(
-            "Prices",
-            json!({"date": list.date, "micro_usd_per_million_tokens": models, "surcharges": surcharges}),
-        ));
+            .map(|(name, price)| (name.clone(), Value::from_iter(price_per_token_kind(price))));
+        let surcharges = list.surcharges.iter().map(|(name, all)| (name.clone(), SurchargesJson::from(all)));
+        let prices = PriceListJson {
+            date: list.date.clone(),
+            micro_usd_per_million_tokens: models.collect(),
+            surcharges: surcharges.collect(),
+        };
+        return json::print(&Object::new("Prices", prices));
     }
     let mut text = format!("# US dollars for a million tokens\ndate: {}\nmodels:\n", list.date);
     for (name, price) in &list.models {
         let standard =
             price_per_token_kind(price).map(|(kind, micro)| format!("{kind}: {}", format_dollars(micro)));
-        let surcharges = list.surcharges.get(name).into_iter().flat_map(surcharge_fields);
+        let surcharges = json::to_value(&list.surcharges.get(name).map(SurchargesJson::from))?;
+        let surcharges = surcharges.as_object().into_iter().flatten();
         let fields: Vec<_> =
             standard.into_iter().chain(surcharges.map(|(key, value)| format!("{key}: {value}"))).collect();
-        text += &format!("  {}: {{{}}}\n", json!(name.replace(char::is_control, " ")), fields.join(", "));
+        text +=
+            &format!("  {}: {{{}}}\n", Value::from(name.replace(char::is_control, " ")), fields.join(", "));
     }
     super::print(&text)
+}
+
+#[derive(Debug, Serialize)]
+struct AccountJson {
+    name: String,
+    sessions: Vec<String>,
+    limits: Vec<RateLimitJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct RateLimitJson {
+    model: String,
+    throttled_until: Option<String>,
+    windows: Vec<RateWindowJson>,
+    seen_at: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct RateWindowJson {
+    name: String,
+    percent_left: u32,
+    resets_at: Option<String>,
 }
 
 /// Prints the rate limits of the accounts at model providers. A `RateLimit` holds what the provider last reported for one
@@ -262,18 +366,21 @@ pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
 /// left and when the limit resets. In all these time fields, 0 means "none".
 pub(crate) fn print_limits(output: Output, accounts: &[Account]) -> Result<()> {
     let format_time = |ms: u64| time::format_rfc3339(ms.cast_signed());
-    let window_json = |window: &RateWindow| {
-        let resets_at = format_time(window.resets_ms);
-        json!({"name": window.name, "percent_left": window.percent_left, "resets_at": resets_at})
+    let window_json = |window: &RateWindow| RateWindowJson {
+        name: window.name.clone(),
+        percent_left: window.percent_left,
+        resets_at: format_time(window.resets_ms),
     };
-    let limit_json = |limit: &RateLimit| {
-        let windows: Value = limit.windows.iter().map(window_json).collect();
-        let (throttled_until, seen_at) = (format_time(limit.until_ms), format_time(limit.seen_ms));
-        json!({"model": limit.model, "throttled_until": throttled_until, "windows": windows, "seen_at": seen_at})
+    let limit_json = |limit: &RateLimit| RateLimitJson {
+        model: limit.model.clone(),
+        throttled_until: format_time(limit.until_ms),
+        windows: limit.windows.iter().map(window_json).collect(),
+        seen_at: format_time(limit.seen_ms),
     };
-    let account_json = |account: &Account| {
-        let limits: Value = account.limits.iter().map(limit_json).collect();
-        json!({"name": account.name, "sessions": account.sessions, "limits": limits})
+    let account_json = |account: &Account| AccountJson {
+        name: account.name.clone(),
+        sessions: account.sessions.clone(),
+        limits: account.limits.iter().map(limit_json).collect(),
     };
     super::print_list(output, "AccountList", accounts.iter().map(account_json).collect(), || {
         let mut table = Table::new(&["ACCOUNT", "MODEL", "THROTTLED UNTIL", "LEFT", "SEEN", "SESSIONS"])

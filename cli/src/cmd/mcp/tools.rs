@@ -5,10 +5,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use stratavore_adapter::Kind;
+use stratavore_checkpoint::Change;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 
@@ -18,32 +19,17 @@ use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::cmd::launch::LaunchArgs;
 use crate::cmd::session_args::Workspace;
 use crate::errors::{Exit, Failure, Result};
+use crate::session;
 use crate::session::content::{self, Content, TranscriptMessage};
 use crate::session::tree::TempVault;
-use crate::{session, view};
+use crate::view::json::to_value;
+use crate::view::session::BriefSessionJson;
 
 /// The maximum size of an answer, a conversation or a patch in a result. More would fill the calling model's context window.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
 /// The bounds of the poll interval while a tool waits for a session.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
-/// The fields that the tools return for a session, a subset of the output of `stratavore sessions -o json`.
-const SESSION_FIELDS: [&str; 13] = [
-    "id",
-    "name",
-    "project",
-    "agent",
-    "state",
-    "detail",
-    "title",
-    "last_sentence",
-    "turns",
-    "files_changed",
-    "tokens",
-    "created_by",
-    // The runner that started this session, if no person did.
-    "parent_runner",
-];
 
 /// The files that a new session starts with: a copy of the project's directory, a copy of the caller's directory, or none.
 #[derive(Deserialize)]
@@ -107,6 +93,50 @@ struct StopArguments {
     session: String,
 }
 
+/// The result of the tools that wait for a turn.
+#[derive(Debug, Serialize)]
+struct TurnJson {
+    session: BriefSessionJson,
+    done: bool,
+    answer: Option<String>,
+}
+
+impl TurnJson {
+    fn unfinished(session: &Session) -> Self {
+        Self { session: session.into(), done: false, answer: None }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct ConversationJson {
+    session: BriefSessionJson,
+    messages: Vec<TranscriptMessage>,
+    /// How many messages are left out.
+    earlier_messages: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    diff: Option<DiffJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct DiffJson {
+    files: Vec<Change>,
+    patch: String,
+    /// Whether `patch` is not truncated.
+    whole: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct SessionListJson {
+    total: usize,
+    sessions: Vec<BriefSessionJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct StoppedJson {
+    session: BriefSessionJson,
+    done: bool,
+}
+
 /// A turn whose end has not been reported to the caller yet.
 #[derive(Default)]
 struct PendingTurn {
@@ -131,20 +161,21 @@ impl<'a> Tools<'a> {
 
     pub(super) async fn call(&self, name: &str, arguments: Value) -> Result<Value> {
         match name {
-            "start_session" => Box::pin(self.start(parse(arguments)?)).await,
-            "ask_session" => Box::pin(self.ask(parse(arguments)?)).await,
+            "start_session" => to_value(&Box::pin(self.start(parse(arguments)?)).await?),
+            "ask_session" => to_value(&Box::pin(self.ask(parse(arguments)?)).await?),
             "wait_for_session" => {
                 let WaitArguments { session, wait_seconds } = parse(arguments)?;
-                Box::pin(self.wait(session::get(self.app, &session).await?, wait_seconds)).await
+                let session = session::get(self.app, &session).await?;
+                to_value(&Box::pin(self.wait(session, wait_seconds)).await?)
             }
-            "read_session" => Box::pin(self.read(parse(arguments)?)).await,
-            "list_sessions" => Box::pin(self.list(parse(arguments)?)).await,
-            "stop_session" => Box::pin(self.stop(parse(arguments)?)).await,
+            "read_session" => to_value(&Box::pin(self.read(parse(arguments)?)).await?),
+            "list_sessions" => to_value(&Box::pin(self.list(parse(arguments)?)).await?),
+            "stop_session" => to_value(&Box::pin(self.stop(parse(arguments)?)).await?),
             _ => Err(Failure::usage("there is no such tool")),
         }
     }
 
-    async fn start(&self, arguments: StartArguments) -> Result<Value> {
+    async fn start(&self, arguments: StartArguments) -> Result<TurnJson> {
         check_message(&arguments.prompt)?;
         let project = arguments.project.or_else(|| self.default_project.clone()).ok_or_else(|| {
             Failure::usage("cannot start a session")
@@ -177,7 +208,7 @@ impl<'a> Tools<'a> {
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds.or(Some(0)))).await
     }
 
-    async fn ask(&self, arguments: AskArguments) -> Result<Value> {
+    async fn ask(&self, arguments: AskArguments) -> Result<TurnJson> {
         check_message(&arguments.message)?;
         let (mut session, began) = (session::get(self.app, &arguments.session).await?, Instant::now());
         // After the daemon on a host has restarted, a session there has the state `running` until the daemon has inspected it.
@@ -207,8 +238,8 @@ impl<'a> Tools<'a> {
 
     /// Like [`Self::wait`], but reports an outage of the cluster as `done: false`. The message has been delivered, and an error
     /// would make the caller send it again.
-    async fn wait_after_sending(&self, session: Session, seconds: Option<u64>) -> Result<Value> {
-        let unfinished = json!({"session": session_json(&session), "done": false, "answer": null});
+    async fn wait_after_sending(&self, session: Session, seconds: Option<u64>) -> Result<TurnJson> {
+        let unfinished = TurnJson::unfinished(&session);
         match Box::pin(self.wait(session, seconds)).await {
             Err(failure) if chat::is_transient(&failure) => Ok(unfinished),
             result => result,
@@ -239,12 +270,12 @@ impl<'a> Tools<'a> {
     }
 
     /// Waits until the session's turn is over, the session is newly blocked, or the time has run out.
-    async fn wait(&self, mut session: Session, seconds: Option<u64>) -> Result<Value> {
+    async fn wait(&self, mut session: Session, seconds: Option<u64>) -> Result<TurnJson> {
         let max_wait = Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS_MAX));
         let began = Instant::now();
         while !self.is_turn_over(&session) {
             if self.is_newly_blocked(&session) || began.elapsed() >= max_wait {
-                return Ok(json!({"session": session_json(&session), "done": false, "answer": null}));
+                return Ok(TurnJson::unfinished(&session));
             }
             tokio::time::sleep((began.elapsed() / 10).clamp(POLL_MIN, POLL_MAX)).await;
             match session::get(self.app, &session.id).await {
@@ -258,10 +289,10 @@ impl<'a> Tools<'a> {
         let pending = self.pending.borrow_mut().remove(&session.id).unwrap_or_default();
         // There is no answer if the coding agent never handled the message, for example because it exited first.
         let answer = pending.turn.was_handled(&session).then(|| last_answer(&content.messages)).flatten();
-        Ok(json!({"session": session_json(&session), "done": true, "answer": answer}))
+        Ok(TurnJson { session: (&session).into(), done: true, answer })
     }
 
-    async fn read(&self, arguments: ReadArguments) -> Result<Value> {
+    async fn read(&self, arguments: ReadArguments) -> Result<ConversationJson> {
         let session = session::get(self.app, &arguments.session).await?;
         let with_transcript_files = false;
         let content = Box::pin(content::read_current(self.app, &session, with_transcript_files)).await?;
@@ -270,20 +301,21 @@ impl<'a> Tools<'a> {
             content.messages.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
                 let text = (bytes_left > 0).then(|| truncate(&message.text, bytes_left))?;
                 bytes_left = bytes_left.saturating_sub(text.len());
-                Some(json!({"turn": message.turn, "role": message.role, "text": text}))
+                Some(TranscriptMessage { turn: message.turn, role: message.role.clone(), text })
             });
         let mut messages: Vec<_> = newest_first.collect();
         messages.reverse();
-        let omitted_count = content.messages.len() - messages.len();
-        let mut result = json!({"session": session_json(&session), "messages": messages, "earlier_messages": omitted_count});
-        if arguments.diff == Some(true) {
-            result["diff"] = Box::pin(self.diff(&session, &content)).await?;
-        }
-        Ok(result)
+        let earlier_messages = content.messages.len() - messages.len();
+        let diff = if arguments.diff == Some(true) {
+            Some(Box::pin(self.diff(&session, &content)).await?)
+        } else {
+            None
+        };
+        Ok(ConversationJson { session: (&session).into(), messages, earlier_messages, diff })
     }
 
     /// The changes to the session's files, from its first checkpoint to its newest.
-    async fn diff(&self, session: &Session, content: &Content) -> Result<Value> {
+    async fn diff(&self, session: &Session, content: &Content) -> Result<DiffJson> {
         // Turn 0 is the start of the session.
         let first = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
         let newest = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
@@ -298,14 +330,12 @@ impl<'a> Tools<'a> {
             Ok((vault.diff(&first, &newest, stat_only)?, vault.changed_files(&first, &newest)?))
         });
         let (patch, mut files) = comparison.await?;
-        let is_whole = patch.len() <= TEXT_BYTES_MAX;
+        let whole = patch.len() <= TEXT_BYTES_MAX;
         files.truncate(500);
-        Ok(
-            json!({"files": files, "patch": truncate(&String::from_utf8_lossy(&patch), TEXT_BYTES_MAX), "whole": is_whole}),
-        )
+        Ok(DiffJson { files, patch: truncate(&String::from_utf8_lossy(&patch), TEXT_BYTES_MAX), whole })
     }
 
-    async fn list(&self, arguments: ListArguments) -> Result<Value> {
+    async fn list(&self, arguments: ListArguments) -> Result<SessionListJson> {
         let request = ListSessionsRequest {
             project: arguments.project.or_else(|| self.default_project.clone()).unwrap_or_default(),
             states: Vec::from_iter(arguments.state),
@@ -313,13 +343,16 @@ impl<'a> Tools<'a> {
             page_token: String::new(),
         };
         let (matching, _) = session::list(self.app, request).await?;
-        let sessions: Vec<_> =
-            matching.iter().take(arguments.limit.unwrap_or(50).min(500)).map(session_json).collect();
-        Ok(json!({"total": matching.len(), "sessions": sessions}))
+        let sessions: Vec<_> = matching
+            .iter()
+            .take(arguments.limit.unwrap_or(50).min(500))
+            .map(BriefSessionJson::from)
+            .collect();
+        Ok(SessionListJson { total: matching.len(), sessions })
     }
 
     /// Stops a session and waits until it has ended, so that the caller can use the freed quota immediately.
-    async fn stop(&self, arguments: StopArguments) -> Result<Value> {
+    async fn stop(&self, arguments: StopArguments) -> Result<StoppedJson> {
         let mut session = session::get(self.app, &arguments.session).await?;
         chat::stop(self.app, &session).await?;
         let began = Instant::now();
@@ -329,7 +362,7 @@ impl<'a> Tools<'a> {
             session = session::get(self.app, &session.id).await?;
         }
         self.pending.borrow_mut().remove(&session.id);
-        Ok(json!({"session": session_json(&session), "done": !session.live}))
+        Ok(StoppedJson { session: (&session).into(), done: !session.live })
     }
 }
 
@@ -363,11 +396,6 @@ fn with_tool_advice(failure: Failure) -> Failure {
         ),
         _ => failure,
     }
-}
-
-fn session_json(session: &Session) -> Value {
-    let mut all_fields = view::session::to_json(session);
-    SESSION_FIELDS.into_iter().map(|field| (field, all_fields[field].take())).collect()
 }
 
 /// Returns the coding agent's last reply to the newest message that it received.

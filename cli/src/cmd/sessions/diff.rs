@@ -4,7 +4,8 @@
 use std::io::{IsTerminal, Write};
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
+use stratavore_checkpoint::Change;
 
 use crate::app::App;
 use crate::args::Output;
@@ -25,6 +26,14 @@ pub(super) struct DiffArgs {
     /// Show only the names of the changed files and the size of each change.
     #[arg(long)]
     stat: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct DiffJson<'a> {
+    session: &'a str,
+    turn: Option<u32>,
+    files: &'a [Change],
+    patch: &'a str,
 }
 
 pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
@@ -50,7 +59,12 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     match app.output() {
         Output::Json => json::print(&Object::new(
             "SessionDiff",
-            json!({"session": session.id, "turn": args.turn, "files": changed_files, "patch": String::from_utf8_lossy(&patch)}),
+            DiffJson {
+                session: &session.id,
+                turn: args.turn,
+                files: &changed_files,
+                patch: &String::from_utf8_lossy(&patch),
+            },
         )),
         // `Table` stands for plain text here. On a terminal, control sequences are removed from the patch.
         Output::Table if std::io::stdout().is_terminal() => view::print(&view::session::sanitized(&patch)),

@@ -1,12 +1,13 @@
 //! `stratavore sessions export`: writes a session to stdout, to a new directory, or to a branch of a git repository.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use stratavore_proto::v1::Session;
 
 use crate::app::App;
@@ -15,6 +16,8 @@ use crate::cmd::pull;
 use crate::errors::Result;
 use crate::session::content::{self, Content};
 use crate::session::{self, failed_to, tree};
+use crate::view::json;
+use crate::view::session::{ExportedDirectoryJson, SessionJson};
 use crate::{complete, view};
 
 /// The `kind` field of the JSON output.
@@ -34,6 +37,21 @@ pub(super) struct ExportArgs {
     git: Option<PathBuf>,
 }
 
+#[derive(Debug, Serialize)]
+struct TranscriptsJson<'a> {
+    session: &'a str,
+    /// The text of each transcript, by the name of its file.
+    transcripts: &'a BTreeMap<String, String>,
+}
+
+#[derive(Debug, Serialize)]
+struct ExportedBranchJson<'a> {
+    session: &'a str,
+    directory: String,
+    branch: &'a str,
+    commit: &'a str,
+}
+
 pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
     let session = session::get(app, &args.session).await?;
     let with_transcripts = args.git.is_none();
@@ -46,7 +64,7 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
             Output::Json,
             JSON_KIND,
             "",
-            json!({"session": session.id, "transcripts": content.transcript_files}),
+            TranscriptsJson { session: &session.id, transcripts: &content.transcript_files },
         ),
         (.., Output::Table) => {
             // Sub-agents have their own transcripts. The main transcript is named after `own_id`, the id that the coding agent
@@ -107,12 +125,12 @@ async fn export_to_git(app: &App, session: &Session, content: &Content, dir: &Pa
     if was_empty {
         run_git(&["checkout", "--quiet", &pulled.branch])?;
     }
-    let fields = json!({
-        "session": session.id,
-        "directory": dir.to_string_lossy(),
-        "branch": pulled.branch,
-        "commit": pulled.commit,
-    });
+    let fields = ExportedBranchJson {
+        session: &session.id,
+        directory: dir.to_string_lossy().into_owned(),
+        branch: &pulled.branch,
+        commit: &pulled.commit,
+    };
     view::session::print_outcome(
         app.output(),
         JSON_KIND,
@@ -125,7 +143,7 @@ async fn export_to_directory(app: &App, session: &Session, content: &Content, di
     let write_failure =
         |error| failed_to(format!("export to {}", dir.display()))(error).advise("name a new directory");
     fs::create_dir(dir).map_err(write_failure)?;
-    fs::write(dir.join("session.json"), format!("{:#}\n", view::session::to_json(session)))
+    fs::write(dir.join("session.json"), format!("{:#}\n", json::to_value(&SessionJson::from(session))?))
         .map_err(write_failure)?;
     let with_turn_headings = true;
     fs::write(
@@ -146,7 +164,8 @@ async fn export_to_directory(app: &App, session: &Session, content: &Content, di
     if let Some((_, newest)) = content.checkpoints.last() {
         tree::restore(app, session, newest.checkpoint.clone(), &dir.join("tree")).await?;
     }
-    let fields = json!({"session": session.id, "directory": dir.to_string_lossy()});
+    let fields =
+        ExportedDirectoryJson { session: session.id.clone(), directory: dir.to_string_lossy().into_owned() };
     view::session::print_outcome(
         app.output(),
         JSON_KIND,

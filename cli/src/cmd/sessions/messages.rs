@@ -1,7 +1,7 @@
 //! `stratavore sessions messages`: lists and withdraws the messages that wait for a chat or task.
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use stratavore_proto::v1::{ListMessagesRequest, WaitingMessage, WithdrawMessageRequest};
 
 use crate::app::App;
@@ -20,6 +20,16 @@ pub(super) struct MessagesArgs {
     withdraw: Vec<String>,
 }
 
+#[derive(Debug, Serialize)]
+struct MessageJson {
+    id: String,
+    state: String,
+    sender: String,
+    text: String,
+    bytes: u64,
+    sent_at: Option<String>,
+}
+
 pub(super) async fn run(app: &App, args: MessagesArgs) -> Result<()> {
     let session = session::get(app, &args.session).await?;
     for id in &args.withdraw {
@@ -34,9 +44,13 @@ pub(super) async fn run(app: &App, args: MessagesArgs) -> Result<()> {
         client::sessions(channel).list_messages(ListMessagesRequest { session: session.id.clone() }).await
     };
     let messages = app.client()?.read("list the messages", call).await?.messages;
-    let to_json = |message: &WaitingMessage| {
-        json!({"id": message.id, "state": message.state, "sender": message.sender, "text": message.text,
-            "bytes": message.bytes, "sent_at": time::format_rfc3339(message.sent_at_unix_ms)})
+    let to_json = |message: &WaitingMessage| MessageJson {
+        id: message.id.clone(),
+        state: message.state.clone(),
+        sender: message.sender.clone(),
+        text: message.text.clone(),
+        bytes: message.bytes,
+        sent_at: time::format_rfc3339(message.sent_at_unix_ms),
     };
     view::print_list(app.output(), "MessageList", messages.iter().map(to_json).collect(), || {
         let mut table = Table::new(&["ID", "STATE", "SENT", "BY", "TEXT"]);

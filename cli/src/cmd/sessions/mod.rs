@@ -9,16 +9,17 @@ mod messages;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde::Serialize;
 use stratavore_proto::v1::{DeleteSessionRequest, ListSessionsRequest, Session};
 
 use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::args::Output;
 use crate::errors::Result;
-use crate::session::{self, content};
+use crate::session::content::{self, TranscriptMessage};
 use crate::view::json::{self, List};
-use crate::{client, complete, view};
+use crate::view::session::SessionJson;
+use crate::{client, complete, session, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SessionsArgs {
@@ -122,9 +123,26 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
     Ok(())
 }
 
+#[derive(Debug, Serialize)]
+struct ShownSessionJson {
+    #[serde(flatten)]
+    session: SessionJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transcript: Option<Vec<TranscriptMessage>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    late: Option<Vec<LateMessageJson>>,
+}
+
+/// A message that a disconnected host wrote. It belongs to no turn.
+#[derive(Debug, Serialize)]
+struct LateMessageJson {
+    role: String,
+    text: String,
+}
+
 async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
     let session = session::get(app, name).await?;
-    let mut session_json = view::session::to_json(&session);
+    let (mut transcript, mut late) = (None, None);
     let mut text = view::session::details_text(&session);
     if with_transcript {
         let with_files = false;
@@ -138,13 +156,17 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
             let with_turn_headings = false;
             text += &view::session::format_transcript(&late_messages, with_turn_headings);
         }
-        session_json["transcript"] = json!(messages);
-        session_json["late"] =
-            late_messages.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
+        let late_json =
+            |TranscriptMessage { role, text, .. }: TranscriptMessage| LateMessageJson { role, text };
+        transcript = Some(messages);
+        late = Some(late_messages.into_iter().map(late_json).collect::<Vec<_>>());
     }
     match app.output() {
         Output::Table => view::print(&text),
-        Output::Json => json::print(&List::new("SessionList", vec![session_json])),
+        Output::Json => {
+            let shown = ShownSessionJson { session: SessionJson::from(&session), transcript, late };
+            json::print(&List::new("SessionList", vec![shown]))
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rustix::event::{PollFd, PollFlags, poll};
+use serde::Serialize;
 use stratavore_proto::v1::ListDevicesRequest;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -97,12 +98,17 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     }
 }
 
+#[derive(Debug, Serialize)]
+struct PageJson<'a> {
+    url: &'a str,
+}
+
 /// Prints a new link with which one browser can log in, and returns the link.
 fn show_link(app: &App, gate: &Gate) -> Result<String> {
     let url = gate.new_link();
     match app.output() {
         Output::Table => view::print(&format!("{url}\n"))?,
-        Output::Json => json::print_line(&Object::new("Page", serde_json::json!({ "url": url })))?,
+        Output::Json => json::print_line(&Object::new("Page", PageJson { url: &url }))?,
     }
     Ok(url)
 }

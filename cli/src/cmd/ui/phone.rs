@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
+use serde::Serialize;
 use stratavore_proto::v1::CreateDeviceLinkRequest;
 
 use crate::app::App;
@@ -20,6 +21,13 @@ use crate::{client, filter, view};
 const QR_STYLE: anstyle::Style = anstyle::AnsiColor::BrightWhite
     .on_default()
     .bg_color(Some(anstyle::Color::Ansi(anstyle::AnsiColor::Black)));
+
+#[derive(Debug, Serialize)]
+struct DeviceLinkJson {
+    id: String,
+    url: String,
+    expires_at: Option<String>,
+}
 
 /// Creates and prints the link. `device_name` is what the phone will be called in the list of the user's devices.
 pub(super) async fn run(app: &App, device_name: &str) -> Result<ExitCode> {
@@ -47,10 +55,7 @@ pub(super) async fn run(app: &App, device_name: &str) -> Result<ExitCode> {
         (format!("{}/#login={secret}", filter::one_line(&answer.url)), answer.link.unwrap_or_default());
     if app.output() == Output::Json {
         let expires_at = view::time::format_rfc3339(link.expires_at_unix_ms);
-        json::print(&Object::new(
-            "DeviceLink",
-            serde_json::json!({"id": link.id, "url": url, "expires_at": expires_at}),
-        ))?;
+        json::print(&Object::new("DeviceLink", DeviceLinkJson { id: link.id, url, expires_at }))?;
         return OK;
     }
     let code = QrCode::with_error_correction_level(&url, EcLevel::L).map_err(|error| {
