@@ -3,6 +3,7 @@
 
 use serde::Serialize;
 use stratavore_proto::v1::{self, Resources};
+use stratavore_settings::quotas::Quota;
 
 use super::json::{self, List};
 use super::project::ProjectJson;
@@ -10,6 +11,9 @@ use super::style::{CAUTION, PLAIN};
 use super::table::{self, Cell, Table};
 use crate::args::Output;
 use crate::errors::Result;
+
+/// The scope of a quota that the project's `.stratavore.yaml` sets.
+const PROJECT_FILE_SCOPE: &str = "file";
 
 #[derive(Debug, Serialize)]
 pub(super) struct QuotaJson {
@@ -91,7 +95,7 @@ pub(crate) fn print(output: Output, response: &v1::ListProjectsResponse) -> Resu
             let (limit, used) = (project.max_runners.into(), project.runners.into());
             table.add_row(quota_row(
                 &project.name,
-                &v1::Quota { name: "max-runners".into(), limit, used, scope: String::new() },
+                &v1::Quota { name: Quota::Runners.name().into(), limit, used, scope: String::new() },
             ));
         }
         project.quotas.iter().for_each(|quota| table.add_row(quota_row(&project.name, quota)));
@@ -100,15 +104,16 @@ pub(crate) fn print(output: Output, response: &v1::ListProjectsResponse) -> Resu
 }
 
 fn quota_row(project: &str, quota: &v1::Quota) -> Vec<Cell> {
-    let format_amount = |amount: u64| match quota.name.as_str() {
-        "max-cpu" => format_cores(amount),
-        "max-memory" => format_memory(amount),
-        _ => amount.to_string(),
+    // A newer node can name a quota that this program does not know.
+    let kind = Quota::ALL.into_iter().find(|kind| kind.name() == quota.name);
+    let format_amount = |amount: u64| match kind {
+        Some(Quota::Cpu) => format_cores(amount),
+        Some(Quota::Memory) => format_memory(amount),
+        Some(Quota::Runners | Quota::TokensPerDay) | None => amount.to_string(),
     };
     let style = if quota.used >= quota.limit { CAUTION } else { PLAIN };
     let used = Cell::styled(style, format_amount(quota.used));
-    // The scope `file` means that the project's file `.stratavore.yaml` sets this quota.
-    let source = if quota.scope == "file" { " (.stratavore.yaml)" } else { "" };
+    let source = if quota.scope == PROJECT_FILE_SCOPE { " (.stratavore.yaml)" } else { "" };
     vec![project.into(), quota.name.as_str().into(), used, (format_amount(quota.limit) + source).into()]
 }
 
