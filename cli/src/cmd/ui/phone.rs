@@ -68,9 +68,11 @@ pub(super) async fn run(app: &App, device_name: &str) -> Result<ExitCode> {
     let picture = code.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build();
     let lines: Vec<_> = picture.lines().map(|line| format!("{QR_STYLE}{line}{QR_STYLE:#}")).collect();
     view::print(&format!("{}\n{url}\n", lines.join("\n")))?;
-    view::print_message(
-        "scan the QR code within 5 minutes: it logs one browser in with your permissions. To list or remove logged-in \
-         browsers, run `stratavore users devices`",
-    );
+    // Both times come from the cluster, so this machine's clock does not matter.
+    let minutes = link.expires_at_unix_ms.saturating_sub(link.created_at_unix_ms) / 60_000;
+    view::print_message(&format!(
+        "scan the QR code within {minutes} minutes: it logs one browser in with your permissions. To list or remove \
+         logged-in browsers, run `stratavore users devices`"
+    ));
     OK
 }
