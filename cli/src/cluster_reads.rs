@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use stratavore_proto::v1::{
-    GetStatusRequest, GetStatusResponse, ListHostsRequest, ListHostsResponse, ListProjectsRequest,
-    ListProjectsResponse, ListRunnersRequest, ListRunnersResponse, Project, ReadOptions, Runner,
+    Epoch, GetStatusRequest, GetStatusResponse, ListHostsRequest, ListHostsResponse, ListProjectsRequest,
+    ListProjectsResponse, ListRunnersRequest, ListRunnersResponse, Project, ReadInfo, ReadOptions, Runner,
     RunnerFilter,
 };
 
@@ -113,4 +113,14 @@ pub(crate) async fn fetch_status(
                 .await
         })
         .await
+}
+
+/// Returns how far the node had applied the Raft log when it answered a read, or `None` if the node's release is too old to
+/// report this position. [`Epoch`] is the protocol's type for a position. It holds a log index and the cluster's incarnation.
+///
+/// For example, new runners might be placed on a host while the user confirms `stratavore hosts declare-dead`. So that command
+/// sends the position that it has read. The cluster refuses the request if runners were placed on the host after that position.
+pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
+    let info = info.filter(|info| info.incarnation > 0)?;
+    Some(Epoch { incarnation: info.incarnation, index: info.applied_index })
 }

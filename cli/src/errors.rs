@@ -75,6 +75,9 @@ const NO_CONTEXT: &str = "no_context";
 /// What every command returns.
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
+/// The result of a command that succeeded.
+pub(crate) const OK: Result<ExitCode> = Ok(ExitCode::SUCCESS);
+
 impl Failure {
     /// Creates a failure with its `error:` line. Add the other two lines with [`Self::cause`] and [`Self::advise`].
     pub(crate) fn new(exit: Exit, error: impl Into<String>) -> Self {

@@ -7,13 +7,12 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{ListAuditRequest, VerifyAuditRequest, VerifyAuditResponse};
 
-use super::OK;
 use super::history::{self, Page, Paging};
 use crate::app::App;
 use crate::args::value::{self, to_request_time};
 use crate::client;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::view;
 
 const VERIFY_OPERATION: &str = "verify the audit chain";

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{ListBudgetsRequest, ListBudgetsResponse, ResetBudgetRequest, SetBudgetRequest};
 
-use super::{OK, prices};
+use super::prices;
 use crate::app::App;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::{client, view};
 
 const PERIODS: [&str; 5] = ["hourly", "daily", "weekly", "monthly", "total"];

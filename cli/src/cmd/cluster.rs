@@ -13,12 +13,12 @@ use stratavore_proto::v1::{
 use uuid::Uuid;
 
 use super::status::{self, StaleReadArgs};
-use super::{OK, constraints, export, snapshot};
+use super::{constraints, export, snapshot};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::view;
 use crate::view::cluster::ClusterOutcome;
 

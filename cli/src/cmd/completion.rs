@@ -6,8 +6,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use clap_complete::env::Shells;
 
-use super::OK;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{suggested_commands, view};
 
 /// The shells for which tab completion is available.

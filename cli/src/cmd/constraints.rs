@@ -8,11 +8,10 @@ use clap::Args;
 use stratavore_proto::v1::{Constraints, SetResourcesRequest, SetResourcesResponse};
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::args::Output;
 use crate::command_line::help::heading;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::{client, cluster_reads, view};
 
 #[derive(Debug, Clone, Default, Args)]

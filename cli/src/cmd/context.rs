@@ -7,11 +7,10 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use stratavore_settings::context::{Context, Contexts};
 
-use super::OK;
 use crate::app::App;
 use crate::complete;
 use crate::context::{context_error_to_failure, contexts_file, read_context_from_file};
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::view;
 use crate::view::style::GOOD;
 use crate::view::table::{Cell, Table};

@@ -16,9 +16,8 @@ use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{Session, TunnelExec};
 use tempfile::NamedTempFile;
 
-use super::OK;
 use crate::app::App;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::session::tunnel::{self, TunnelReceiver, TunnelSender};
 use crate::session::{self, failed_to};
 use crate::view;

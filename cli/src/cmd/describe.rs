@@ -5,11 +5,10 @@ use std::process::ExitCode;
 
 use stratavore_proto::v1::{GetRunnerRequest, GetRunnerResponse};
 
-use super::OK;
 use crate::app::App;
 use crate::client;
 use crate::complete;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::view;
 
 // Shared by the commands whose only argument is a runner. This is not a doc comment, because clap would show a doc comment in

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
 
-use super::{OK, prices, status};
+use super::{prices, status};
 use crate::app::App;
 use crate::args::Output;
 use crate::check::{Check, CheckVerdict};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 
 use crate::cluster_reads;
 use crate::view;

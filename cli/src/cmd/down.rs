@@ -3,10 +3,9 @@
 
 use std::process::ExitCode;
 
-use super::OK;
 use crate::app::App;
 use crate::args::DownArgs;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::local::record::LocalClusterRecord;
 use crate::local::{Layout, stop};
 use crate::view;

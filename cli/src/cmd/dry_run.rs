@@ -8,10 +8,10 @@ use serde::Serialize;
 use stratavore_proto::v1::{CreateProjectRequest, PreviewLaunchRequest, PreviewLaunchResponse};
 
 use super::launch::{self, LaunchArgs};
-use super::{OK, explain, new};
+use super::{explain, new};
 use crate::app::App;
 use crate::args::Output;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::view::json::{self, Object, non_empty};
 use crate::view::style::{CAUTION, GOOD};
 use crate::view::table::{Cell, Table, stdout_width};

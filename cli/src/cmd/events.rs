@@ -11,12 +11,12 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use stratavore_proto::v1::{EventId, SubscribeEventsRequest, SubscribeEventsResponse};
 
-use super::{OK, status};
+use super::status;
 use crate::app::App;
 use crate::args::value::{self, EventPosition};
 use crate::client::{self, AttemptError};
 use crate::complete;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::view;
 
 /// Pause before a lost stream is opened again.

@@ -6,12 +6,11 @@ use std::process::ExitCode;
 use serde::Serialize;
 use stratavore_proto::v1::{ExplainRunnerRequest, ExplainRunnerResponse, HostVerdict};
 
-use super::OK;
 use super::describe::RunnerArg;
 use crate::app::App;
 use crate::args::Output;
 use crate::client;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::filter;
 use crate::view;
 use crate::view::json::{self, Object};

@@ -5,10 +5,9 @@ use std::process::ExitCode;
 
 use stratavore_proto::v1::ExportStateRequest;
 
-use super::OK;
 use crate::app::App;
 use crate::client;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 
 /// Names the operation in error messages.
 const OPERATION: &str = "export the state of the cluster";

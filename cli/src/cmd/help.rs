@@ -4,10 +4,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::OK;
 use crate::command_line;
 use crate::command_line::help::{self, Length};
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::view;
 use crate::view::table::Table;
 

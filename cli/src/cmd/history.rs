@@ -14,13 +14,14 @@ use stratavore_proto::v1::{
     DropHistoryRequest, EventId, ListHistoryRequest, RebuildHistoryRequest, ReplayHistoryRequest,
 };
 
-use super::{OK, confirm_or_abort, status};
+use super::status;
 use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, EventPosition, to_request_time};
 use crate::client;
 use crate::complete;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
+use crate::term::prompt::confirm_or_abort;
 use crate::view;
 
 /// The timeout for the requests of `rebuild` and `replay`, which can be slow. `rebuild` might have to take the Postgres database

@@ -9,14 +9,15 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, confirm_or_abort, constraints, observed_position};
+use super::constraints;
 use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, LabelChange};
 use crate::client;
 use crate::cluster_reads;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
+use crate::term::prompt::confirm_or_abort;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -229,7 +230,7 @@ async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Hos
     // log, and the cluster refuses the request if runners were placed on the host after that position. The only purpose of
     // fetching the hosts is to learn the position.
     let seen_position =
-        observed_position(cluster_reads::fetch_hosts(app, include_removed, stale).await?.info);
+        cluster_reads::observed_position(cluster_reads::fetch_hosts(app, include_removed, stale).await?.info);
     confirm_or_abort(app, yes, &format!("Are you sure that nothing runs on {} any more? [y/N] ", args.host))?;
     let operation = format!("declare host {} dead", args.host);
     let response = app

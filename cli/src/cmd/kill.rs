@@ -9,11 +9,11 @@ use stratavore_proto::v1::{KillRunnersRequest, KillRunnersResponse, Runner, Runn
 use uuid::Uuid;
 
 use super::watch::RunnerChanges;
-use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::client;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
+use crate::term::prompt::confirm_or_abort;
 use crate::view;
 
 /// How long to wait for the runners to end, unless `--timeout` is given. The stop sequence (SIGINT, SIGTERM, then SIGKILL) takes

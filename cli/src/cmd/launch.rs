@@ -10,14 +10,14 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{OK, attach, constraints, dry_run, explain, launch_file, new, schedules, session_args, tuning};
+use super::{attach, constraints, dry_run, explain, launch_file, new, schedules, session_args, tuning};
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::{Output, value};
 use crate::client;
 use crate::command_line::help::heading;
 use crate::complete;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::term::{raw, term_variables};
 use crate::view;
 

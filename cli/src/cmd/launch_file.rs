@@ -15,10 +15,10 @@ use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
 use super::launch::{self, LaunchArgs};
-use super::{OK, dry_run, session_args};
+use super::{dry_run, session_args};
 use crate::app::App;
 use crate::args::Globals;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::{cluster_reads, view};
 
 const ENTRIES_MAX: usize = 1000;

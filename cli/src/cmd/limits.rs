@@ -5,9 +5,8 @@ use std::process::ExitCode;
 
 use stratavore_proto::v1::ListLimitsRequest;
 
-use super::OK;
 use crate::app::App;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::{client, view};
 
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {

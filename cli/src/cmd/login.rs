@@ -14,11 +14,10 @@ use stratavore_proto::v1::{JoinRequest, JoinResponse};
 use stratavore_settings::context::{Context, Contexts};
 use stratavore_settings::format_error_chain;
 
-use super::OK;
 use crate::app::App;
 use crate::client::{Client, Dialer};
 use crate::context::{check_endpoint, contexts_file};
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::view;
 
 const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";

@@ -10,13 +10,13 @@ use clap::Args;
 use stratavore_proto::v1::{Epoch, ReadLogsRequest, ReadLogsResponse, RunnerState};
 use tonic::Streaming;
 
+use super::describe;
 use super::next_start::{self, NextStart};
-use super::{OK, describe};
 use crate::app::App;
 use crate::args::value;
 use crate::client::{self, AttemptError};
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::LogFilter;
 use crate::term::raw::UnbufferedOutput;
 use crate::view;

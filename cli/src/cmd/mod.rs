@@ -73,13 +73,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use stratavore_proto::v1::{Epoch, ReadInfo};
 
 use self::describe::RunnerArg;
 use crate::app::App;
 use crate::args::{DownArgs, SuperviseArgs, UpArgs};
 use crate::errors::{Exit, Failure, Result};
-use crate::term;
 
 /// Every command.
 // `defer` makes clap build only the invoked command's arguments. Building those of all commands would take longer than everything
@@ -407,28 +405,3 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),
     }
 }
-
-/// Asks for confirmation before an irreversible action. If `yes` is set or the command is not interactive, it succeeds without
-/// asking.
-///
-/// # Errors
-/// Fails with exit code 130 when the answer is no.
-pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<()> {
-    if yes || app.globals.no_input || !term::is_interactive() || term::prompt::ask_yes_no(question)? {
-        return Ok(());
-    }
-    Err(Failure::interrupted())
-}
-
-/// Returns how far the node had applied the Raft log when it answered a read, or `None` if the node's release is too old to
-/// report this position. [`Epoch`] is the protocol's type for a position. It holds a log index and the cluster's incarnation.
-///
-/// For example, new runners might be placed on a host while the user confirms `stratavore hosts declare-dead`. So that command
-/// sends the position that it has read. The cluster refuses the request if runners were placed on the host after that position.
-pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
-    let info = info.filter(|info| info.incarnation > 0)?;
-    Some(Epoch { incarnation: info.incarnation, index: info.applied_index })
-}
-
-/// The result of a command that succeeded.
-pub(crate) const OK: Result<ExitCode> = Ok(ExitCode::SUCCESS);

@@ -11,12 +11,11 @@ use stratavore_proto::v1::{CreateProjectRequest, Project};
 use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::command_line::usage;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{cluster_reads, view};
 
 /// The default for the number of runners that a project can have at once.

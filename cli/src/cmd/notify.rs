@@ -12,11 +12,11 @@ use stratavore_proto::v1::{
     AddChannelRequest, ListChannelsRequest, RemoveChannelRequest, TestChannelRequest,
 };
 
-use super::{OK, secrets};
+use super::secrets;
 use crate::app::App;
 use crate::args::value::parse_duration;
 use crate::command_line::help::heading;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{client, complete, view};
 
 const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "urgent"];

@@ -6,9 +6,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{GetBillRequest, GetPricesRequest, SetPricesRequest};
 
-use super::OK;
 use crate::app::App;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::{client, view};
 
 #[derive(Debug, Clone, Args)]

@@ -8,14 +8,15 @@ use stratavore_adapter::Kind;
 use stratavore_proto::v1::{RemoveProjectRequest, UpdateProjectRequest};
 use uuid::Uuid;
 
-use super::{OK, confirm_or_abort, new};
+use super::new;
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::client;
 use crate::cluster_reads;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
+use crate::term::prompt::confirm_or_abort;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]

@@ -10,9 +10,8 @@ use stratavore_adapter::Conversation;
 use stratavore_checkpoint::{Checkpoint, Error, PulledBranch};
 use stratavore_proto::v1::Session;
 
-use super::OK;
 use crate::app::App;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::session::tree::{self, TempVault};
 use crate::session::{self, content, env_variable, failed_to};
 use crate::{complete, filter, view};

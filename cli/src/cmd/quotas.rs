@@ -8,11 +8,10 @@ use stratavore_proto::v1::{ListProjectsRequest, ResetBudgetRequest, SetBudgetReq
 use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::client;
 use crate::complete;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::view;
 
 /// The word that is typed in place of a project to mean the whole cluster. It has dashes because `global` is a valid project

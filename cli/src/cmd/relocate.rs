@@ -8,9 +8,9 @@ use clap::Args;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{MoveSessionRequest, ReadLogsRequest, RunnerState, Session};
 
-use super::{OK, describe};
+use super::describe;
 use crate::app::App;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{client, cluster_reads, complete, session, view};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

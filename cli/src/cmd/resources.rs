@@ -5,9 +5,8 @@ use std::process::ExitCode;
 
 use stratavore_proto::v1::{HostState, Resources};
 
-use super::OK;
 use crate::app::App;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::{cluster_reads, view};
 
 /// Prints the reservations and the total capacity.

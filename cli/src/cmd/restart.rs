@@ -6,11 +6,10 @@ use clap::Args;
 use stratavore_proto::v1::RestartRunnerRequest;
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::client;
 use crate::complete;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::view;
 
 #[derive(Debug, Clone, Args)]

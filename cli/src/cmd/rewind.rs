@@ -6,9 +6,8 @@ use std::process::ExitCode;
 use clap::Args;
 use stratavore_proto::v1::tunnel_open::Purpose;
 
-use super::OK;
 use crate::app::App;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::session::{self, content, tunnel};
 use crate::{complete, view};
 

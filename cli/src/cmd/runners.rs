@@ -12,13 +12,14 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, confirm_or_abort, describe, observed_position};
+use super::describe;
 use crate::app::App;
 use crate::args::{Output, State};
 use crate::client;
 use crate::cluster_reads;
 use crate::complete;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
+use crate::term::prompt::confirm_or_abort;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -97,7 +98,8 @@ pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
             // The runner might start again while the user is being asked, and that new start must not be declared dead. So read
             // the runner first, and send the Raft log position of that read with the request. The cluster refuses the request if
             // the runner has started since that position.
-            let read_position = observed_position(describe::fetch_runner(app, &runner).await?.info);
+            let read_position =
+                cluster_reads::observed_position(describe::fetch_runner(app, &runner).await?.info);
             confirm_or_abort(
                 app,
                 yes,

@@ -14,10 +14,9 @@ use serde::Serialize;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, names};
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 
-use super::OK;
 use super::resume::{self, ResumeOptions};
 use crate::app::App;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::session::{self, content, tree};
 use crate::view::session::ExportedDirectoryJson;
 use crate::view::table::Table;

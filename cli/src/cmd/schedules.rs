@@ -12,10 +12,9 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::command_line::help::heading;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::{client, complete, view};
 
 // These options are part of `launch`. In the attributes, "from" refers to `launch --from`, which uploads a local directory, and

@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use serde::Serialize;
 use stratavore_proto::v1::{GetScreenRequest, GetScreenResponse};
 
-use super::OK;
 use super::describe::RunnerArg;
 use crate::app::App;
 use crate::args::Output;
 use crate::client;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::filter;
 use crate::view;
 use crate::view::json::{self, Object, non_empty};

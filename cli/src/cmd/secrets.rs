@@ -9,9 +9,8 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use serde::Serialize;
 use stratavore_proto::v1::{ListSecretsRequest, Secret, SetSecretRequest};
 
-use super::OK;
 use crate::app::App;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::session::failed_to;
 use crate::term::input::Input;
 use crate::view::json::non_empty;

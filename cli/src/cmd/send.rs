@@ -13,11 +13,10 @@ use stratavore_proto::v1::{SendInputRequest, SendInputResponse};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::client;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{keys, view};
 
 #[derive(Debug, Clone, Args)]

@@ -7,11 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use stratavore_proto::v1::{GetBillRequest, GetStatusResponse};
 
-use super::OK;
 use crate::app::App;
 use crate::client;
 use crate::cluster_reads;
-use crate::errors::{Exit, Result};
+use crate::errors::{Exit, OK, Result};
 use crate::view;
 
 /// How long to wait for an answer that a quorum confirms, before falling back to the node's own state.

@@ -7,11 +7,10 @@ use clap::{ArgAction, Args, Subcommand};
 use stratavore_proto::v1::{ListTokensRequest, RevokeTokenRequest, Roles};
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::token::{HolderKind, TokenSpec, create_api_token, create_join_token};
 use crate::view;
 use crate::view::json::{self, List};

@@ -5,10 +5,9 @@ use std::process::ExitCode;
 use clap::Args;
 use stratavore_proto::v1::GetBillRequest;
 
-use super::OK;
 use crate::app::App;
 use crate::args::value;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::{client, view};
 
 const DAY_MS: i64 = 86_400_000;

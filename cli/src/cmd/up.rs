@@ -10,12 +10,11 @@ use std::time::Duration;
 use stratavore_settings::threads;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::OK;
 use crate::app::App;
 use crate::args::{Output, UpArgs};
 use crate::check::Check;
 use crate::context::LOCAL;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::local::child::LogFormat;
 use crate::local::foreground::Tails;
 use crate::local::programs::Programs;

@@ -8,9 +8,9 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, confirm_or_abort};
 use crate::app::App;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
+use crate::term::prompt::confirm_or_abort;
 use crate::{client, complete, view};
 
 #[derive(Debug, Clone, Args)]

@@ -7,11 +7,10 @@ use std::time::Duration;
 use serde::Serialize;
 use stratavore_proto::v1::{GetStatusRequest, ReadOptions};
 
-use super::OK;
 use crate::app::App;
 use crate::args::Output;
 use crate::client;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::view;
 use crate::view::json::{self, Object};
 

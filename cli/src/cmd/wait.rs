@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use clap::Args;
 use stratavore_proto::v1::{Runner, RunnerFilter};
 
+use super::describe;
 use super::watch::RunnerChanges;
-use super::{OK, describe};
 use crate::app::App;
 use crate::args::State;
 use crate::complete;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::view;
 
 #[derive(Debug, Clone, Args)]

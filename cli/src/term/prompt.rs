@@ -2,7 +2,20 @@
 
 use std::io::{BufRead, Write};
 
+use crate::app::App;
 use crate::errors::{Failure, Result};
+
+/// Asks for confirmation before an irreversible action. If `yes` is set or the command is not interactive, it succeeds without
+/// asking.
+///
+/// # Errors
+/// Fails with exit code 130 when the answer is no.
+pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<()> {
+    if yes || app.globals.no_input || !super::is_interactive() || ask_yes_no(question)? {
+        return Ok(());
+    }
+    Err(Failure::interrupted())
+}
 
 /// Asks a yes-or-no question. Any reply other than "y" or "yes" means no.
 ///

@@ -35,11 +35,11 @@ use self::view::View;
 use self::wire::{EditorClient, Message, MessageReader};
 use super::launch::LaunchArgs;
 use super::session_args::SessionArgs;
-use super::{OK, chat, tuning};
+use super::{chat, tuning};
 use crate::app::App;
 use crate::args::isolation::Isolation;
 use crate::args::value;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{complete, filter, session};
 
 /// At most this many requests of the editor are handled concurrently. Further ones are refused.

@@ -13,11 +13,10 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::OK;
 use crate::app::App;
 use crate::args::Output;
 use crate::client::{self, AttemptError};
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::{complete, view};
 
 /// The pause before `--watch` opens its stream again after the stream broke.

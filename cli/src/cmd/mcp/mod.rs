@@ -22,10 +22,10 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use self::tools::Tools;
-use super::{OK, chat};
+use super::chat;
 use crate::app::App;
 use crate::complete;
-use crate::errors::{Failure, Result};
+use crate::errors::{Failure, OK, Result};
 
 /// The size limit of one message from the MCP client. Each message is one line.
 const LINE_BYTES_MAX: usize = 1 << 20;

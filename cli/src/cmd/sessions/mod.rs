@@ -12,11 +12,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use stratavore_proto::v1::{DeleteSessionRequest, ListSessionsRequest, Session};
 
-use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::args::Output;
-use crate::errors::Result;
+use crate::errors::{OK, Result};
 use crate::session::content::{self, TranscriptMessage};
+use crate::term::prompt::confirm_or_abort;
 use crate::view::json::{self, List};
 use crate::view::session::SessionJson;
 use crate::{client, complete, session, view};

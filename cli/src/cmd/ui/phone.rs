@@ -10,8 +10,7 @@ use stratavore_proto::v1::CreateDeviceLinkRequest;
 
 use crate::app::App;
 use crate::args::Output;
-use crate::cmd::OK;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::token::{new_secret, sha256};
 use crate::view::json::{self, Object};
 use crate::{client, filter, view};
