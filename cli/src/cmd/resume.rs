@@ -10,7 +10,7 @@ use stratavore_journal::Point;
 use stratavore_proto::v1::{LaunchRunnersRequest, Session, SessionOrigin, SessionSpec, Workspace};
 use uuid::Uuid;
 
-use super::{attach, launch, new, session_args};
+use super::{attach, launch, new};
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::value;
@@ -233,7 +233,7 @@ async fn build_request(
             app,
             &session.project,
             kind,
-            session_args::local_project(&spec.workdir).as_ref(),
+            launch::session_args::local_project(&spec.workdir).as_ref(),
         )
         .await
         {

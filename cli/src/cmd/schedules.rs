@@ -124,7 +124,7 @@ pub(super) async fn create(
     let operation = format!("schedule a launch in {}", launch.project);
     let answer = Box::pin(app.client()?.mutate(&operation, idempotency_key, call)).await?;
     // The notes are the cluster's remarks to the user about this launch.
-    super::tuning::print_notes(&answer.notes);
+    super::launch::tuning::print_notes(&answer.notes);
     view::schedule::print(app.output(), answer.schedule.as_slice())?;
     OK
 }

@@ -33,9 +33,10 @@ use tokio::sync::Mutex;
 use self::prompt::Prompt;
 use self::view::View;
 use self::wire::{EditorClient, Message, MessageReader};
+use super::chat;
 use super::launch::LaunchArgs;
-use super::session_args::SessionArgs;
-use super::{chat, tuning};
+use super::launch::session_args::SessionArgs;
+use super::launch::tuning::TuningArgs;
 use crate::app::App;
 use crate::args::isolation::Isolation;
 use crate::args::value;
@@ -56,7 +57,7 @@ pub(crate) struct AcpArgs {
     #[arg(long, value_parser = value::coding_agent_parser())]
     agent: Option<Kind>,
     #[command(flatten)]
-    tuning: tuning::TuningArgs,
+    tuning: TuningArgs,
     /// Set an environment variable; with only KEY, the value is copied from this shell.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var)]
     env: Vec<(String, String)>,

@@ -17,7 +17,7 @@ use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
 use crate::app::App;
 use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::cmd::launch::LaunchArgs;
-use crate::cmd::session_args::Workspace;
+use crate::cmd::launch::session_args::Workspace;
 use crate::errors::{Exit, Failure, Result};
 use crate::session;
 use crate::session::content::{self, Content, TranscriptMessage};

@@ -12,7 +12,7 @@ use stratavore_proto::v1::{
 
 use super::feed::{Feed, is_permanent_refusal};
 use super::message::{Effect, LaunchFailure, LaunchValues, Launched, Message, PagerContent};
-use crate::cmd::session_args::SessionArgs;
+use crate::cmd::launch::session_args::SessionArgs;
 use crate::cmd::{explain, launch, relocate};
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;

@@ -12,7 +12,7 @@ use stratavore_proto::v1::{
 
 use super::data::Entry;
 use super::list::Tab;
-use crate::cmd::session_args::Workspace;
+use crate::cmd::launch::session_args::Workspace;
 
 /// The result of an action as a sentence for the user: what was done, or why the action failed.
 pub(super) type Outcome = Result<String, String>;

@@ -6,7 +6,7 @@ use ratatui::text::Line;
 use stratavore_adapter::Kind;
 
 use super::{Lines, selectable_line, title_line, wrap_styled};
-use crate::cmd::session_args::Workspace;
+use crate::cmd::launch::session_args::Workspace;
 use crate::cmd::top::form::{Field, Form, Phase};
 use crate::cmd::top::list::Tone;
 use crate::cmd::top::text::{to_single_line, truncate_to_width, wrap};

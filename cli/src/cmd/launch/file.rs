@@ -14,8 +14,7 @@ use serde_json::Value;
 use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
-use super::launch::{self, LaunchArgs};
-use super::{dry_run, session_args};
+use super::{LaunchArgs, build_and_send, build_spec, dry_run, session_args};
 use crate::app::App;
 use crate::args::Globals;
 use crate::errors::{Failure, OK, Result};
@@ -59,7 +58,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
         if args.project.is_empty() {
             return Err(invalid_entry("neither the entry nor the command line names a project".into()));
         }
-        let spec = launch::build_spec(&args, Default::default())?;
+        let spec = build_spec(&args, Default::default())?;
         let project = cluster_reads::fetch_project_for_launch(app, &args.project).await?;
         // A launch with `--from DIR` uploads that directory, and creates the project if it is missing.
         if project.is_none() && args.session.from.is_none() {
@@ -84,7 +83,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
             detach: true,
             ..args
         };
-        let response = launch::build_and_send(app, &args).await.inspect_err(|_| {
+        let response = build_and_send(app, &args).await.inspect_err(|_| {
             view::print_message(&format!(
                 "entry {number} failed, but those before it were launched; \
                  repeat with --request-id {base_request_id} to launch only the rest"

@@ -23,10 +23,10 @@ static PRINTED_NOTES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 pub(crate) struct TuningArgs {
     /// The model that Claude Code or Codex should use.
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(super) model: Option<String>,
+    pub(crate) model: Option<String>,
     /// Total tokens that each session is allowed to use, like 500k; after that, the session's requests to the model fail.
     #[arg(long, value_name = "TOKENS", value_parser = parse_tokens, help_heading = heading::SESSION)]
-    pub(super) token_limit: Option<u64>,
+    pub(crate) token_limit: Option<u64>,
     /// Not supported: neither Claude Code nor Codex has a temperature option.
     #[arg(long, value_name = "T", help_heading = heading::SESSION)]
     temperature: Option<String>,
@@ -38,7 +38,7 @@ fn parse_tokens(text: &str) -> std::result::Result<u64, &'static str> {
 
 impl TuningArgs {
     /// Rejects the options that no coding agent supports.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.temperature.as_ref().map_or(Ok(()), |_| {
             Err(Failure::usage("--temperature is not supported")
                 .cause("neither Claude Code nor Codex has such an option")
@@ -77,7 +77,7 @@ pub(super) fn project_file_to_proto(file: ProjectFile) -> v1::ProjectFile {
 
 /// Prints the notes that have not been printed yet. `launch -f` reads many launches from a file, and each launch might produce
 /// the same note.
-pub(super) fn print_notes(notes: &[String]) {
+pub(crate) fn print_notes(notes: &[String]) {
     let mut printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
     for note in notes.iter().filter(|note| printed.insert((*note).clone())) {
         view::print_message(&filter::one_line(note));

@@ -1,6 +1,11 @@
 //! The `launch` command, which starts runners. In an interactive terminal it then attaches to the new runner. The functions that
 //! build and send the request are also used by other commands that start runners, such as `resume` and `fork`.
 
+mod dry_run;
+mod file;
+pub(super) mod session_args;
+pub(super) mod tuning;
+
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,7 +15,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{attach, constraints, dry_run, explain, launch_file, new, schedules, session_args, tuning};
+use super::{attach, constraints, explain, new, schedules};
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::{Output, value};
@@ -168,7 +173,7 @@ impl LaunchArgs {
 /// Fails when the cluster refuses the launch, or when the attach fails.
 pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
     if let Some(file) = &args.file {
-        return Box::pin(launch_file::run(app, &args, file)).await;
+        return Box::pin(file::run(app, &args, file)).await;
     }
     args.fill_project_name()?;
     if args.dry_run {

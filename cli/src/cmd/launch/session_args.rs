@@ -11,10 +11,10 @@ use stratavore_proto::v1::{self, LaunchChoices, RunnerSpec, SessionOrigin};
 use stratavore_settings::project::ProjectFile;
 use uuid::Uuid;
 
-use super::launch::LaunchArgs;
-use super::new;
+use super::LaunchArgs;
 use crate::app::App;
 use crate::args::value;
+use crate::cmd::new;
 use crate::command_line::help::heading;
 use crate::errors::{Failure, Result};
 use crate::session::store::{Store, has_settings, preview_settings, upload_settings};
@@ -176,7 +176,7 @@ async fn upload(
 }
 
 /// The project's directory, if this machine has it too. A colleague's does not count, since the local settings in it are theirs.
-pub(super) fn local_project(path: &str) -> Option<Project> {
+pub(crate) fn local_project(path: &str) -> Option<Project> {
     use std::os::unix::fs::MetadataExt;
     let is_own =
         |dir: &PathBuf| dir.metadata().is_ok_and(|found| found.uid() == rustix::process::getuid().as_raw());

@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use serde::Serialize;
 use stratavore_proto::v1::{CreateProjectRequest, PreviewLaunchRequest, PreviewLaunchResponse};
 
-use super::launch::{self, LaunchArgs};
-use super::{explain, new};
+use super::{LaunchArgs, build_request};
 use crate::app::App;
 use crate::args::Output;
+use crate::cmd::{explain, new};
 use crate::errors::{OK, Result};
 use crate::view::json::{self, Object, non_empty};
 use crate::view::style::{CAUTION, GOOD};
@@ -54,7 +54,7 @@ pub(super) async fn run(app: &App, launch_args: &[LaunchArgs]) -> Result<ExitCod
             };
             new_projects.entry(&args.project).or_insert(new_project);
         }
-        launches.push(Box::pin(launch::build_request(app, args)).await?);
+        launches.push(Box::pin(build_request(app, args)).await?);
     }
     let request = PreviewLaunchRequest { launches, creates: new_projects.into_values().collect() };
     let call = async |channel| client::runners(channel).preview_launch(request.clone()).await;
