@@ -11,7 +11,7 @@ use stratavore_proto::v1::{Epoch, ReadLogsRequest, ReadLogsResponse, RunnerState
 use tonic::Streaming;
 
 use super::describe;
-use super::next_start::{self, NextStart};
+use super::shared::next_start::{self, NextStart};
 use crate::app::App;
 use crate::args::value;
 use crate::client::{self, AttemptError};

@@ -20,7 +20,7 @@ use super::questions::Questions;
 use super::view::View;
 use super::wire::EditorClient;
 use crate::app::App;
-use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
+use crate::cmd::shared::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::cmd::{describe, pull, resume};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, tunnel};

@@ -22,7 +22,7 @@ use stratavore_proto::v1::{Epoch, Exit, GetRunnerRequest, ReadOptions, Runner, R
 use self::attachment::{Attachment, End};
 use self::progress::{AttachOptions, Progress};
 use self::wire::ReconnectingStream;
-use super::next_start::{self, NextStart};
+use super::shared::next_start::{self, NextStart};
 use super::watch::RunnerChanges;
 use super::{describe, logs, runners};
 use crate::app::App;

@@ -22,7 +22,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use self::tools::Tools;
-use super::chat;
+use super::shared::chat;
 use crate::app::App;
 use crate::complete;
 use crate::errors::{Failure, OK, Result};

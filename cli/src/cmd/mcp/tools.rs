@@ -15,9 +15,9 @@ use stratavore_proto::v1::{ListSessionsRequest, Session};
 
 use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
 use crate::app::App;
-use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::cmd::launch::LaunchArgs;
 use crate::cmd::launch::session_args::Workspace;
+use crate::cmd::shared::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::errors::{Exit, Failure, Result};
 use crate::session;
 use crate::session::content::{self, Content, TranscriptMessage};

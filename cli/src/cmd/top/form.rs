@@ -15,8 +15,8 @@ use stratavore_proto::v1::{Host, LaunchRunnersRequest, Project};
 use super::dialog::{KeyResult, edit_field};
 use super::keys::Key;
 use super::message::{Effect, LaunchFailure, LaunchValues};
-use crate::cmd::chat::FIRST_MESSAGE_BYTES_MAX;
 use crate::cmd::launch::session_args::Workspace;
+use crate::cmd::shared::chat::FIRST_MESSAGE_BYTES_MAX;
 use crate::suggested_commands::shell_quote;
 
 /// The choices for where the session's files come from. `Worktree` is a clone of the project, and `Scratch` is an empty

@@ -14,15 +14,15 @@ use stratavore_adapter::{ChatCommand, Kind};
 use stratavore_proto::v1::{KillRunnersRequest, Session};
 use uuid::Uuid;
 
-pub(super) use self::turn::{Turn, is_busy};
-use super::launch::{self, LaunchArgs};
-use super::{resume, send};
+pub(crate) use self::turn::{Turn, is_busy};
 use crate::app::App;
+use crate::cmd::launch::{self, LaunchArgs};
+use crate::cmd::{resume, send};
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, session};
 
 /// The maximum size of the first message, which is part of the launch request.
-pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// A long message is split into pieces of at most this size, and each piece is sent in its own API call.
 const PIECE_BYTES: usize = 64 * 1024;
 /// How long API calls are retried. This is long enough for a Raft election, and for the session's host to reconnect to another
@@ -31,12 +31,12 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Whether the failure is temporary, so that the same call may succeed later.
-pub(super) fn is_transient(failure: &Failure) -> bool {
+pub(crate) fn is_transient(failure: &Failure) -> bool {
     matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout)
 }
 
 /// Refuses `--god`. The users of `mcp` and `acp` are programs, which must stay within quotas and spending limits.
-pub(super) fn refuse_god_flag(app: &App) -> Result<()> {
+pub(crate) fn refuse_god_flag(app: &App) -> Result<()> {
     match app.globals.god {
         None => Ok(()),
         Some(_) => Err(Failure::usage("--god cannot be used with this command")
@@ -46,7 +46,7 @@ pub(super) fn refuse_god_flag(app: &App) -> Result<()> {
 }
 
 /// Launches `args` as a chat with a coding agent. `message` is the first message, and can be empty.
-pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Result<Session> {
+pub(crate) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Result<Session> {
     (args.no_tty, args.detach) = (true, true);
     (args.session.chat, args.session.needs_coding_agent, args.session.message) = (true, true, message.into());
     let launched = Box::pin(launch::build_and_send(app, &args)).await?;
@@ -56,7 +56,7 @@ pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Res
 /// Fetches a session by its name or id, or by its runner's id. This is for use right after a launch or a message. Temporary
 /// failures are retried, because a caller that got an error would assume that nothing had happened, and would launch or send
 /// again.
-pub(super) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Session> {
+pub(crate) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Session> {
     let began = Instant::now();
     loop {
         match session::get(app, name_or_id).await {
@@ -72,7 +72,7 @@ pub(super) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Sess
 ///
 /// If `session.live` is false, the session has no runner and is resumed first. If `no_queue` is set and the new runner would have
 /// to wait for quota or for a host, the call fails instead.
-pub(super) async fn send_message(
+pub(crate) async fn send_message(
     app: &App,
     session: &Session,
     message: &str,
@@ -93,7 +93,7 @@ pub(super) async fn send_message(
 
 /// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only
 /// once.
-pub(super) async fn send_chat_command(app: &App, session: &Session, command: &ChatCommand) -> Result<()> {
+pub(crate) async fn send_chat_command(app: &App, session: &Session, command: &ChatCommand) -> Result<()> {
     let line = command.encode();
     // A coding agent that itself speaks ACP always runs as a chat.
     let is_chat =
@@ -129,7 +129,7 @@ pub(super) async fn send_chat_command(app: &App, session: &Session, command: &Ch
 }
 
 /// Stops the session's runner. The conversation and the files are kept.
-pub(super) async fn stop(app: &App, session: &Session) -> Result<()> {
+pub(crate) async fn stop(app: &App, session: &Session) -> Result<()> {
     if !session.live {
         return Ok(());
     }

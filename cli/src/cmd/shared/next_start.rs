@@ -3,8 +3,8 @@
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
-use super::watch::RunnerChanges;
 use crate::app::App;
+use crate::cmd::watch::RunnerChanges;
 use crate::errors::{Exit as CliExitCode, Failure, Result};
 use crate::filter;
 use crate::view;
