@@ -333,10 +333,11 @@ mod tests {
     fn a_refusal_becomes_three_lines() {
         let status = refusal(Code::NotFound, "project_not_found", "stratavore new demo", "");
         let failure = Failure::from_status(&status, "launch in demo");
-        assert_eq!(
-            failure.render(),
-            "error: cannot launch in demo\ncause: there is no project \"demo\"\nnext: stratavore new demo\n"
-        );
+        insta::assert_snapshot!(failure.render(), @r#"
+        error: cannot launch in demo
+        cause: there is no project "demo"
+        next: stratavore new demo
+        "#);
         assert_eq!(failure.exit_status(), Exit::NotFound);
         assert_eq!(failure.reason(), "project_not_found");
     }

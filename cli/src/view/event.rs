@@ -211,6 +211,6 @@ mod tests {
             actor: "a".to_owned(),
             ..Default::default()
         };
-        assert_eq!(key_value_text(&event), "project=p reason=x by=a");
+        insta::assert_snapshot!(key_value_text(&event), @"project=p reason=x by=a");
     }
 }

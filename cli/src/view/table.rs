@@ -244,8 +244,14 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_lines_have_no_trailing_blanks() {
-        let expected = "NAME         STATE  COMMAND\na-long-name  up     sleep 1000000\nb            down\n";
-        assert_eq!(strip_colours(&sample().render(None)), expected);
+        let text = strip_colours(&sample().render(None));
+        // A snapshot ignores the whitespace at its end.
+        assert!(text.ends_with("down\n"), "{text:?}");
+        insta::assert_snapshot!(text, @r"
+        NAME         STATE  COMMAND
+        a-long-name  up     sleep 1000000
+        b            down
+        ");
     }
 
     #[test]
@@ -262,10 +268,11 @@ mod tests {
 
     #[test]
     fn empty_fields_are_left_out() {
-        assert_eq!(
-            strip_colours(&format_fields(&[("id", "x".into()), ("host", "".into()), ("name", "y".into())])),
-            "id    x\nname  y\n"
-        );
+        let text = format_fields(&[("id", "x".into()), ("host", "".into()), ("name", "y".into())]);
+        insta::assert_snapshot!(strip_colours(&text), @r"
+        id    x
+        name  y
+        ");
     }
 
     #[test]
