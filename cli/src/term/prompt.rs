@@ -18,9 +18,6 @@ pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<(
 }
 
 /// Asks a yes-or-no question. Any reply other than "y" or "yes" means no.
-///
-/// # Errors
-/// Fails in the same cases as [`ask_for_line`].
 pub(crate) fn ask_yes_no(question: &str) -> Result<bool> {
     Ok(matches!(ask_for_line(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
 }

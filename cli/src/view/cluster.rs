@@ -136,7 +136,7 @@ impl From<&GetStatusResponse> for NodeListJson {
     }
 }
 
-/// Prints `status`. Fails when stdout is closed.
+/// Prints `status`.
 pub(crate) fn print_status(
     output: Output,
     status: &GetStatusResponse,
@@ -169,7 +169,7 @@ pub(crate) fn print_status(
     super::print(&crate::suggested_commands::adapt_suggestions(&text))
 }
 
-/// Prints `cluster status`. Fails when stdout is closed.
+/// Prints `cluster status`.
 pub(crate) fn print_nodes(output: Output, status: &GetStatusResponse) -> Result<()> {
     if output == Output::Json {
         return json::print(&Object::new("NodeList", NodeListJson::from(status)));
@@ -193,7 +193,7 @@ pub(crate) enum ClusterOutcome {
     Snapshot { file: String, bytes: u64, applied_index: u64, incarnation: u64, cluster_id: String },
 }
 
-/// Prints the result as one line of text or as a JSON object. Fails when stdout is closed.
+/// Prints the result as one line of text or as a JSON object.
 pub(crate) fn print_outcome(output: Output, outcome: &ClusterOutcome) -> Result<()> {
     let (kind, line) = match outcome {
         ClusterOutcome::Leader { leader } => ("Leader", format!("node {leader} leads")),
@@ -217,7 +217,7 @@ pub(crate) fn print_outcome(output: Output, outcome: &ClusterOutcome) -> Result<
     }
 }
 
-/// Prints a list of nodes without the cluster's headline. Fails when stdout is closed.
+/// Prints a list of nodes without the cluster's headline.
 pub(crate) fn print_node_list(output: Output, nodes: &[v1::Node]) -> Result<()> {
     super::print_list(output, "NodeList", nodes.iter().map(NodeJson::from).collect(), || node_table(nodes))
 }

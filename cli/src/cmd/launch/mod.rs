@@ -296,9 +296,6 @@ pub(crate) async fn send(
 }
 
 /// Prints the launched runners, or attaches to the only one if `should_attach` is set.
-///
-/// # Errors
-/// Fails when stdout is closed, or when the attach fails.
 pub(crate) async fn print_or_attach(
     app: &App,
     response: LaunchRunnersResponse,

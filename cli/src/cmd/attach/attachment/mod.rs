@@ -104,9 +104,6 @@ pub(crate) struct Attachment<'a> {
 
 impl<'a> Attachment<'a> {
     /// Creates the event loop for a stream that is already open.
-    ///
-    /// # Errors
-    /// Fails if stdin or stdout cannot be used.
     pub(crate) fn new(
         options: AttachOptions,
         wire: ReconnectingStream<'a>,
