@@ -241,7 +241,7 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
         let message = format!("{} slots exceed the limit of {SLOTS_MAX}", spec.slots);
         return Err(Rejected::bad_argument("spec.slots", message, "ask for fewer slots"));
     }
-    if spec.god.len() > GOD_REASON_BYTES_MAX {
+    if spec.exemption.len() > GOD_REASON_BYTES_MAX {
         let message = format!("the reason is longer than {GOD_REASON_BYTES_MAX} bytes");
         return Err(Rejected::bad_argument("spec.god", message, "shorten it"));
     }

@@ -152,7 +152,7 @@ impl ApplicableQuotas {
             file: spec.file.as_ref().map(|file| file.quotas).unwrap_or_default(),
             global: state.global_quotas(),
         };
-        (spec.god.is_empty() && applicable.limits().next().is_some()).then_some(applicable)
+        (spec.exemption.is_empty() && applicable.limits().next().is_some()).then_some(applicable)
     }
 
     /// The limits checked at placement. A limit from the file is ignored unless it is stricter than the project's own quota.

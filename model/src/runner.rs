@@ -103,10 +103,10 @@ pub struct RunnerSpec {
     /// The time limit for each start, counted from when the runner is placed; 0 means no limit.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub max_runtime_ms: u64,
-    /// The text of the option `--god`: an operator's reason for letting the runner exceed quotas and budgets. It is empty for an
-    /// ordinary runner. The runner's usage still counts towards the quotas and budgets.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub god: String,
+    /// An operator's reason for letting the runner exceed quotas and budgets (`--god`), or empty for an ordinary runner. The
+    /// runner's usage still counts towards them.
+    #[serde(rename = "god", skip_serializing_if = "String::is_empty")]
+    pub exemption: String,
     /// Further requirements and preferences for the choice of its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Arc<Constraints>>,

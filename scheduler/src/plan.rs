@@ -164,7 +164,7 @@ fn lend_quota_places(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis
     let state = view.state;
     let mut lenders: BTreeMap<&ProjectName, usize> = BTreeMap::new();
     for runner in plan.unplaced.iter().filter_map(|unplaced| state.runner(unplaced.runner)) {
-        if runner.spec.god.is_empty()
+        if runner.spec.exemption.is_empty()
             && state.waiting(&runner.project).next().is_some()
             && (stratavore_model::quota::exceeds_quota_alone(state, runner)
                 || planner.fits_nowhere(&Need::of(runner)))

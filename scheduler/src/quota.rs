@@ -104,7 +104,7 @@ impl<'a> QuotaLedger<'a> {
 
     /// The reservation that blocks this runner: the runner that holds it, and the quota that it waits for.
     fn reservation_against(&self, runner: &'a RunnerRecord) -> Option<&(&'a RunnerRecord, Excess)> {
-        if self.reservations.is_empty() || !runner.spec.god.is_empty() {
+        if self.reservations.is_empty() || !runner.spec.exemption.is_empty() {
             return None;
         }
         let has_file = runner.spec.file.as_ref().is_some_and(|file| file.quotas != Quotas::default());

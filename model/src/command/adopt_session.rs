@@ -140,7 +140,7 @@ fn connect(
             Some(from_store.created_by.clone()).filter(|person| *person != session.created_by);
     }
     (spec.command, spec.env, spec.tty, spec.isolation) = (command, env, tty, isolation);
-    (spec.slots, spec.restart, spec.god) = (spec.slots.max(1), RestartPolicy::Never, String::new());
+    (spec.slots, spec.restart, spec.exemption) = (spec.slots.max(1), RestartPolicy::Never, String::new());
     if let Some((own, stored)) = spec.session.as_mut().zip(from_store.spec.session.as_ref()) {
         (own.chat, own.message) = (stored.chat, String::new());
     }

@@ -209,7 +209,7 @@ fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     candidates
         .find(|runner| {
             // An exempt runner never lends its quota place.
-            runner.spec.god.is_empty()
+            runner.spec.exemption.is_empty()
                 && (quota::exceeds_quota_alone(state, runner)
                     || fits_nowhere(state.hosts(), &Need::of(runner)))
         })

@@ -88,7 +88,7 @@ impl CommandHandler for Launch {
 
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("project", &self.project);
-        audit.add_quoted("god", Some(&self.spec.god).filter(|reason| !reason.is_empty()));
+        audit.add_quoted("god", Some(&self.spec.exemption).filter(|reason| !reason.is_empty()));
         self.spec.parent.iter().for_each(|parent| audit.add("from_runner", parent.runner));
         audit.add("count", self.ids.len());
         self.name.iter().for_each(|name| audit.add("name", name));
@@ -229,7 +229,7 @@ impl Launch {
 
     /// How many of the runners get one of the project's `max_runners` places.
     fn count_admitted(&self, tx: &Tx<'_>) -> Result<usize, Rejected> {
-        if !self.spec.god.is_empty() {
+        if !self.spec.exemption.is_empty() {
             return Ok(self.ids.len());
         }
         let places = free_quota_places(tx, &self.project) as usize;

@@ -69,7 +69,7 @@ impl SetQuota {
         let surplus =
             tx.state().admitted_runner_count(&self.project).saturating_sub(self.max_runners) as usize;
         let is_revocable = |runner: &&RunnerRecord| {
-            runner.admitted && runner.state == RunnerState::Pending && runner.spec.god.is_empty()
+            runner.admitted && runner.state == RunnerState::Pending && runner.spec.exemption.is_empty()
         };
         let mut pending: Vec<_> =
             tx.state().live_runners_of(&self.project).filter(is_revocable).cloned().collect();

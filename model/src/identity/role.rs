@@ -157,7 +157,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
     // A priority above 0 requires the operator role, and so does an exemption from quotas and budgets.
     let require_for_launch = |launch: &Launch| match launch.spec.priority {
-        ..=0 if launch.spec.god.is_empty() => roles.require(Developer, Some(&launch.project)),
+        ..=0 if launch.spec.exemption.is_empty() => roles.require(Developer, Some(&launch.project)),
         _ => roles.require(Operator, None),
     };
     let require_for_budget =
@@ -205,7 +205,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
             Selector::All => Ok(()),
         },
         Command::Restart(restart) => match resolve_runner(state, &restart.runner) {
-            Ok(runner) if !runner.spec.god.is_empty() => roles.require(Operator, None),
+            Ok(runner) if !runner.spec.exemption.is_empty() => roles.require(Operator, None),
             _ => require_for_runner(Developer, &restart.runner),
         },
         Command::MoveSession(target) => require_for_session(target.session),

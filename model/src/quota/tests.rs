@@ -77,7 +77,7 @@ fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
     lab.assign(runners[1], host).unwrap();
     assert_eq!(lab.assign(runners[2], host).unwrap_err(), QUOTA_REACHED);
     assert_eq!(lab.state.runner(runners[0]).unwrap().run_details.share.memory_bytes, 2048 * MIB);
-    let god = launch(&mut lab, 1, |spec| spec.god = "why".into()).unwrap()[0];
+    let god = launch(&mut lab, 1, |spec| spec.exemption = "why".into()).unwrap()[0];
     lab.assign(god, host).unwrap();
     // The use of the whole cluster: runners, CPU and memory.
     assert_eq!(lab.state.quota_use(None), [3, 0, u128::from(4096 * MIB)]);

@@ -155,7 +155,7 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: EpochEn
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let runner =
         if tx.state().is_version_at_least(VERSION_6) { add_last_start_to_history(runner) } else { runner };
-    let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
+    let admitted = !runner.spec.exemption.is_empty() || has_quota_place(tx, &runner.project);
     let queue_place = tx.next_queue_place();
     let is_backing_off = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     let parked = runner.run_details.parked;

@@ -143,7 +143,7 @@ impl RunnerSpec {
 /// behind it would wait forever.
 pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
     let ProjectRecord { name, max_runners, .. } = project;
-    if !spec.together || !spec.god.is_empty() || count <= *max_runners as usize {
+    if !spec.together || !spec.exemption.is_empty() || count <= *max_runners as usize {
         return Ok(());
     }
     let message = format!(

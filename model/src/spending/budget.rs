@@ -286,7 +286,7 @@ impl Meter {
     /// Whether the budget can delay or refuse this meter's requests.
     pub(super) fn is_subject_to(&self, state: &State, budget: &Budget) -> bool {
         let runner = self.runner.and_then(|id| state.runner(id));
-        budget.action != Action::Warn && runner.is_none_or(|runner| runner.spec.god.is_empty())
+        budget.action != Action::Warn && runner.is_none_or(|runner| runner.spec.exemption.is_empty())
     }
 
     /// How much the host is allowed to spend of each budget that limits this meter.
@@ -339,7 +339,7 @@ pub(crate) fn check_launch(
 ) -> Result<(), Rejected> {
     // A plain command, whose `agent` is "command", might never send a request.
     let Some(session) =
-        spec.session.as_ref().filter(|session| session.agent != "command" && spec.god.is_empty())
+        spec.session.as_ref().filter(|session| session.agent != "command" && spec.exemption.is_empty())
     else {
         return Ok(());
     };

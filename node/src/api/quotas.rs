@@ -50,7 +50,7 @@ impl Api {
             match self.project_files.read(caller.actor(), &project, &spec).await {
                 // A host has reported that the file cannot be used, which normally fails the launch. A launch with `--god=REASON`
                 // is exempt from quotas, so it only gets a warning.
-                Err(refused) if !spec.god.is_empty() => {
+                Err(refused) if !spec.exemption.is_empty() => {
                     FetchedProjectFile { file: None, warnings: vec![refused.message] }
                 }
                 result => result?,
@@ -72,7 +72,9 @@ impl Api {
 /// exempt from quotas.
 pub(super) fn launch_notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
     let runners = || runners.iter().filter_map(|id| state.runner(*id));
-    let Some(first) = runners().next().filter(|runner| runner.spec.god.is_empty()) else { return Vec::new() };
+    let Some(first) = runners().next().filter(|runner| runner.spec.exemption.is_empty()) else {
+        return Vec::new();
+    };
     let (project, spec) = (&first.project, &first.spec);
     // If the launch does not request an amount of memory or CPU, each runner is limited to a share of the corresponding quota.
     // The share is 0 where this does not apply.

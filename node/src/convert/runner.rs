@@ -213,7 +213,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         priority: spec.priority,
         // Whether all runners of the launch must be placed at the same time.
         together: spec.together,
-        god: spec.god.clone(),
+        god: spec.exemption.clone(),
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
         token_limit: spec.token_limit,
         // The content of the project's settings file, `.stratavore.yaml`.
@@ -279,7 +279,7 @@ pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rej
         no_stdin: message.no_stdin,
         priority: message.priority,
         together: message.together,
-        god: message.god,
+        exemption: message.god,
         constraints: message.constraints.map(constraints::from_proto).transpose()?,
         token_limit: message.token_limit,
         // The runner that requested this launch, if any. A client cannot set it; the node fills it in later.

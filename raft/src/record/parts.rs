@@ -79,8 +79,8 @@ message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms,
 // `together` means that all runners of one request must get their hosts at the same time.
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
-    isolation | isolated, parent
+    rows, cols, session, no_stdin, priority, together, max_runtime_ms, exemption: god, token_limit, file,
+    constraints, isolation | isolated, parent
 });
 message!(model::Parent as Parent { runner, sessions });
 message!(model::ProjectFile as ProjectFile {

@@ -71,7 +71,7 @@ fn runner_spec() -> model::RunnerSpec {
         constraints: Some(placement::sample_constraints()),
         priority: -3,
         together: true,
-        god: "why".into(),
+        exemption: "why".into(),
         isolation: model::Isolation::User,
         max_runtime_ms: 4,
         token_limit: 5,
