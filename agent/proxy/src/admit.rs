@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use stratavore_proto::v1::{RateLimit, Usage, UsageItem};
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
-use crate::ledger::{Ledger, Position, Slot, Tally};
+use crate::ledger::{Position, Slot, Tally, UsageLedger};
 use crate::price::{Service, Tariff};
 use crate::usage::{Counter, Tokens, cost};
 use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, random_bytes};
@@ -36,7 +36,7 @@ pub struct RunnerContext {
     has_ended: HasRunnerEnded,
     clocks: Clocks,
     /// This process's ledger, and the sums over all ledgers of the runner. Locked on blocking threads only.
-    accounting: Mutex<(Option<Ledger>, Tally)>,
+    accounting: Mutex<(Option<UsageLedger>, Tally)>,
     /// The current content of the file `waiting`, which tells the host agent that a request is waiting.
     published_waiting: Mutex<Option<Waiting>>,
 }
@@ -157,7 +157,9 @@ impl PendingRequest {
         let slot = Slot { item, usage, unix_ms: unix_ms(), reserved: Some(max_cost) };
         let ledger = match ledger {
             Some(ledger) => ledger,
-            None => ledger.insert(Ledger::open(path, &format!("{:x}", u64::from_le_bytes(random_bytes()?)))?),
+            None => {
+                ledger.insert(UsageLedger::open(path, &format!("{:x}", u64::from_le_bytes(random_bytes()?)))?)
+            }
         };
         let entry = LedgerEntry {
             position: ledger.append(&slot)?,
@@ -212,7 +214,7 @@ impl Drop for PendingRequest {
 #[derive(Debug)]
 pub struct LedgerEntry {
     pub(crate) position: Position,
-    ledger: Ledger,
+    ledger: UsageLedger,
     dir: Dir,
     speaks_anthropic: bool,
     slot: Slot,

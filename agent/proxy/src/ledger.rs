@@ -43,7 +43,7 @@ pub(crate) struct Slot {
 
 /// A ledger that is open for writing. Its file stays locked for as long as any slot can still change.
 #[derive(Debug, Clone)]
-pub(crate) struct Ledger {
+pub(crate) struct UsageLedger {
     file: Arc<File>,
     next_offset: Arc<Mutex<u64>>,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Position {
     offset: u64,
 }
 
-impl Ledger {
+impl UsageLedger {
     pub(crate) fn open(runner_dir: &Path, name: &str) -> io::Result<Self> {
         let file = File::options()
             .read(true)

@@ -15,7 +15,7 @@ use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, Usag
 use stratavore_settings::clock::unix_ms;
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, Waiting};
-use crate::ledger::{Ledger, Slot, Tally};
+use crate::ledger::{Slot, Tally, UsageLedger};
 use crate::price::{Service, Tariff};
 use crate::usage::Tokens;
 use crate::{Clocks, Dir, Route};
@@ -280,5 +280,5 @@ pub fn record_estimated_usage(
         unix_ms: unix_ms(),
         reserved: None,
     };
-    Ledger::open(&runner_dir, TRANSCRIPT_LEDGER)?.append(&slot)?.sync().map(|()| true)
+    UsageLedger::open(&runner_dir, TRANSCRIPT_LEDGER)?.append(&slot)?.sync().map(|()| true)
 }

@@ -75,7 +75,7 @@ pub(crate) struct BatchResult {
 
 /// Performs the writes in the agent's data directory, one batch at a time.
 #[derive(Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct RunnerLedger {
     dir: DataDir,
     /// Stores the watermark (`applied_position`) and the number of the agent's latest connection attempt (`connection`).
     watermarks: CounterFile,
@@ -94,7 +94,7 @@ struct Unstarted {
     ended_at_unix_ms: i64,
 }
 
-impl Ledger {
+impl RunnerLedger {
     /// Opens the files of `dir`, whose lock the caller holds.
     ///
     /// # Errors
@@ -311,11 +311,11 @@ mod tests {
         RunnerKey::new("0000000001", Epoch::new(1, index)).unwrap()
     }
 
-    fn ledger() -> (tempfile::TempDir, Ledger) {
+    fn ledger() -> (tempfile::TempDir, RunnerLedger) {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::new(temp.path()).unwrap();
         dir.create().unwrap();
-        (temp, Ledger::open(dir).unwrap())
+        (temp, RunnerLedger::open(dir).unwrap())
     }
 
     #[test]
@@ -379,7 +379,7 @@ mod tests {
         let (temp, mut ledger) = ledger();
         assert_eq!(ledger.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 1);
         drop(ledger);
-        let mut reopened = Ledger::open(DataDir::new(temp.path()).unwrap()).unwrap();
+        let mut reopened = RunnerLedger::open(DataDir::new(temp.path()).unwrap()).unwrap();
         assert_eq!(reopened.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 2);
         assert_eq!(reopened.run(vec![Op::NextConnection { above: 16 }]).connection.unwrap().unwrap(), 17);
     }

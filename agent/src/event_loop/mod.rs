@@ -2,7 +2,7 @@
 //! `crate::supervisor`. The event loop feeds inputs to the core and executes the effects that the core returns, but makes no
 //! decisions itself.
 //!
-//! One task per runner talks to the runner's shim. The [`Ledger`] writes the agent's files in batches on a blocking thread.
+//! One task per runner talks to the runner's shim. The [`RunnerLedger`] writes the agent's files in batches on a blocking thread.
 //!
 //! The *link* is the connection to a node. The agent opens it with a *hello* message, and the node accepts it with a *welcome*.
 //! The event loop sees the link as a bounded channel, and sends reports about the runners only when that channel has capacity.
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-use crate::data_dir::ledger::{BatchResult, Ledger, Op};
+use crate::data_dir::ledger::{BatchResult, Op, RunnerLedger};
 use crate::epoch::RunnerKey;
 use crate::event_loop::dismiss::dismiss;
 use crate::event_loop::registry::Registry;
@@ -105,7 +105,7 @@ pub(crate) struct EventLoopParts {
     pub(crate) core: Core,
     /// The runners that were found on disk at startup, but whose state is still unknown or whose shim is unreachable.
     pub(crate) unresolved: Vec<RunnerKey>,
-    pub(crate) ledger: Ledger,
+    pub(crate) ledger: RunnerLedger,
     /// Starts shims.
     pub(crate) launcher: Launcher,
     /// The connections to the running shims.
@@ -141,9 +141,9 @@ pub(crate) struct EventLoop {
     /// The effects that the core has returned and that are yet to be executed.
     pending_effects: Vec<Effect>,
     /// `None` while a batch runs on the blocking thread.
-    ledger: Option<Ledger>,
+    ledger: Option<RunnerLedger>,
     /// The batch of writes that is running. It hands the ledger back when it ends.
-    batch: Option<JoinHandle<(Ledger, BatchResult)>>,
+    batch: Option<JoinHandle<(RunnerLedger, BatchResult)>>,
     /// The writes for the next batch.
     pending_writes: Vec<Op>,
     /// Failed writes, which are retried at the next disk check.
@@ -349,7 +349,7 @@ impl EventLoop {
         }
     }
 
-    fn on_batch(&mut self, (ledger, result): (Ledger, BatchResult)) {
+    fn on_batch(&mut self, (ledger, result): (RunnerLedger, BatchResult)) {
         self.ledger = Some(ledger);
         self.refill_at = (result.dir_pool_low && !self.disk_full).then(|| Instant::now() + REFILL_DELAY);
         self.retries.extend(result.retries);
@@ -415,7 +415,9 @@ impl EventLoop {
 }
 
 /// Waits for the running batch to end. Never returns if there is none.
-async fn wait_for_batch(batch: &mut Option<JoinHandle<(Ledger, BatchResult)>>) -> (Ledger, BatchResult) {
+async fn wait_for_batch(
+    batch: &mut Option<JoinHandle<(RunnerLedger, BatchResult)>>,
+) -> (RunnerLedger, BatchResult) {
     let Some(handle) = batch else { return std::future::pending().await };
     let result = handle.await;
     *batch = None;

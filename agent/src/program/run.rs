@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::AgentConfig;
-use crate::data_dir::ledger::Ledger;
+use crate::data_dir::ledger::RunnerLedger;
 use crate::data_dir::membership::{JOIN_ADVICE, Membership, TrustBundle};
 use crate::data_dir::retention;
 use crate::data_dir::sockets::{build_launcher, socket_dir};
@@ -171,7 +171,7 @@ async fn build_event_loop_parts(
     let authenticator =
         sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(data_dir_failure)?;
     // The ledger writes the agent's records about runners to disk.
-    let ledger = Ledger::open(dir.clone()).map_err(data_dir_failure)?;
+    let ledger = RunnerLedger::open(dir.clone()).map_err(data_dir_failure)?;
     let mut launcher = build_launcher(membership, sockets_path);
     // Runners are forked by a helper process, the zygote. If `runners_socket` is set, systemd runs the zygote as a service.
     if let Some(socket) = &config.agent.runners_socket {

@@ -44,7 +44,7 @@ fn verified_json(line: &[u8]) -> Option<&[u8]> {
 }
 
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct CatalogLedger {
     path: PathBuf,
     /// `None` while the file does not exist. It is created when the first record is added.
     pub file: Option<Arc<File>>,
@@ -55,7 +55,7 @@ pub(super) struct Ledger {
     pub write_count: u64,
 }
 
-impl Ledger {
+impl CatalogLedger {
     /// Loads the records into `catalog`. Returns the ledger, and whether its file existed and was intact.
     pub(super) fn open(dir: &Path, catalog: &mut Catalog) -> io::Result<(Self, bool)> {
         // `write_count` starts at 1 to force a first sync. If the previous process was killed, its last lines can be read but

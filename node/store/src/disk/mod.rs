@@ -26,7 +26,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::catalog::Catalog;
 pub(crate) use self::files::conflict_error;
-use self::ledger::{Ledger, Record};
+use self::ledger::{CatalogLedger, Record};
 use self::pieces::PieceTable;
 use crate::wire::{Entry, StreamState};
 use crate::{DiskShortage, DiskSpace, Error, JOURNAL, Key, Machine, Result};
@@ -48,7 +48,7 @@ pub(crate) struct Disk {
     bytes_max: u64,
     machine: Arc<dyn Machine>,
     catalog: Mutex<Catalog>,
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<CatalogLedger>,
     /// How many of the lines written to the ledger are synced. Callers that wait for this lock are all served by the next sync.
     synced_lines: Mutex<u64>,
     /// Whether a sync has failed. The ledger's content on disk is unknown after that.
@@ -60,7 +60,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn open(dir: &Path, bytes_max: u64, machine: Arc<dyn Machine>) -> io::Result<Self> {
         let (dir, mut catalog) = (std::path::absolute(dir)?, Catalog::default());
-        let (ledger, is_intact) = Ledger::open(&dir, &mut catalog)?;
+        let (ledger, is_intact) = CatalogLedger::open(&dir, &mut catalog)?;
         if !is_intact {
             // The ledger is missing or damaged, so the streams' lengths are read from their files.
             files::recover_lengths(&dir.join("streams"), &mut catalog)?;
