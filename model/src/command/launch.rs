@@ -103,6 +103,15 @@ impl CommandHandler for Launch {
     }
 }
 
+/// What differs between the runners of one launch.
+struct NewRunner {
+    id: RunnerId,
+    name: RunnerName,
+    ordinal: usize,
+    admitted: bool,
+    wait_reason: Option<&'static str>,
+}
+
 impl Launch {
     /// Launches on behalf of `person`, who is the sender of the command or, for a scheduled launch, the creator of the schedule.
     pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
@@ -120,16 +129,17 @@ impl Launch {
             admitted_count,
             self.no_queue,
         )?;
-        let host_wait_reason = self.host_wait_reason(tx, &spec, pinned, within_quotas)?;
+        let host_wait_reason = self.host_wait_reason(tx, &spec, pinned, within_quotas)?.map(Code::as_str);
         let spec = Arc::new(spec);
         for (ordinal, (id, name)) in self.ids.iter().zip(names).enumerate() {
             let admitted = ordinal < admitted_count;
-            let reason = if ordinal < within_quotas { host_wait_reason } else { QUOTA_REACHED };
-            self.create_runner(tx, *id, name, Arc::clone(&spec), pinned, admitted, (ordinal, reason, person));
+            let wait_reason = if ordinal < within_quotas { host_wait_reason } else { Some(QUOTA_REACHED) };
+            let new = NewRunner { id: *id, name, ordinal, admitted, wait_reason };
+            self.create_runner(tx, new, Arc::clone(&spec), pinned, person);
         }
         let runners = self.ids.clone();
-        let wait_reason = if within_quotas < runners.len() { QUOTA_REACHED } else { host_wait_reason };
-        Ok(Success::launched(runners, wait_reason.to_owned()))
+        let wait_reason = if within_quotas < runners.len() { Some(QUOTA_REACHED) } else { host_wait_reason };
+        Ok(Success::launched(runners, wait_reason.unwrap_or_default().to_owned()))
     }
 
     fn check_ids(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
@@ -248,28 +258,28 @@ impl Launch {
         Ok(places.min(self.ids.len()))
     }
 
-    /// Returns why the runners will have to wait for a host, or "" if they will not. With `no_queue`, having to wait is an error.
+    /// Returns why the runners will have to wait for a host, if they will. With `no_queue`, having to wait is an error.
     fn host_wait_reason(
         &self,
         tx: &Tx<'_>,
         spec: &RunnerSpec,
         pinned: Option<HostId>,
         count: usize,
-    ) -> Result<&'static str, Rejected> {
+    ) -> Result<Option<Code>, Rejected> {
         let need = Need::of_spec(spec, pinned);
         let wait_reason = match estimate_capacity(tx.state(), &need, count) {
-            Capacity::Enough => "",
-            Capacity::Full => Code::NoCapacity.as_str(),
-            Capacity::NoSuitableHost => Code::NoSuitableHost.as_str(),
+            Capacity::Enough => None,
+            Capacity::Full => Some(Code::NoCapacity),
+            Capacity::NoSuitableHost => Some(Code::NoSuitableHost),
         };
         if !self.no_queue {
             return Ok(wait_reason);
         }
-        if wait_reason.is_empty() {
+        if wait_reason.is_none() {
             check_all_fit(tx, &need, self.ids.len())?;
             return Ok(wait_reason);
         }
-        let (code, message) = if wait_reason == Code::NoSuitableHost.as_str() {
+        let (code, message) = if wait_reason == Some(Code::NoSuitableHost) {
             (Code::NoSuitableHost, "no ready host meets the requirements of this runner".to_owned())
         } else if fits_nowhere(tx.state().hosts(), &need) {
             (
@@ -286,17 +296,15 @@ impl Launch {
         Err(Rejected::new(code, message, "look at `stratavore hosts`, or leave out --no-queue"))
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the parts of one record, computed by different steps")]
     fn create_runner(
         &self,
         tx: &mut Tx<'_>,
-        id: RunnerId,
-        name: RunnerName,
+        new: NewRunner,
         spec: Arc<RunnerSpec>,
         pinned: Option<HostId>,
-        admitted: bool,
-        (ordinal, reason, person): (usize, &str, &Actor),
+        person: &Actor,
     ) {
+        let NewRunner { id, name, ordinal, admitted, wait_reason } = new;
         let retry = Retry::for_policy(spec.restart);
         let placed_in_incarnation = tx.state().cluster().map(|cluster| cluster.incarnation.n);
         let runner = RunnerRecord {
@@ -319,7 +327,7 @@ impl Launch {
             pid: 0,
             kill_mechanism: KillMechanism::Unknown,
             exit: None,
-            reason: reason.to_owned(),
+            reason: wait_reason.unwrap_or_default().to_owned(),
             created_at: tx.now(),
             started_at: None,
             ended_at: None,
@@ -337,7 +345,7 @@ impl Launch {
         tx.emit_runner_event(EventKind::RunnerLaunched, &runner, "");
         let runner = owner::make_session_owner(tx, runner);
         crate::quota::record_launch(tx, &runner);
-        if !reason.is_empty() {
+        if let Some(reason) = wait_reason {
             tx.emit_runner_event(EventKind::RunnerQueued, &runner, reason);
         }
         tx.put_runner(runner);
