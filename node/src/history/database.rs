@@ -84,10 +84,10 @@ impl Database {
         let mut database = Self { connection, begin_sql: BEGIN_SQL.to_owned(), tls_error };
         let server_info = database.fetch_row(statement(sql::WRITABLE_AND_SCHEMA)).await?;
         // Column 0 says whether the server accepts writes. Column 1 is the quoted name of the schema with Stratavore's tables.
-        if let Some(quoted_schema) = server_info.try_get::<Option<String>, _>(1)? {
+        if let Some(quoted_schema) = server_info.try_get::<Option<String>, _>("quoted_schema")? {
             database.begin_sql.push_str(&format!("SET LOCAL search_path = {quoted_schema};"));
         }
-        Ok((database, server_info.try_get(0)?))
+        Ok((database, server_info.try_get("writable")?))
     }
 
     /// Makes commits return without waiting for the server's disk. Use this only for writes whose loss in a server crash is

@@ -53,8 +53,8 @@ pub(crate) async fn find_last_shared_event(
 ) -> Result<(EventId, Option<Link>), OperationError> {
     let mut search_upto = id_after_incarnation(u64::MAX);
     loop {
-        let (incarnation, index, ordinal) =
-            store::id_columns(raft.newest_event_upto(search_upto)?.unwrap_or(search_upto));
+        let store::Position { incarnation, index, ordinal } =
+            store::Position::of(raft.newest_event_upto(search_upto)?.unwrap_or(search_upto));
         let rows = database
             .fetch_rows(statement(sql::NEWEST_IDS_AND_LINKS).bind(incarnation).bind(index).bind(ordinal))
             .await?;
@@ -62,8 +62,7 @@ pub(crate) async fn find_last_shared_event(
             return Ok((EventId::default(), None));
         }
         for row in &rows {
-            let link_column = 3;
-            let (id, link) = (store::read_event_id(row)?, store::read_chain_hash(row, link_column)?);
+            let (id, link) = (store::read_event_id(row)?, store::read_chain_hash(row, "link")?);
             // No event in the log has index 0, so such a row cannot be compared either.
             if id.index == 0 || is_in_own_log(raft, id, link)? != Some(false) {
                 return Ok((id, link));
@@ -144,11 +143,11 @@ impl Fork {
 
     /// Binds the parameters that select the rows to displace.
     fn bind_displaced_range(&self, sql: &'static str) -> Statement {
-        let (fork_incarnation, fork_index, fork_ordinal) = store::id_columns(self.shared.0);
+        let fork = store::Position::of(self.shared.0);
         statement(sql)
-            .bind(fork_incarnation)
-            .bind(fork_index)
-            .bind(fork_ordinal)
+            .bind(fork.incarnation)
+            .bind(fork.index)
+            .bind(fork.ordinal)
             .bind(to_bigint(self.incarnation))
             .bind(&self.incarnations_after_fork)
     }
@@ -175,7 +174,7 @@ impl Fork {
         }
         // Postgres also has tables that mirror the cluster's projects, quotas and runners. Mark the rows that were written after
         // the fork, so that this cluster can overwrite them.
-        let (incarnation, index, _) = store::id_columns(self.shared.0);
+        let store::Position { incarnation, index, .. } = store::Position::of(self.shared.0);
         for sql in [sql::ABANDON_PROJECTS, sql::ABANDON_QUOTAS, sql::ABANDON_RUNNERS] {
             statement(sql).bind(incarnation).bind(index).execute(&mut *tx).await?;
         }

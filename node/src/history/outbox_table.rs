@@ -11,7 +11,7 @@ use stratavore_model::{EventId, RecordedEvent};
 
 use crate::history::database::{Database, Statement, statement};
 use crate::history::key_queues::{FailedAttempt, Message, OutboxDepth, REFILL_ROWS};
-use crate::history::store::{self, insert_sql, read_event_id, read_unsigned, to_bigint};
+use crate::history::store::{self, Position, insert_sql, read_event_id, read_unsigned, to_bigint};
 use crate::history::{sql, verify};
 
 /// The id of a message that will not be sent again. If some RabbitMQ queue did not get the message, the second field gives the
@@ -36,7 +36,8 @@ pub(crate) fn insert_statement(messages: &[Message], skip_existing: bool) -> Sta
 
 /// Binds the ids as three arrays, one for each column.
 fn bind_ids(statement: Statement, ids: impl Iterator<Item = EventId>) -> Statement {
-    let (incarnations, indexes, ordinals): (Vec<_>, Vec<_>, Vec<_>) = ids.map(store::id_columns).collect();
+    let (incarnations, indexes, ordinals): (Vec<_>, Vec<_>, Vec<_>) =
+        ids.map(Position::of).map(|at| (at.incarnation, at.index, at.ordinal)).collect();
     statement.bind(incarnations).bind(indexes).bind(ordinals)
 }
 
@@ -70,12 +71,12 @@ pub(crate) async fn backfill(
     after: EventId,
     upto: EventId,
 ) -> Result<(), sqlx::Error> {
-    let mut after = store::id_columns(after);
-    while after < store::id_columns(upto) {
+    let mut after = Position::of(after);
+    while after < Position::of(upto) {
         // This reads the table of events, not the outbox.
         let rows = verify::read_page(database, after, upto).await?;
         let Some(last) = rows.last() else { break };
-        after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
+        after = Position::read(last)?;
         let mut messages = Vec::new();
         for row in &rows {
             messages.extend(verify::parse_event(row, read_event_id(row)?)?.as_ref().map(Message::from_event));
@@ -92,9 +93,12 @@ pub(crate) async fn read_undelivered(
     after: Option<EventId>,
     limit: usize,
 ) -> Result<Vec<Message>, sqlx::Error> {
-    // Every real id is greater than (-1, -1, -1).
-    let after = after.map_or((-1, -1, -1), store::id_columns);
-    let query = statement(sql::OUTBOX_PAGE).bind(after.0).bind(after.1).bind(after.2).bind(limit as i64);
+    let after = after.map_or(Position::BEFORE_ALL, Position::of);
+    let query = statement(sql::OUTBOX_PAGE)
+        .bind(after.incarnation)
+        .bind(after.index)
+        .bind(after.ordinal)
+        .bind(limit as i64);
     database.fetch_rows(query).await?.iter().map(parse_message).collect()
 }
 
@@ -117,13 +121,13 @@ pub(crate) async fn read_undelivered_for_key(
 fn parse_message(row: &PgRow) -> Result<Message, sqlx::Error> {
     Ok(Message {
         id: read_event_id(row)?,
-        order_key: row.try_get(3)?,
-        routing_key: row.try_get(4)?,
-        kind: row.try_get(5)?,
-        subject: row.try_get(6)?,
-        payload: row.try_get(7)?,
-        attempts: u32::try_from(read_unsigned(row, 8)?).unwrap_or(u32::MAX),
-        occurred_at_ms: read_unsigned(row, 9)?,
+        order_key: row.try_get("order_key")?,
+        routing_key: row.try_get("routing_key")?,
+        kind: row.try_get("type")?,
+        subject: row.try_get("subject")?,
+        payload: row.try_get("payload")?,
+        attempts: u32::try_from(read_unsigned(row, "attempts")?).unwrap_or(u32::MAX),
+        occurred_at_ms: read_unsigned(row, "at")?,
     })
 }
 
@@ -143,9 +147,9 @@ pub(crate) fn mark_failed_statement(failed: &[FailedAttempt]) -> Statement {
 /// Returns the number of undelivered messages, and the age of the oldest.
 pub(crate) async fn count_undelivered(database: &mut Database) -> Result<OutboxDepth, sqlx::Error> {
     let row = database.fetch_row(statement(sql::OUTBOX_DEPTH)).await?;
-    let age: Option<i64> = row.try_get(1)?;
+    let age: Option<i64> = row.try_get("oldest_age_ms")?;
     Ok(OutboxDepth {
-        message_count: read_unsigned(&row, 0)?,
+        message_count: read_unsigned(&row, "message_count")?,
         oldest_age_ms: u64::try_from(age.unwrap_or(0)).unwrap_or(0),
     })
 }

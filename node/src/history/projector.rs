@@ -382,12 +382,12 @@ impl Projector {
     /// - Writes the budgets and quotas, if they have changed.
     /// - Creates next month's partition early, which leaves weeks to fix any problem.
     async fn do_upkeep(&self, attempt: &mut Attempt) -> Result<(), OperationError> {
-        let (event_incarnation, event_index, event_ordinal) = store::id_columns(attempt.cursor_event);
+        let at = store::Position::of(attempt.cursor_event);
         let touch = statement(sql::TOUCH_CURSOR)
             .bind(store::to_bigint(attempt.incarnation))
-            .bind(event_incarnation)
-            .bind(event_index)
-            .bind(event_ordinal)
+            .bind(at.incarnation)
+            .bind(at.index)
+            .bind(at.ordinal)
             .bind(attempt.cursor_link);
         if attempt.database.fetch_rows(touch).await?.is_empty() {
             return Err(HistoryError::new("the cursor was changed", "the cursor will be read again").into());

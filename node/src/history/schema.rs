@@ -81,7 +81,7 @@ pub(crate) async fn read_version(
 fn applied_version(rows: &[PgRow]) -> Result<i64, OperationError> {
     let mut version = 0;
     for row in rows {
-        version = row.try_get(0)?;
+        version = row.try_get("version")?;
         let Some((.., text)) = MIGRATIONS.iter().find(|(known, ..)| *known == version) else {
             return Err(HistoryError::needing_operator(
                 format!(
@@ -91,7 +91,7 @@ fn applied_version(rows: &[PgRow]) -> Result<i64, OperationError> {
             )
             .into());
         };
-        if row.try_get::<Vec<u8>, _>(1)? != Sha384::digest(text).to_vec() {
+        if row.try_get::<Vec<u8>, _>("checksum")? != Sha384::digest(text).to_vec() {
             return Err(HistoryError::needing_operator(
                 format!("migration {version} in the database differs from this program's"),
                 "use the database whose tables this cluster created, or an empty one",
@@ -110,7 +110,7 @@ pub(crate) async fn check_ddl_rights(
 ) -> Result<(), OperationError> {
     // Column 0 says whether the user can create tables. Column 1 names the owner of `events` if that is another role.
     let rights = database.fetch_row(statement(sql::DDL_RIGHTS)).await?;
-    if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
+    if let Some(owner) = rights.try_get::<Option<String>, _>("other_owner")? {
         let user = &settings.user;
         return Err(HistoryError::needing_operator(
             format!("role {owner:?} owns the table events, so user {user:?} cannot add monthly partitions"),
@@ -121,7 +121,7 @@ pub(crate) async fn check_ddl_rights(
         )
         .into());
     }
-    if rights.try_get(0)? {
+    if rights.try_get("may_create")? {
         Ok(())
     } else {
         Err(database::permission_error(settings, "it cannot create tables").into())

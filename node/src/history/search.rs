@@ -22,6 +22,7 @@ use crate::history::database::{Database, OperationError, statement};
 use crate::history::error::HistoryError;
 use crate::history::query::{FoundEvent, Page, Query, matching_types};
 use crate::history::reader::unreadable_log_error;
+use crate::history::store::Position;
 use crate::history::{History, cursor, fork, schema, sql, store, verify};
 
 /// The time limit for scanning the event log for one page, well within a caller's timeout. When it is reached,
@@ -75,8 +76,8 @@ impl History {
             let mut ids = Vec::new();
             for row in database.fetch_rows(statement(sql::FIND_RUNNER).bind(store::replace_nul(text))).await?
             {
-                ids.push(row.try_get(0)?);
-                let is_exact_match: bool = row.try_get(1)?;
+                ids.push(row.try_get("id")?);
+                let is_exact_match: bool = row.try_get("exact")?;
                 if is_exact_match {
                     break;
                 }
@@ -139,17 +140,17 @@ async fn search_postgres(
 async fn search_table(database: &mut Database, table: &str, query: &Query) -> Result<Page, sqlx::Error> {
     let sql = sql::HISTORY_PAGE.replace("FROM events", &format!("FROM {table}"));
     let sql = if query.backwards { sql.replace(" ASC", " DESC") } else { sql };
-    let after = query.after.map_or((-1, -1, -1), store::id_columns);
-    let before = query.before.map_or((i64::MAX, 0, 0), store::id_columns);
+    let after = query.after.map_or(Position::BEFORE_ALL, Position::of);
+    let before = query.before.map_or(Position::AFTER_ALL, Position::of);
     let page_statement = statement(AssertSqlSafe(sql))
-        .bind(after.0)
-        .bind(after.1)
-        .bind(after.2)
-        .bind(before.0)
-        .bind(before.1)
+        .bind(after.incarnation)
+        .bind(after.index)
+        .bind(after.ordinal)
+        .bind(before.incarnation)
+        .bind(before.index)
         // A gap row is read with ordinal 0, but stored with -1 so that it sorts just before the event with the
         // same id. If that event is the excluded upper bound, exclude its gap row too.
-        .bind(if before.2 == 0 { -1 } else { before.2 })
+        .bind(if before.ordinal == 0 { -1 } else { before.ordinal })
         .bind(store::replace_nul(&query.project))
         .bind(&query.runner)
         .bind(store::replace_nul(&query.actor))
@@ -168,33 +169,32 @@ async fn search_table(database: &mut Database, table: &str, query: &Query) -> Re
 
 /// Parses a row with the columns of `sql::HISTORY_PAGE`.
 fn parse_row(row: &PgRow) -> Result<FoundEvent, sqlx::Error> {
-    let text = |column: usize| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
-    let (id, host_name) = (store::read_event_id(row)?, text(10)?);
+    let text = |column: &str| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
+    let (id, host_name) = (store::read_event_id(row)?, text("host")?);
     // The table of events has no exit, and a runner's row has that of its last start.
-    let exit: Vec<Option<i32>> = row.try_get::<Option<_>, _>(19)?.unwrap_or_default();
+    let exit: Vec<Option<i32>> = row.try_get::<Option<_>, _>("exit_status")?.unwrap_or_default();
     let api_event = v1::Event {
         exit_code: exit.first().copied().flatten(),
         signal: exit.get(1).copied().flatten(),
         id: Some(id::event_id_to_proto(id)),
-        time_unix_ms: row.try_get(3)?,
-        r#type: text(4)?,
-        actor: text(5)?,
-        project: text(6)?,
-        runner: text(7)?,
-        epoch: text(8)?.parse().ok().map(id::epoch_to_proto),
-        // Column 9 is the host's id.
-        host: if host_name.is_empty() { text(9)? } else { host_name },
-        reason: text(11)?,
-        abandoned: row.try_get(17)?,
-        runner_name: text(18)?,
+        time_unix_ms: row.try_get("at")?,
+        r#type: text("type")?,
+        actor: text("actor")?,
+        project: text("project")?,
+        runner: text("runner")?,
+        epoch: text("epoch")?.parse().ok().map(id::epoch_to_proto),
+        host: if host_name.is_empty() { text("host_id")? } else { host_name },
+        reason: text("reason")?,
+        abandoned: row.try_get("abandoned")?,
+        runner_name: text("runner_name")?,
     };
     // The verb, arguments and outcome of a user's request. They are empty unless this is an audit event.
-    let request = [text(12)?, text(13)?, text(14)?];
+    let request = [text("verb")?, text("arguments")?, text("outcome")?];
     let mut log_event = verify::parse_event(row, id)?;
     log_event
         .iter_mut()
         .for_each(|event| (event.exit_code, event.signal) = (api_event.exit_code, api_event.signal));
-    Ok(FoundEvent { id, chain_hash: store::read_chain_hash(row, 15)?, api_event, request, log_event })
+    Ok(FoundEvent { id, chain_hash: store::read_chain_hash(row, "link")?, api_event, request, log_event })
 }
 
 /// Scans this node's event log for one page, for at most [`SCAN_TIME_LIMIT`].

@@ -19,12 +19,12 @@
 /// Returns whether the server accepts writes, and the name of the schema that holds the history tables. The search path might
 /// have changed since the tables were created. So the query looks in every schema of the path, and at all tables that this user owns.
 pub(crate) const WRITABLE_AND_SCHEMA: &str = "\
-SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
+SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off' AS writable,
        quote_ident(coalesce((
            SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
            WHERE c.relname = 'projection_cursor'
              AND (n.nspname = ANY (current_schemas(false)) OR pg_get_userbyid(c.relowner) = current_user)
-           ORDER BY array_position(current_schemas(false), n.nspname), c.oid LIMIT 1), current_schema()))";
+           ORDER BY array_position(current_schemas(false), n.nspname), c.oid LIMIT 1), current_schema())) AS quoted_schema";
 
 pub(crate) const ENCODING: &str = "SELECT current_setting('server_encoding')";
 
@@ -43,23 +43,24 @@ pub(crate) const LOCK_SCHEMA: &str =
 /// Returns a row if the backend process $1 still holds the lock of [`LOCK_SCHEMA`].
 pub(crate) const HOLDS_SCHEMA_LOCK: &str = "SELECT 1 FROM pg_locks WHERE pid = $1 AND locktype = 'advisory'";
 
-/// Returns whether this user is allowed to create tables. The second column names the owner of `events`, or is NULL if this user
+/// Returns whether this user is allowed to create tables. `other_owner` names the owner of `events`, or is NULL if this user
 /// has the owner's rights.
 pub(crate) const DDL_RIGHTS: &str = "\
-SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false),
+SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false) AS may_create,
        (SELECT pg_get_userbyid(relowner)::text FROM pg_class
-        WHERE oid = to_regclass('events') AND NOT pg_has_role(relowner, 'USAGE'))";
+        WHERE oid = to_regclass('events') AND NOT pg_has_role(relowner, 'USAGE')) AS other_owner";
 
 /// Returns the tables whose name starts with $1, and whether each is one of the monthly partitions of `events`.
 pub(crate) const MONTH_TABLES: &str = "\
-SELECT relname::text, EXISTS (SELECT 1 FROM pg_inherits WHERE inhrelid = c.oid AND inhparent = 'events'::regclass)
+SELECT relname::text AS table_name,
+       EXISTS (SELECT 1 FROM pg_inherits WHERE inhrelid = c.oid AND inhparent = 'events'::regclass) AS is_partition
 FROM pg_class c WHERE relkind IN ('r', 'p') AND starts_with(relname, $1)";
 
 /// All cursor rows, the newest incarnation first.
 pub(crate) const CURSORS: &str = "\
 SELECT cluster, incarnation, at_incarnation, at_index, at_ordinal,
-       CASE WHEN state = 'abandoned' THEN coalesce(abandoned_after, 0) END, rebuild_requested, link,
-       (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint
+       CASE WHEN state = 'abandoned' THEN coalesce(abandoned_after, 0) END AS abandoned_after, rebuild_requested, link,
+       (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint AS silent_ms
 FROM projection_cursor ORDER BY incarnation DESC";
 
 /// Moves the cursor by compare-and-swap (rule P27 in docs/protocol.md). Updates no row if another writer has moved it. The cursor
@@ -303,8 +304,9 @@ WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND 
 /// estimate, since counting them all would delay the relay.
 pub(crate) const OUTBOX_DEPTH: &str = "\
 SELECT CASE WHEN count(*) < 100000 THEN count(*)
-            ELSE greatest(count(*), (SELECT reltuples::bigint FROM pg_class WHERE oid = to_regclass('outbox_undelivered'))) END,
-       (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint
+            ELSE greatest(count(*), (SELECT reltuples::bigint FROM pg_class WHERE oid = to_regclass('outbox_undelivered')))
+       END AS message_count,
+       (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint AS oldest_age_ms
 FROM (SELECT occurred_at FROM outbox WHERE NOT delivered ORDER BY incarnation, log_index, ordinal LIMIT 100000) AS oldest";
 
 /// Deletes up to 5000 messages that were delivered more than a week ago. The newest message is always kept, because its id tells
@@ -321,7 +323,7 @@ RETURNING 1";
 /// Returns every column of the events after the id ($1, $2, $3), up to and including the id ($4, $5, $6). Abandoned events are
 /// included.
 pub(crate) const EVENT_ROWS: &str = "\
-SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint,
+SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint AS at,
        type, actor, project, runner, epoch, host_id, host, reason, verb, arguments, outcome, link, hmac
 FROM events
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation, log_index, ordinal) <= ($4, $5, $6)
@@ -340,13 +342,13 @@ ORDER BY log_index DESC, ordinal DESC LIMIT 64";
 
 /// A page of events: the columns of [`EVENT_ROWS`], whether the event was abandoned, and the runner's name.
 pub(crate) const HISTORY_PAGE: &str = "\
-SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint, type, actor, project, runner,
+SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint AS at, type, actor, project, runner,
        epoch, host_id, host, reason, verb, arguments, outcome, link, hmac,
        EXISTS (SELECT 1 FROM projection_cursor c
-               WHERE c.state = 'abandoned' AND c.incarnation = e.incarnation AND e.log_index > c.abandoned_after),
-       (SELECT name FROM runners r WHERE r.id = e.runner),
+               WHERE c.state = 'abandoned' AND c.incarnation = e.incarnation AND e.log_index > c.abandoned_after) AS abandoned,
+       (SELECT name FROM runners r WHERE r.id = e.runner) AS runner_name,
        (SELECT ARRAY[exit_code, exit_signal] FROM runners r
-        WHERE e.type IN ('runner.stopped', 'runner.failed') AND r.id = e.runner AND r.epoch = e.epoch)
+        WHERE e.type IN ('runner.stopped', 'runner.failed') AND r.id = e.runner AND r.epoch = e.epoch) AS exit_status
 FROM events e
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation, log_index, ordinal) < ($4, $5, $6)
   AND ($7 = '' OR project = $7) AND ($8 = '' OR runner = $8) AND ($9 = '' OR actor = $9)

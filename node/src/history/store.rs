@@ -128,7 +128,7 @@ async fn insert_cursor(
     statement(sql::LOCK_SCHEMA).execute(&mut *connection).await?;
     let active_cursor = statement(sql::LOCK_CURSOR).fetch_optional(&mut *connection).await?;
     // The active cursor must still have the incarnation that `fork` recorded. Without a fork, there must be no active cursor.
-    if active_cursor.map(|row| read_unsigned(&row, 0)).transpose()?
+    if active_cursor.map(|row| read_unsigned(&row, "incarnation")).transpose()?
         != fork.and_then(|fork| fork.active_incarnation)
     {
         return Ok(false);
@@ -139,13 +139,13 @@ async fn insert_cursor(
     {
         return Ok(false);
     }
-    let (upto_incarnation, upto_index, upto_ordinal) = id_columns(write.upto);
+    let upto = Position::of(write.upto);
     statement(sql::INSERT_CURSOR)
         .bind(&write.cluster)
         .bind(to_bigint(write.incarnation))
-        .bind(upto_incarnation)
-        .bind(upto_index)
-        .bind(upto_ordinal)
+        .bind(upto.incarnation)
+        .bind(upto.index)
+        .bind(upto.ordinal)
         .bind(write.upto_link)
         .execute(connection)
         .await?;
@@ -277,11 +277,11 @@ pub(crate) async fn create_month_partition(database: &mut Database, month: Month
     // Other tables might have the name that the partition would get. The partition then gets a name that is still free.
     let mut used_names = Vec::new();
     for table in statement(sql::MONTH_TABLES).bind(month.partition_name()).fetch_all(&mut *tx).await? {
-        let is_partition: bool = table.try_get(1)?;
+        let is_partition: bool = table.try_get("is_partition")?;
         if is_partition {
             return tx.commit().await;
         }
-        used_names.push(table.try_get(0)?);
+        used_names.push(table.try_get("table_name")?);
     }
     // The connection is reused after a failure, so roll back explicitly to release the schema lock at once.
     match (&mut *tx).execute(AssertSqlSafe(month.create_partition_sql(&used_names))).await {
@@ -296,21 +296,21 @@ pub(crate) async fn read_cursors(database: &mut Database) -> Result<Vec<CursorRo
     rows.iter()
         .map(|row| {
             Ok(CursorRow {
-                cluster: row.try_get(0)?,
-                incarnation: read_unsigned(row, 1)?,
+                cluster: row.try_get("cluster")?,
+                incarnation: read_unsigned(row, "incarnation")?,
                 last_event: EventId {
-                    incarnation: read_unsigned(row, 2)?,
-                    index: read_unsigned(row, 3)?,
-                    ordinal: u32::try_from(read_unsigned(row, 4)?).unwrap_or(u32::MAX),
+                    incarnation: read_unsigned(row, "at_incarnation")?,
+                    index: read_unsigned(row, "at_index")?,
+                    ordinal: u32::try_from(read_unsigned(row, "at_ordinal")?).unwrap_or(u32::MAX),
                 },
                 // Set if a restore has undone this incarnation's later events. It is the last Raft index that is still valid.
                 abandoned_after: row
-                    .try_get::<Option<i64>, _>(5)?
+                    .try_get::<Option<i64>, _>("abandoned_after")?
                     .map(|index| u64::try_from(index).unwrap_or(0)),
-                rebuild_requested: row.try_get(6)?,
-                link: read_chain_hash(row, 7)?,
+                rebuild_requested: row.try_get("rebuild_requested")?,
+                link: read_chain_hash(row, "link")?,
                 // The time since the row was last updated.
-                silent_ms: read_unsigned(row, 8)?,
+                silent_ms: read_unsigned(row, "silent_ms")?,
             })
         })
         .collect()
@@ -344,25 +344,54 @@ fn replace_nul_in_json(text: &str) -> String {
     text.split(r"\\").map(|part| part.replace(r"\u0000", r"\ufffd")).collect::<Vec<_>>().join(r"\\")
 }
 
-/// Converts an event id to the values of its three columns.
-pub(crate) fn id_columns(id: EventId) -> (i64, i64, i64) {
-    (to_bigint(id.incarnation), to_bigint(id.index), i64::from(id.ordinal))
+/// The three columns by which events and their messages are ordered. Unlike an [`EventId`], it can also name a gap row, whose
+/// ordinal is -1, and the bounds of a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) incarnation: i64,
+    pub(crate) index: i64,
+    pub(crate) ordinal: i64,
 }
 
-/// Reads an event id from the first three columns. The `events` table also holds gap rows, which record lost events. For such a
+impl Position {
+    pub(crate) const BEFORE_ALL: Self = Self { incarnation: -1, index: -1, ordinal: -1 };
+    pub(crate) const AFTER_ALL: Self = Self { incarnation: i64::MAX, index: 0, ordinal: 0 };
+
+    pub(crate) fn of(id: EventId) -> Self {
+        Self {
+            incarnation: to_bigint(id.incarnation),
+            index: to_bigint(id.index),
+            ordinal: i64::from(id.ordinal),
+        }
+    }
+
+    pub(crate) fn read(row: &PgRow) -> Result<Self, sqlx::Error> {
+        Ok(Self {
+            incarnation: row.try_get("incarnation")?,
+            index: row.try_get("log_index")?,
+            ordinal: row.try_get("ordinal")?,
+        })
+    }
+}
+
+/// Reads an event id from the columns of a [`Position`]. The `events` table also holds gap rows, which record lost events. For such a
 /// row, this returns the incarnation and Raft index of the first event after the gap, and the ordinal 0.
 pub(crate) fn read_event_id(row: &PgRow) -> Result<EventId, sqlx::Error> {
-    let ordinal = u32::try_from(read_unsigned(row, 2)?).unwrap_or(u32::MAX);
-    Ok(EventId { incarnation: read_unsigned(row, 0)?, index: read_unsigned(row, 1)?, ordinal })
+    let ordinal = u32::try_from(read_unsigned(row, "ordinal")?).unwrap_or(u32::MAX);
+    Ok(EventId {
+        incarnation: read_unsigned(row, "incarnation")?,
+        index: read_unsigned(row, "log_index")?,
+        ordinal,
+    })
 }
 
 /// Reads a link of the audit chain. Returns `None` if the column is null or has the wrong length.
-pub(crate) fn read_chain_hash(row: &PgRow, column: usize) -> Result<Option<Link>, sqlx::Error> {
+pub(crate) fn read_chain_hash(row: &PgRow, column: &str) -> Result<Option<Link>, sqlx::Error> {
     Ok(row.try_get::<Option<Vec<u8>>, _>(column)?.and_then(|bytes| bytes.try_into().ok()))
 }
 
 /// Reads a `bigint` column as an unsigned number. A negative value gives 0.
-pub(crate) fn read_unsigned(row: &PgRow, column: usize) -> Result<u64, sqlx::Error> {
+pub(crate) fn read_unsigned(row: &PgRow, column: &str) -> Result<u64, sqlx::Error> {
     Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or(0))
 }
 

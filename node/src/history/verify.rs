@@ -3,9 +3,7 @@
 //! shows that this cluster wrote the row.
 //!
 //! Each restore of the cluster from a backup starts a new incarnation. In Postgres, each incarnation has a *cursor* row that
-//! names its last copied event. Where events were lost, the table `events` has a *gap* row in their place. The *position* of an
-//! event row or gap row is the triple (incarnation, Raft log index, ordinal), where the ordinal numbers the events of one log
-//! entry. `(-1, -1, -1)` is before every row.
+//! names its last copied event. Where events were lost, the table `events` has a *gap* row in their place.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -24,6 +22,7 @@ use crate::history::cursor::{self, CursorRow};
 use crate::history::database::{self, Database, statement};
 use crate::history::error::HistoryError;
 use crate::history::row_hmac::{Gap, RowHmac};
+use crate::history::store::Position;
 use crate::history::{History, schema, sql, store};
 
 /// The number of events that are read at once. Progress is reported after each such page.
@@ -178,7 +177,7 @@ impl Verification {
         let cursor_links: BTreeMap<_, _> = cursors.iter().map(|row| (row.last_event, row.link)).collect();
         let cursor_links = cursor_links
             .into_iter()
-            .filter(|(at, _)| store::id_columns(*at) > after && *at <= upto && at.index > 0);
+            .filter(|(at, _)| Position::of(*at) > after && *at <= upto && at.index > 0);
         // A check that begins in the middle has to accept the link of its first event as it is.
         let chain = if self.since_ms == 0 {
             ChainVerifier::starting_after(None, cursor_links)
@@ -195,7 +194,7 @@ impl Verification {
                 }
                 return Ok(progress);
             };
-            after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
+            after = Position::read(last)?;
             for row in &rows {
                 let row = StoredRow::parse(row)?;
                 if progress.chain.starts_new_incarnation(row.id) {
@@ -224,14 +223,14 @@ impl Verification {
         let sql = sql::EVENT_ROWS.replace("FROM events", "FROM displaced_events");
         // `WITH TIES` keeps rows with the same position on one page, so that the next page skips none of them.
         let sql = sql.replace("LIMIT $7", "FETCH FIRST $7 ROWS WITH TIES");
-        let mut after = (-1, -1, -1);
+        let mut after = Position::BEFORE_ALL;
         loop {
             // The upper bound is the highest possible id, so it excludes no row.
             let rows = connection
                 .fetch_rows(page_query(sql.clone(), after, super::fork::id_after_incarnation(u64::MAX)))
                 .await?;
             let Some(last) = rows.last() else { return Ok(None) };
-            after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
+            after = Position::read(last)?;
             for row in &rows {
                 let StoredRow { id, content, hmac } = StoredRow::parse(row)?;
                 let hmac = hmac.unwrap_or_default();
@@ -240,8 +239,7 @@ impl Verification {
                     Content::Gap(gap) => row_hmac.verify_gap(&gap, &hmac),
                     Content::Invalid => false,
                 };
-                // Column 3 is the row's time.
-                if !is_authentic && store::read_unsigned(row, 3)? >= self.since_ms {
+                if !is_authentic && store::read_unsigned(row, "at")? >= self.since_ms {
                     return Ok(Some(Break::Altered(id)));
                 }
             }
@@ -249,18 +247,16 @@ impl Verification {
     }
 
     /// Returns the position just before the first row at or after `since_ms`, or `None` if there is no such row.
-    async fn start_position(
-        &self,
-        connection: &mut Database,
-    ) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
+    async fn start_position(&self, connection: &mut Database) -> Result<Option<Position>, sqlx::Error> {
         if self.since_ms == 0 {
-            return Ok(Some((-1, -1, -1)));
+            return Ok(Some(Position::BEFORE_ALL));
         }
         let row = connection
             .fetch_rows(statement(sql::FIRST_EVENT_SINCE).bind(store::to_bigint_millis(self.since_ms)))
             .await?
             .pop();
-        row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
+        let first = row.as_ref().map(Position::read).transpose()?;
+        Ok(first.map(|first| Position { ordinal: first.ordinal - 1, ..first }))
     }
 
     /// Describes a break for the caller. If an event is missing in Postgres, the event log can often still supply that event's id.
@@ -347,18 +343,18 @@ enum Content {
 }
 
 impl StoredRow {
+    /// Parses a row with the columns of `sql::EVENT_ROWS`.
     fn parse(row: &PgRow) -> Result<Self, sqlx::Error> {
-        // The columns are those of `sql::EVENT_ROWS`: 2 is the ordinal, 3 the time, 11 the reason, 15 the link and 16 the HMAC.
-        let (id, hmac) = (store::read_event_id(row)?, row.try_get(16)?);
+        let (id, hmac) = (store::read_event_id(row)?, row.try_get("hmac")?);
         // A gap row has a negative ordinal.
-        let is_gap = row.try_get::<i64, _>(2)? < 0;
+        let is_gap = row.try_get::<i64, _>("ordinal")? < 0;
         let content = if is_gap {
-            let at = Millis(store::read_unsigned(row, 3)?);
+            let at = Millis(store::read_unsigned(row, "at")?);
             Content::Gap(Gap {
                 next_event: id,
                 at,
-                reason: row.try_get(11)?,
-                link: store::read_chain_hash(row, 15)?,
+                reason: row.try_get("reason")?,
+                link: store::read_chain_hash(row, "link")?,
             })
         } else {
             parse_event(row, id)?.map_or(Content::Invalid, |event| Content::Event(Box::new(event)))
@@ -369,26 +365,31 @@ impl StoredRow {
 
 /// Parses a row with the columns of `sql::EVENT_ROWS`. Returns `None` if a column has a value that no event can have.
 pub(crate) fn parse_event(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
-    let text = |column: usize| row.try_get::<Option<String>, _>(column);
-    let audit = match (text(12)?, text(13)?, text(14)?) {
+    let text = |column: &str| row.try_get::<Option<String>, _>(column);
+    let audit = match (text("verb")?, text("arguments")?, text("outcome")?) {
         (Some(verb), Some(arguments), Some(outcome)) => {
             Some(Box::new(AuditRecord { verb: verb.into(), arguments, outcome: outcome.into() }))
         }
         (None, None, None) => None,
         _ => return Ok(None),
     };
-    let (Ok(kind), Ok(actor)) = (parse_optional(text(4)?), parse_optional(text(5)?)) else { return Ok(None) };
+    let (Ok(kind), Ok(actor)) = (parse_optional(text("type")?), parse_optional(text("actor")?)) else {
+        return Ok(None);
+    };
     let (Ok(project), Ok(runner), Ok(epoch)) =
-        (parse_optional(text(6)?), parse_optional(text(7)?), parse_optional(text(8)?))
+        (parse_optional(text("project")?), parse_optional(text("runner")?), parse_optional(text("epoch")?))
     else {
         return Ok(None);
     };
-    let (Ok(host), Ok(host_name)) = (parse_optional(text(9)?), parse_optional(text(10)?)) else {
+    let (Ok(host), Ok(host_name)) = (parse_optional(text("host_id")?), parse_optional(text("host")?)) else {
         return Ok(None);
     };
     let (Some(kind), Some(actor)) = (kind, actor) else { return Ok(None) };
-    let (at, reason, link) =
-        (Millis(store::read_unsigned(row, 3)?), row.try_get(11)?, store::read_chain_hash(row, 15)?);
+    let (at, reason, link) = (
+        Millis(store::read_unsigned(row, "at")?),
+        row.try_get("reason")?,
+        store::read_chain_hash(row, "link")?,
+    );
     Ok(Some(RecordedEvent {
         exit_code: None,
         signal: None,
@@ -414,21 +415,21 @@ fn parse_optional<T: FromStr>(text: Option<String>) -> Result<Option<T>, T::Err>
 /// Reads up to `PAGE_SIZE` rows of the table `events`, from just after the position `after` up to and including the event `upto`.
 pub(crate) async fn read_page(
     connection: &mut Database,
-    after: (i64, i64, i64),
+    after: Position,
     upto: EventId,
 ) -> Result<Vec<PgRow>, sqlx::Error> {
     connection.fetch_rows(page_query(sql::EVENT_ROWS.to_owned(), after, upto)).await
 }
 
-fn page_query(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Statement {
-    let upto = store::id_columns(upto);
+fn page_query(sql: String, after: Position, upto: EventId) -> database::Statement {
+    let upto = Position::of(upto);
     statement(sqlx::AssertSqlSafe(sql))
-        .bind(after.0)
-        .bind(after.1)
-        .bind(after.2)
-        .bind(upto.0)
-        .bind(upto.1)
-        .bind(upto.2)
+        .bind(after.incarnation)
+        .bind(after.index)
+        .bind(after.ordinal)
+        .bind(upto.incarnation)
+        .bind(upto.index)
+        .bind(upto.ordinal)
         .bind(PAGE_SIZE as i64)
 }
 
@@ -453,7 +454,7 @@ async fn possible_predecessor_links(
                 .bind(store::to_bigint(older.incarnation))
                 .bind(store::to_bigint(upto));
             for row in connection.fetch_rows(query).await? {
-                links.extend(store::read_chain_hash(&row, 0)?);
+                links.extend(store::read_chain_hash(&row, "link")?);
             }
         }
     }
