@@ -16,6 +16,7 @@ pub mod raft {
 pub mod access;
 pub mod frame;
 pub mod gather;
+mod host_answer;
 mod price_list;
 mod session_state;
 pub mod typed;

@@ -96,6 +96,7 @@ impl GatewayClient {
             session: self.session.clone(),
             // The message carries the incarnation and the log index separately.
             epoch: Some(names::unpack_epoch(self.epoch)),
+            reads_value: true,
             call: Some(call),
         };
         let answer = self
@@ -104,6 +105,9 @@ impl GatewayClient {
             .await
             .ok_or(Error::RunnerEnded)?;
         let mut answer = answer.ok_or_else(|| Error::Transient("no node answers".into()))?;
+        if let Some(call) = &call.call {
+            answer.move_old_fields_to_value(call);
+        }
         let Some(error) = answer.error.take() else { return Ok(answer) };
         Err(match error.code.as_str() {
             // On the wire, "passing" means transient.

@@ -53,9 +53,10 @@ pub(super) async fn listen(sessions: Arc<Sessions>) {
         let has_waiters = !words.is_empty();
         let call = async {
             match Box::pin(gateway.call_once(Call::AwaitMail(Words { words }))).await {
-                Ok(answer) => {
-                    answer.words.iter().for_each(|session| drop(waiters.waiting.lock().remove(session)))
-                }
+                Ok(answer) => answer
+                    .into_with_mail()
+                    .iter()
+                    .for_each(|session| drop(waiters.waiting.lock().remove(session))),
                 Err(Error::Transient(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(_) => tokio::time::sleep(REFUSAL_DELAY).await,
             }

@@ -111,7 +111,7 @@ impl Preparation<'_> {
                 .await
             {
                 Err(Error::Transient(reason)) => self.gateway.status_writer.report_wait(&reason),
-                answer => break answer?.data,
+                answer => break answer?.into_first_record(),
             }
             // The delay grows with the time already spent waiting.
             tokio::time::sleep(RETRY_DELAY + started_at.elapsed().min(PREVIOUS_HOST_TIMEOUT) / 32).await;
@@ -211,8 +211,9 @@ impl Preparation<'_> {
                     .status_writer
                     .write_line(&format!("this host has no {}: fetching it", project_dir.display()));
                 // `Borrow` asks the cluster for a checkpoint of the project's directory from another host.
-                let checkpoint: Checkpoint =
-                    serde_json::from_slice(&self.gateway.call_with_retry(Call::Borrow(true)).await?.data)?;
+                let checkpoint: Checkpoint = serde_json::from_slice(
+                    &self.gateway.call_with_retry(Call::Borrow(true)).await?.into_borrowed(),
+                )?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
                 self.records.push(Record::Checkpoint(Box::new(CheckpointRecord {
                     turn: journal.turns,

@@ -277,12 +277,9 @@ impl Forwarder<'_> {
             // True if the coding agent's own screen does not show the question.
             hidden: question.hidden,
         };
-        // The node's reply has a general-purpose list of strings, `words`. Here its only item is the question's id.
         let id = Box::pin(self.session_run.gateway.call_with_retry(Call::Question(host_question)))
             .await?
-            .words
-            .pop()
-            .unwrap_or_default();
+            .into_question_id();
         let [text, input_json] =
             [question.text, question.input].map(|text| redact(&self.session_run.secrets(), text));
         let open_question = OpenQuestion {

@@ -75,8 +75,11 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             queried_at = Instant::now();
             let session_ids = chunk.iter().map(|session_dir| session_dir.session.clone()).collect();
             // `Call::Held` lists the sessions that have files on this host. The answer lists those that were deleted.
-            for deleted in
-                gateway.call_once(Call::Held(Words { words: session_ids })).await.unwrap_or_default().words
+            for deleted in gateway
+                .call_once(Call::Held(Words { words: session_ids }))
+                .await
+                .unwrap_or_default()
+                .into_deleted()
             {
                 if let Err(error) = sessions.delete(&deleted).await {
                     warn!(session = deleted, %error, "a deleted session cannot be removed");

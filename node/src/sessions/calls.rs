@@ -18,6 +18,7 @@ use stratavore_model::identity::secret;
 use stratavore_model::session::SessionState;
 use stratavore_model::{Actor, Command, Epoch, HostId, State};
 use stratavore_proto::frame::{self, FrameReader};
+use stratavore_proto::v1::host_answer::Value;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{self, HostAnswer, HostCall, StoreRequest};
@@ -96,11 +97,12 @@ impl Sessions {
         // A call that only waits for users' answers is abandoned when the host stops listening. All other calls run to
         // completion.
         let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_) | Call::AwaitMail(_)));
+        let reads_value = call.reads_value;
         let answer = tokio::select! {
             answer = Box::pin(self.answer(host, call)) => answer,
             _ = send.stopped(), if only_waits => return,
         };
-        let answer = answer.unwrap_or_else(|error| {
+        let mut answer = answer.unwrap_or_else(|error| {
             let deleted = matches!(error, ApiError::Store(Error::Deleted));
             let Refusal { kind, message, next, .. } = error.into();
             let (code, message) = match kind {
@@ -115,12 +117,15 @@ impl Sessions {
                 ..HostAnswer::default()
             }
         });
+        if !reads_value {
+            answer.move_value_to_old_fields();
+        }
         if frame::write(&mut send, &answer).await.is_ok() {
             send.finish().ok();
         }
     }
 
-    /// Executes one call. `words` in a call or an answer is a list of strings whose meaning depends on the call.
+    /// Executes one call.
     async fn answer(&self, host: HostId, call: HostCall) -> Result<HostAnswer, ApiError> {
         // Fail while some nodes might still run an old release that does not support sessions.
         self.raft.read(check_version)?;
@@ -131,36 +136,20 @@ impl Sessions {
         match call.call {
             Some(Call::Open(open)) => {
                 // `impatient` lets the run start even if the previous host has not uploaded the end of its journal.
-                answer.data = Box::pin(self.open_run(session_run, open.impatient)).await?
+                let record = Box::pin(self.open_run(session_run, open.impatient)).await?;
+                answer.value = Some(Value::FirstRecord(record));
             }
             // The host lacks the project's directory, and asks for a copy from another host.
             Some(Call::Borrow(_)) => {
-                answer.data = Box::pin(self.fetch_project_directory(session_run)).await?
+                answer.value =
+                    Some(Value::Borrowed(Box::pin(self.fetch_project_directory(session_run)).await?));
             }
             Some(Call::Secrets(_)) => {
-                answer.words = self.raft.read(|state| secret_values(state, session_run)).unwrap_or_default()
+                let words = self.raft.read(|state| secret_values(state, session_run)).unwrap_or_default();
+                answer.value = Some(Value::Secrets(v1::Words { words }));
             }
             Some(Call::Store(request)) => {
-                let store_access = self.store_access(session_run).await?;
-                let incarnation = self.raft.read(State::incarnation);
-                if !store_access
-                    .is_some_and(|store_access| store_access.allows(session_run, incarnation, &request))
-                {
-                    return Err(ApiError::Denied(format!(
-                        "host {host} has no right to this part of the store"
-                    )));
-                }
-                // `Discard` deletes a pack of a checkpoint, which is safe only if no later run needs it. `linearize` waits until
-                // this node's state is up to date.
-                if matches!(request.verb, Some(Verb::Discard(_))) {
-                    self.raft.linearize().await?;
-                    if self.raft.read(|state| might_have_successor(state, session_run)) {
-                        return Err(ApiError::Denied(
-                            "a later run of the session may start from this checkpoint".into(),
-                        ));
-                    }
-                }
-                // Execute the request in the store.
+                self.authorize_store_request(session_run, &request).await?;
                 answer.store = Some(self.call(request).await?);
             }
             // The host reports how many language-model tokens its sessions have used.
@@ -197,7 +186,8 @@ impl Sessions {
             }
             // A coding agent asks its user a question.
             Some(Call::Question(asked)) => {
-                answer.words = vec![Box::pin(self.open_question(session_run, asked)).await?]
+                let id = Box::pin(self.open_question(session_run, asked)).await?;
+                answer.value = Some(Value::QuestionId(id));
             }
             // The host reports how a coding agent's question has ended.
             Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(session_run, receipt)).await?,
@@ -205,14 +195,44 @@ impl Sessions {
             Some(Call::Mail(call)) => {
                 answer.mail = Some(Box::pin(self.collect_mail(session_run, call)).await?)
             }
-            Some(Call::AwaitMail(ids)) => answer.words = self.await_mail(host, &ids.words).await,
+            Some(Call::AwaitMail(ids)) => {
+                let words = self.await_mail(host, &ids.words).await;
+                answer.value = Some(Value::WithMail(v1::Words { words }));
+            }
             // The host lists the sessions whose files it holds, and learns which of them are deleted.
             Some(Call::Held(v1::Words { words })) => {
-                answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
+                let words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
+                answer.value = Some(Value::Deleted(v1::Words { words }));
             }
             None => return Err(ApiError::UnknownMethod("this node does not know that call".into())),
         }
         Ok(answer)
+    }
+
+    async fn authorize_store_request(
+        &self,
+        session_run: SessionRun,
+        request: &StoreRequest,
+    ) -> Result<(), ApiError> {
+        let store_access = self.store_access(session_run).await?;
+        let incarnation = self.raft.read(State::incarnation);
+        if !store_access.is_some_and(|store_access| store_access.allows(session_run, incarnation, request)) {
+            return Err(ApiError::Denied(format!(
+                "host {} has no right to this part of the store",
+                session_run.host
+            )));
+        }
+        // `Discard` deletes a pack of a checkpoint, which is safe only if no later run needs it. `linearize` waits until
+        // this node's state is up to date.
+        if matches!(request.verb, Some(Verb::Discard(_))) {
+            self.raft.linearize().await?;
+            if self.raft.read(|state| might_have_successor(state, session_run)) {
+                return Err(ApiError::Denied(
+                    "a later run of the session may start from this checkpoint".into(),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the host's access for this run, or `None` if it has none. If the run is not the newest, the first record of its
