@@ -101,9 +101,6 @@ impl Credentials {
 
     /// Writes the files of [`Credentials::load`]; the directory gets mode 0700. The certificate is written last, so if it exists,
     /// the other files do too.
-    ///
-    /// # Errors
-    /// [`Error::File`].
     pub fn save(&self, dir: &Path, name: &str) -> Result<(), Error> {
         files::create_private_dir(dir)?;
         files::write_private(&dir.join(format!("{name}.key")), self.key.to_pem().as_bytes())?;

@@ -16,17 +16,11 @@ use crate::pem;
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Replaces `path` by `bytes`, readable by its owner only.
-///
-/// # Errors
-/// [`Error::File`].
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Error> {
     replace(path, bytes, 0o600)
 }
 
 /// Replaces `path` by `bytes`, readable by everybody: certificates are public.
-///
-/// # Errors
-/// [`Error::File`].
 pub fn write_public(path: &Path, bytes: &[u8]) -> Result<(), Error> {
     replace(path, bytes, 0o644)
 }
@@ -61,9 +55,6 @@ pub fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, Error> {
 }
 
 /// Creates `path` and any missing parents, `path` itself with mode 0700.
-///
-/// # Errors
-/// [`Error::File`].
 pub fn create_private_dir(path: &Path) -> Result<(), Error> {
     fs::create_dir_all(path).map_err(failed("create", path))?;
     fs::set_permissions(path, Permissions::from_mode(0o700)).map_err(failed("set the mode of", path))

@@ -78,9 +78,6 @@ impl KeyPair {
     }
 
     /// A signing request that contains only the key.
-    ///
-    /// # Errors
-    /// [`Error::Issue`].
     pub fn csr_der(&self) -> Result<Vec<u8>, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();

@@ -49,9 +49,6 @@ impl Validity {
     }
 
     /// Reads the validity period from a certificate.
-    ///
-    /// # Errors
-    /// [`Error::Malformed`].
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, Error> {
         let parsed = identity::parse(certificate)?;
         let validity = parsed.validity();

@@ -12,9 +12,6 @@ use crate::exit::{Code, Failure};
 
 /// Opens the databases of a node and starts Raft on it. `node` holds the ids of the node and its cluster, as read from
 /// `node.json`. `connector` opens connections to the other nodes.
-///
-/// # Errors
-/// A [`Failure`] with the exit code for the kind of error.
 pub(crate) async fn open(
     data_dir: &Path,
     node: &NodeFile,

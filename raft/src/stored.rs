@@ -14,9 +14,6 @@ pub use crate::record::{
 use crate::state::snapshot_stream;
 
 /// Checks that `bytes` decode as one part of a Raft snapshot: the header, a chunk of table rows, or the trailer.
-///
-/// # Errors
-/// A description of what is malformed.
 pub fn check_snapshot_part(bytes: &[u8]) -> Result<(), String> {
     let request = pb::SnapshotRequest::decode(bytes).map_err(|error| error.to_string())?;
     match request.part.ok_or("the request contains no snapshot part")? {
@@ -32,9 +29,6 @@ pub fn check_snapshot_part(bytes: &[u8]) -> Result<(), String> {
 
 /// Decodes the header of a backup file. `body` is the encoded header, without the length and checksum that precede it in the
 /// file.
-///
-/// # Errors
-/// A description of what is malformed.
 pub fn decode_backup_header(body: &[u8]) -> Result<backup::BackupHeader, String> {
     // The path appears only in error messages.
     backup::decode_header(std::path::Path::new("backup"), body).map_err(|error| error.to_string())

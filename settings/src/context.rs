@@ -187,9 +187,6 @@ impl Contexts {
     }
 
     /// Adds or replaces a context.
-    ///
-    /// # Errors
-    /// [`ContextError::Name`].
     pub fn put(&mut self, name: &str, context: Context, make_current: bool) -> Result<(), ContextError> {
         if !is_name(name) {
             return Err(ContextError::Name { name: name.chars().take(80).collect() });
@@ -202,9 +199,6 @@ impl Contexts {
     }
 
     /// Makes a context the current one.
-    ///
-    /// # Errors
-    /// [`ContextError::Unknown`].
     pub fn use_context(&mut self, name: &str) -> Result<(), ContextError> {
         self.get(Some(name))?;
         self.current_context = Some(name.to_owned());

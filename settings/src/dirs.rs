@@ -30,25 +30,16 @@ fn base() -> Result<impl BaseStrategy, DirsError> {
 }
 
 /// `${XDG_CONFIG_HOME:-~/.config}/stratavore`.
-///
-/// # Errors
-/// [`DirsError::NoHome`].
 pub fn config_dir() -> Result<PathBuf, DirsError> {
     Ok(base()?.config_dir().join("stratavore"))
 }
 
 /// `${XDG_STATE_HOME:-~/.local/state}/stratavore`.
-///
-/// # Errors
-/// [`DirsError::NoHome`].
 pub fn state_dir() -> Result<PathBuf, DirsError> {
     Ok(base()?.state_dir().ok_or(DirsError::NoHome)?.join("stratavore"))
 }
 
 /// The file with the command line's saved logins.
-///
-/// # Errors
-/// [`DirsError::NoHome`].
 pub fn contexts_file() -> Result<PathBuf, DirsError> {
     Ok(config_dir()?.join("contexts.yaml"))
 }

@@ -44,9 +44,6 @@ pub fn quic_client(own: &Credentials, trusted: Option<Vec<SpkiHash>>) -> Result<
 
 /// For a machine or user that joins and has only a join token. `pin` is the token's hash of the CA's key. The handshake fails unless that
 /// CA issued the server's certificate and the certificate names a node of the token's cluster. Only then may the token's secret be sent.
-///
-/// # Errors
-/// [`Error::Tls`].
 pub fn join_client_config(pin: SpkiHash, cluster_prefix: &str) -> Result<Arc<ClientConfig>, Error> {
     let verifier = Arc::new(PinnedServer::new(pin, cluster_prefix));
     let config = base(verifier)?.with_no_client_auth();

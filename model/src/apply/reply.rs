@@ -306,9 +306,6 @@ impl Reply {
     }
 
     /// Converts to a `Result`, for callers that use `?`.
-    ///
-    /// # Errors
-    /// Fails if this reply is `Rejected`.
     pub fn into_result(self) -> Result<Self, Rejected> {
         if let Self::Rejected(rejected) = self { Err(rejected) } else { Ok(self) }
     }

@@ -68,9 +68,6 @@ impl JoinError {
 }
 
 /// Builds a join request with the fields that nodes, hosts and users all send.
-///
-/// # Errors
-/// [`JoinError::Setup`].
 pub fn request(token: &JoinToken, key: &KeyPair) -> Result<JoinRequest, JoinError> {
     let role = match token.role() {
         Role::Node => v1::Role::Node,
@@ -164,9 +161,6 @@ fn error_from_status(status: &Status) -> JoinError {
 }
 
 /// Builds credentials from the cluster's answer, after checking that its certificate matches the token and the key.
-///
-/// # Errors
-/// [`JoinError::Unusable`].
 pub fn credentials(token: &JoinToken, key: KeyPair, answer: &JoinResponse) -> Result<Credentials, JoinError> {
     token.check_cluster(&answer.cluster_id).map_err(|error| JoinError::Unusable(error.to_string()))?;
     let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key)

@@ -67,9 +67,6 @@ impl Handle {
 
     /// Asks a node for its status: whether it is willing to become the leader, and whether it is leaving. The protocol's name for
     /// this status is "standing".
-    ///
-    /// # Errors
-    /// A human-readable reason why the node did not answer.
     pub(crate) async fn peer_status(&self, node: NodeId) -> Result<pb::StandingResponse, String> {
         let member = self.member(node).ok_or_else(|| format!("node {node} is not known"))?;
         // The forwarder normally passes requests on to the leader. Here it only supplies the connection to the other node.

@@ -49,9 +49,6 @@ pub struct Failure {
 }
 
 /// Plays one seed.
-///
-/// # Errors
-/// The judge has a complaint.
 pub fn play(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Failure> {
     let mut world = world::World::new(seed, mistake);
     match world.play() {
