@@ -69,7 +69,7 @@ impl SessionRun {
         gateway: GatewayClient,
         plan: RunPlan,
     ) -> Result<Arc<Self>, Error> {
-        // The call needs no argument, but a protobuf `oneof` case must have a value. The reply lists the secrets in `words`.
+        // The call needs no argument, but a protobuf `oneof` case must have a value.
         let mut secrets = gateway.call_with_retry(Call::Secrets(true)).await?.into_secrets();
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
         let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_account(plan.account.as_ref()));
