@@ -2,7 +2,7 @@
 //! suggests a next step for every problem.
 
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
@@ -86,7 +86,7 @@ fn check_identity(target: &Target) -> Vec<Check> {
             return vec![Check::fail("identity", cause, renewal_advice)];
         }
     };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = stratavore_settings::clock::unix_s();
     let identity = credentials.identity().to_string();
     vec![match credentials.validity() {
         Ok(validity) if now > validity.not_after_unix_s => Check::warn(
@@ -175,11 +175,9 @@ async fn check_cluster(app: &App) -> Vec<Check> {
 
 /// Checks that the models of the last month have prices.
 async fn check_prices(app: &App) -> Option<Check> {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .saturating_sub(Duration::from_hours(31 * 24));
-    let models = prices::unpriced_models(app, since.as_secs() * 1000).await;
+    let since_s =
+        stratavore_settings::clock::unix_s().saturating_sub(Duration::from_hours(31 * 24).as_secs());
+    let models = prices::unpriced_models(app, since_s * 1000).await;
     (!models.is_empty())
         .then(|| Check::warn("prices", prices::describe_unpriced(&models), prices::UNPRICED_ADVICE))
 }

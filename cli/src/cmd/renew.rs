@@ -4,7 +4,7 @@
 //! so the cluster switches to a new CA. The context is then updated to trust the new CA (rule P18 in docs/protocol.md).
 //! A failed update does not affect the command, and is reported only with `--debug`.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use stratavore_certs::Credentials;
 use stratavore_proto::v1::RenewCertificateRequest;
@@ -45,7 +45,7 @@ pub(crate) async fn update_context_if_due(app: &App) {
 /// Whether the certificate is old enough to renew. Even an expired certificate can be renewed, because a node checks only that
 /// the client's public key is registered, and ignores the certificate's dates.
 fn is_renewal_due(saved: &Credentials) -> bool {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = stratavore_settings::clock::unix_s();
     saved.validity().is_ok_and(|validity| validity.renewal_due(now))
 }
 
@@ -97,7 +97,7 @@ mod tests {
     const DAY_S: u64 = 86_400;
 
     fn now_s() -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+        stratavore_settings::clock::unix_s()
     }
 
     fn issue_credentials(ca: &Ca, days_ago: u64) -> Credentials {

@@ -41,7 +41,7 @@ pub(crate) async fn run(app: &App, args: StatusCommandArgs) -> Result<ExitCode> 
     crate::context::learn_endpoints(app, status.nodes.iter().map(|node| &node.address));
     let mut metrics = None;
     if args.metrics {
-        let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        let now = stratavore_settings::clock::unix_ms();
         // The bill counts whole days, so a range that starts at `now` includes all of today (UTC).
         let request = GetBillRequest { by: vec!["day".into()], since_unix_ms: now, until_unix_ms: None };
         let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;

@@ -60,9 +60,9 @@ impl Backoff {
     /// Returns the pause before the next start, for a member that died after running for `run_time`.
     fn next_pause(&mut self, run_time: Duration) -> Duration {
         self.deaths = if run_time >= STABLE_RUN_TIME { 0 } else { self.deaths };
-        let pause = PAUSE_MIN.saturating_mul(1 << self.deaths.min(16));
+        let pause = stratavore_settings::backoff::doubled(PAUSE_MIN, self.deaths, PAUSE_MAX);
         self.deaths += 1;
-        pause.min(PAUSE_MAX)
+        pause
     }
 }
 

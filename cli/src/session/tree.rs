@@ -130,7 +130,7 @@ pub(crate) async fn upload_first_checkpoint(
     Ok(CheckpointRecord {
         turn,
         why: CheckpointReason::Start,
-        at_ms: now_ms(),
+        at_ms: stratavore_settings::clock::unix_ms(),
         checkpoint: new_checkpoint.checkpoint,
     })
 }
@@ -149,8 +149,4 @@ pub(crate) fn warn_about_omitted_files(checkpoint: &Checkpoint) {
     if !checkpoint.left_out.is_empty() {
         view::print_message(&filter::one_line(&format!("left out: {}", checkpoint.left_out.join(", "))));
     }
-}
-
-pub(crate) fn now_ms() -> u64 {
-    jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
 }

@@ -2,11 +2,10 @@
 //! `launch`, and from the `.stratavore.yaml` file of a directory that is uploaded with `--from`. This module also prints the
 //! *notes* of a launch: messages for the user, some of which are warnings.
 
+use clap::Args;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
-
-use clap::Args;
 use stratavore_proto::v1;
 use stratavore_settings::amount;
 use stratavore_settings::project::{NAME as PROJECT_FILE_NAME, ProjectFile};
@@ -78,7 +77,7 @@ pub(super) fn project_file_to_proto(file: ProjectFile) -> v1::ProjectFile {
 /// Prints the notes that have not been printed yet. `launch -f` reads many launches from a file, and each launch might produce
 /// the same note.
 pub(crate) fn print_notes(notes: &[String]) {
-    let mut printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut printed = PRINTED_NOTES.lock();
     for note in notes.iter().filter(|note| printed.insert((*note).clone())) {
         view::print_message(&filter::one_line(note));
     }
@@ -87,7 +86,7 @@ pub(crate) fn print_notes(notes: &[String]) {
 /// Prints the warnings again when the user leaves the launched program's terminal. That program's output scrolled them away
 /// before they could be read.
 pub(super) fn repeat_warnings() {
-    let printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
+    let printed = PRINTED_NOTES.lock();
     for warning in printed.iter().filter(|note| note.starts_with("warning:")) {
         view::print_message(&filter::one_line(warning));
     }

@@ -60,7 +60,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
         );
     }
 
-    let (id, at_ms) = (Uuid::new_v4().to_string(), tree::now_ms());
+    let (id, at_ms) = (Uuid::new_v4().to_string(), stratavore_settings::clock::unix_ms());
     let begin = Begin {
         at_ms,
         created_at_ms: at_ms,

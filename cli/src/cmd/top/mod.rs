@@ -26,6 +26,7 @@ use clap::Args;
 use futures::future::{FutureExt, LocalBoxFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rustix::process::Signal;
+use stratavore_settings::clock::signed_unix_ms as now_ms;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::{Instant, sleep_until};
@@ -63,10 +64,6 @@ pub(crate) struct TopArgs {
     /// Show only this project's sessions and their coding agents' questions.
     #[arg(long, conflicts_with = "only", add = complete::projects())]
     project: Option<String>,
-}
-
-fn now_ms() -> i64 {
-    jiff::Timestamp::now().as_millisecond()
 }
 
 pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
