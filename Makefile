@@ -128,8 +128,8 @@ record: packages cargo ## keep what a release promises and stores, for the tests
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
 
 # The tests in manual::text write nothing, and would judge the pages before they are written.
-manual: ## write the manual's lists and its examples' output; ONLY='test(/^manual::lists::/)' for the lists alone
-	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='$(or $(ONLY),test(/^manual::/) - test(/^manual::text::/))'
+manual: ## write the manual's lists, its examples' output and the page's types; ONLY='test(/^manual::lists::/)' for the lists alone
+	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='$(or $(ONLY),test(/^manual::/) - test(/^manual::text::/) + test(/::page_types::/))'
 
 page: ## build the web page into node/ui/dist, after a change of its sources
 	@deploy/packages.sh agents
