@@ -345,9 +345,8 @@ mod tests {
     #[test]
     fn the_field_is_appended_when_the_message_does_not_mention_it() {
         let failure = Failure::from_status(&refusal(Code::InvalidArgument, "bad_name", "", "path"), "x");
-        assert!(failure.render().contains("(field path)"));
+        insta::assert_snapshot!("field_appended", failure.render());
         assert!(mentions_field("--on-disconnect has an invalid value", "spec.on_disconnect"));
-        assert!(failure.render().ends_with("next: stratavore --help\n"));
     }
 
     #[test]

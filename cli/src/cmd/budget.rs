@@ -209,9 +209,8 @@ mod tests {
             [1, 19_990_000, 1_000_000_000].map(Some)
         );
         assert_eq!((parse_amount("$50", true), parse_amount("$50", false)), (Some(50_000_000), None));
-        assert!(
-            why_no_amount("12,50", true).contains("comma") && why_no_amount("$50", false).contains("--usd")
-        );
+        let reasons = [why_no_amount("12,50", true), why_no_amount("$50", false)];
+        insta::assert_snapshot!("refused_amounts", reasons.join("\n"));
         for text in ["", "k", "-1", "1.5", "100.000", "1,000", "1e3", "18446744073709551616"] {
             assert_eq!(parse_amount(text, false), None, "{text}");
         }

@@ -168,4 +168,23 @@ mod tests {
             "{text}"
         );
     }
+
+    #[test]
+    fn an_explanation_has_a_summary_the_place_in_the_queue_and_advice() {
+        let runner = Runner {
+            id: "abcdefghjk".to_owned(),
+            name: "web-1".to_owned(),
+            state: stratavore_proto::v1::RunnerState::Pending.into(),
+            ..Default::default()
+        };
+        let answer = ExplainRunnerResponse {
+            runner: Some(runner),
+            summary: "no host fits".to_owned(),
+            // The table of hosts is left out, because its layout depends on the terminal's width.
+            hosts: Vec::new(),
+            queue_position: 2,
+            advice: "for alpha: stratavore hosts uncordon alpha".to_owned(),
+        };
+        insta::assert_snapshot!("pending_runner", format_explanation(&answer));
+    }
 }

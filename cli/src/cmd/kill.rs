@@ -358,6 +358,6 @@ mod tests {
         ended.exit = Some(v1::Exit { leftovers: vec!["77 sleeper".to_owned()], ..Default::default() });
         let failure = StoppingRunners::new(vec![ended]).check_all_gone("kill a").unwrap_err();
         assert_eq!(failure.exit_status(), Exit::Timeout);
-        assert!(failure.render().contains("77 sleeper"), "{}", failure.render());
+        insta::assert_snapshot!("leftover_processes", failure.render());
     }
 }

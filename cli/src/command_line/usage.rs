@@ -289,61 +289,43 @@ mod tests {
 
     #[test]
     fn each_error_names_the_wrong_argument_and_the_command() {
-        for (line, expected, command) in [
-            ("attach x --observe --steal", "'--observe' cannot be used with '--steal'", "attach"),
-            ("status --stale --stale", "'--stale' cannot be used multiple times", "status"),
-            ("status --stale=yes", "unexpected value 'yes' for '--stale'", "status"),
-            ("cluster stauts", "a similar subcommand exists: status", "cluster"),
-            ("launch demo --name", "a value is required for '--name <NAME>'", "launch"),
-            ("--context status hosts label h", "<KEY=VALUE|KEY->", "hosts label"),
-        ] {
-            let text = render_error(line);
-            assert!(text.contains(expected), "{line}: {text}");
-            assert!(text.ends_with(&format!("next: stratavore {command} --help\n")), "{line}: {text}");
-        }
+        let errors = [
+            "attach x --observe --steal",
+            "status --stale --stale",
+            "status --stale=yes",
+            "cluster stauts",
+            "launch demo --name",
+            "--context status hosts label h",
+        ]
+        .map(|line| format!("$ stratavore {line}\n{}", render_error(line)));
+        insta::assert_snapshot!("wrong_arguments", errors.join("\n"));
     }
 
     #[test]
     fn a_wrong_option_is_reported_in_three_lines_with_a_suggestion() {
-        let text = render_error("launch demo --cuont 2");
-        let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines.len(), 3, "{text}");
-        assert_eq!(lines[0], "error: unexpected argument '--cuont' found");
-        assert!(lines[1].starts_with("cause: a similar argument exists: --count"), "{text}");
-        assert_eq!(lines[2], "next: stratavore launch --help");
+        insta::assert_snapshot!("mistyped_option", render_error("launch demo --cuont 2"));
     }
 
     #[test]
     fn the_error_for_a_wrong_value_lists_the_possible_values() {
-        let text = render_error("runners -o pdf");
-        assert!(text.contains("cause: possible values: table, wide, json, yaml, name, csv\n"), "{text}");
+        insta::assert_snapshot!("possible_values", render_error("runners -o pdf"));
     }
 
     #[test]
     fn the_cause_line_says_why_a_value_is_invalid() {
-        let text = render_error("new demo --max-runners 0");
-        assert!(
-            text.starts_with("error: invalid value '0' for '--max-runners <N>'\ncause: 0 is not in "),
-            "{text}"
-        );
-        assert!(text.ends_with("next: stratavore new --help\n"), "{text}");
+        insta::assert_snapshot!("invalid_value", render_error("new demo --max-runners 0"));
     }
 
     #[test]
     fn a_missing_argument_is_named() {
-        let text = render_error("describe");
-        assert!(text.contains("<RUNNER>"), "{text}");
-        assert!(text.ends_with("next: stratavore describe --help\n"), "{text}");
+        insta::assert_snapshot!("missing_argument", render_error("describe"));
     }
 
     #[test]
     fn a_mistyped_command_is_recognised() {
-        for (typed, meant) in
-            [("runers", "runners"), ("lauch", "launch"), ("stauts", "status"), ("hosst", "host")]
-        {
-            let text = mistyped_command(typed).unwrap().render();
-            assert!(text.contains(&format!("next: stratavore {meant}\n")), "{typed}: {text}");
-        }
+        let errors =
+            ["runers", "lauch", "stauts", "hosst"].map(|typed| mistyped_command(typed).unwrap().render());
+        insta::assert_snapshot!("mistyped_commands", errors.join("\n"));
         assert!(mistyped_command("my-web-shop").is_none());
         assert!(mistyped_command("demo").is_none());
     }
@@ -352,7 +334,7 @@ mod tests {
     fn a_planned_command_is_reported_as_not_available_yet() {
         let failure = mistyped_command("chaos").unwrap();
         assert_eq!(failure.exit_status(), Exit::Usage);
-        assert!(failure.render().contains("later release"));
+        insta::assert_snapshot!("planned_command", failure.render());
     }
 
     #[test]

@@ -428,24 +428,18 @@ mod tests {
 
     #[test]
     fn the_headline_counts_the_answering_nodes_when_one_is_down() {
-        let text = |status: &GetStatusResponse| anstream::adapter::strip_str(&headline(status)).to_string();
+        // The whole headline is not used here, because its layout depends on the terminal's width.
         let mut status = status();
         status.nodes = (1..=3).map(|id| v1::Node { id, ..status.nodes[0].clone() }).collect();
-        status.hosts = vec![v1::Host { state: HostState::Ready.into(), ..Default::default() }];
-        assert!(text(&status).contains("healthy"), "{}", text(&status));
-
+        let mut lines = vec![format!("all nodes up: {}", health_text(&status, 1))];
         status.nodes[2].reachable = false;
-        assert!(text(&status).contains("2 of 3 nodes answer, quorum holds"), "{}", text(&status));
-        assert!(!text(&status).contains("healthy"), "{}", text(&status));
-
+        lines.push(format!("one node down: {}", health_text(&status, 1)));
         status.alarms.push("the disk was full".to_owned());
-        assert!(text(&status).contains("quorum holds; alarms"), "{}", text(&status));
-
-        status.hosts.clear();
-        assert!(text(&status).contains("quorum holds; no host ready"), "{}", text(&status));
-
+        lines.push(format!("and an alarm: {}", health_text(&status, 1)));
+        lines.push(format!("and no host: {}", health_text(&status, 0)));
         (status.nodes[1].reachable, status.quorum) = (false, false);
-        assert!(text(&status).contains("no quorum") && !text(&status).contains("holds"), "{}", text(&status));
+        lines.push(format!("two nodes down: {}", health_text(&status, 0)));
+        insta::assert_snapshot!("health", anstream::adapter::strip_str(&lines.join("\n")).to_string());
     }
 
     #[test]
@@ -455,13 +449,16 @@ mod tests {
             let status = GetStatusResponse { nodes, quorum, ..Default::default() };
             anstream::adapter::strip_str(&availability_text(&status)).to_string()
         };
-        assert!(describe(vec![node(1, true, true)], true).contains("its loss stops all changes"));
-        let two = describe(vec![node(1, true, true), node(2, false, true)], true);
-        assert!(two.contains("node 2; one extra voter adds no availability"), "{two}");
         let three = |third_up| vec![node(1, true, true), node(2, true, true), node(3, true, third_up)];
-        assert!(describe(three(true), true).contains("can tolerate the loss of 1 more node"));
-        assert!(describe(three(false), true).contains("the loss of one more node stops all changes"));
-        assert!(describe(three(false), false).contains("no quorum"));
+        let cases = [
+            ("one node", vec![node(1, true, true)], true),
+            ("two nodes", vec![node(1, true, true), node(2, false, true)], true),
+            ("three nodes", three(true), true),
+            ("one of three down", three(false), true),
+            ("no quorum", three(false), false),
+        ]
+        .map(|(case, nodes, quorum)| format!("# {case}\n{}", describe(nodes, quorum)));
+        insta::assert_snapshot!("availability", cases.join("\n"));
     }
 
     #[test]
@@ -480,13 +477,13 @@ mod tests {
             ..Default::default()
         };
         let text = anstream::adapter::strip_str(&availability_text(&status)).to_string();
-        assert!(text.contains("cluster finalize") && text.contains("maintenance until 2023-11-14"), "{text}");
+        insta::assert_snapshot!("upgrade_and_maintenance", text);
     }
 
     #[test]
     fn p13_without_quorum_the_time_until_runners_stop_is_shown() {
         let status = GetStatusResponse { self_stop_ms: Some(42_000), ..Default::default() };
         let text = anstream::adapter::strip_str(&availability_text(&status)).to_string();
-        assert!(text.contains("end by themselves in 42s at the earliest"), "{text}");
+        insta::assert_snapshot!("time_until_runners_stop", text);
     }
 }

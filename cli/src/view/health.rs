@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn a_bad_component_shows_its_next_step() {
         let text = build_table(&[component()], false, None).render(None);
-        assert!(text.contains("no Postgres server") && text.contains("next: start it"), "{text}");
+        insta::assert_snapshot!("bad_component", anstream::adapter::strip_str(&text).to_string());
     }
 
     #[test]

@@ -248,11 +248,27 @@ mod tests {
 
     #[test]
     fn the_state_column_shows_cordoned_and_forgotten_hosts() {
-        let host = v1::Host { state: HostState::Ready.into(), cordoned: true, ..Default::default() };
-        let text = anstream::adapter::strip_str(&build_table(&[host], false).render(None)).to_string();
-        assert!(text.contains("ready,cordoned") && text.contains("unbounded"), "{text}");
-        let host = v1::Host { state: HostState::Joined.into(), forgotten: true, ..Default::default() };
-        let text = anstream::adapter::strip_str(&build_table(&[host], false).render(None)).to_string();
-        assert!(text.contains("forgotten") && !text.contains("joined"), "{text}");
+        let host = |name: &str, id: &str, state: HostState| v1::Host {
+            name: name.to_owned(),
+            id: id.to_owned(),
+            state: state.into(),
+            slots: 16,
+            ..Default::default()
+        };
+        let hosts = [
+            v1::Host {
+                slots_used: 3,
+                runners: 3,
+                lease_ms_left: Some(14_000),
+                gateway: "1".to_owned(),
+                labels: [("zone".to_owned(), "a".to_owned())].into(),
+                ..host("alpha", "h123456789", HostState::Ready)
+            },
+            v1::Host { cordoned: true, ..host("beta", "h234567891", HostState::Ready) },
+            v1::Host { forgotten: true, ..host("gamma", "h345678912", HostState::Joined) },
+            host("delta", "h456789123", HostState::Unreachable),
+        ];
+        let text = build_table(&hosts, false).render(None);
+        insta::assert_snapshot!("hosts", anstream::adapter::strip_str(&text).to_string());
     }
 }

@@ -244,3 +244,43 @@ pub(crate) fn print_policies(output: Output, policies: &[Policy]) -> Result<()> 
         table
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_question_shows_how_to_answer_it_or_how_it_was_answered() {
+        // Two and a half hours ago, so that the age stays `2h` on a slow machine.
+        let asked_at_unix_ms = jiff::Timestamp::now().as_millisecond() - 9_000_000;
+        let question = |id: &str, kind: &str, text: &str, choices: &[&str]| Question {
+            id: id.into(),
+            session_name: "web-1".into(),
+            project: "web".into(),
+            kind: kind.into(),
+            text: text.into(),
+            choices: choices.iter().map(|choice| (*choice).to_owned()).collect(),
+            state: "open".into(),
+            asked_at_unix_ms,
+            ..Default::default()
+        };
+        let questions = [
+            Question { tool: "Bash".into(), ..question("q1", "tool", "npm install", &["allow", "deny"]) },
+            question("q2", "options", "Which database?", &["Postgres", "SQLite"]),
+            question("q3", "terminal", "Do you trust this folder?", &[]),
+            Question {
+                truncated: true,
+                ..question("q4", "plan", "1. Add a test\n2. Fix the bug", &["allow", "deny"])
+            },
+            Question {
+                state: "answered".into(),
+                choice: "allow".into(),
+                answered_by: "alice".into(),
+                answered_through: "cli".into(),
+                ..question("q5", "plan", "Update the README", &["allow", "deny"])
+            },
+        ];
+        let text = questions.map(|question| format_question(&question, LISTED_LINES_MAX)).join("\n");
+        insta::assert_snapshot!("questions", anstream::adapter::strip_str(&text).to_string());
+    }
+}

@@ -102,9 +102,10 @@ mod tests {
             |is_behind, is_up| [node(1, true, false), node(2, true, is_behind), node(3, is_up, false)];
         assert_eq!(warning(&three(false, true), 1), None);
         assert_eq!(warning(&three(false, false), 0), None);
-        assert!(
-            warning(&three(true, true), 1).unwrap().contains("the loss of one more node stops all sessions")
+        let warnings = [warning(&three(true, true), 1).unwrap(), warning(&three(true, false), 0).unwrap()];
+        insta::assert_snapshot!(
+            "store_catching_up",
+            anstream::adapter::strip_str(&warnings.join("\n")).to_string()
         );
-        assert!(warning(&three(true, false), 0).unwrap().contains("cluster remove 3 --accept-loss"));
     }
 }

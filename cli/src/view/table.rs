@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn the_last_column_is_truncated_to_the_terminal_width() {
-        assert!(strip_colours(&sample().render(Some(32))).contains("sleep 10000…\n"));
+        insta::assert_snapshot!("truncated", strip_colours(&sample().render(Some(32))));
     }
 
     #[test]
@@ -286,13 +286,8 @@ mod tests {
     #[test]
     fn a_table_that_is_too_wide_drops_columns_wraps_or_becomes_blocks() {
         let render_narrow = |table: Table| strip_colours(&table.render(Some(27)));
-        assert!(
-            render_narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n")
-        );
-        assert!(render_narrow(sample().wrap_last_column()).contains(&format!("sleep\n{:20}1000000\n", "")));
-        assert!(
-            render_narrow(sample().never_truncate(true))
-                .ends_with("COMMAND  sleep 1000000\n\nNAME     b\nSTATE    down\n")
-        );
+        insta::assert_snapshot!("narrow_drops_columns", render_narrow(sample().optional_columns(&["STATE"])));
+        insta::assert_snapshot!("narrow_wraps", render_narrow(sample().wrap_last_column()));
+        insta::assert_snapshot!("narrow_becomes_blocks", render_narrow(sample().never_truncate(true)));
     }
 }

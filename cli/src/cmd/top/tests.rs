@@ -54,6 +54,17 @@ fn screen(state: &mut State, width: u16, height: u16) -> String {
     buffer.content.iter().map(|cell| cell.symbol()).collect()
 }
 
+/// Draws the dashboard at 80 by 24 and returns its rows as lines, for a snapshot.
+fn screen_lines(state: &mut State) -> String {
+    let mut buffer = Buffer::empty(Rect::new(0, 0, 80, 24));
+    draw(state, &mut buffer);
+    let rows = buffer
+        .content
+        .chunks(80)
+        .map(|row| row.iter().map(ratatui::buffer::Cell::symbol).collect::<String>());
+    rows.map(|row| row.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+}
+
 fn type_keys(state: &mut State, keys: &str) -> Vec<Effect> {
     Decoder::default().push(keys.as_bytes()).iter().filter_map(|key| state.handle_key(key)).collect()
 }
@@ -93,7 +104,7 @@ fn an_answer_to_a_closed_question_is_not_sent_to_the_next_one() {
     open_and_read(&mut state, "q1");
     type_keys(&mut state, "1");
     set_questions(&mut state, &[("q2", "b")]);
-    assert!(screen(&mut state, 80, 24).contains("no longer open"));
+    insta::assert_snapshot!("closed_question", screen_lines(&mut state));
     assert_eq!(type_keys(&mut state, "\r1\r"), []);
 }
 
@@ -124,17 +135,16 @@ fn a_question_longer_than_the_screen_says_that_there_is_more() {
     let full_text = format!("ls{}rm x", "\n".repeat(100));
     let response = GetQuestionResponse { full_text, ..Default::default() };
     state.update(Message::Question { id: "q1".into(), response: Ok(Box::new(response)) });
-    assert!(screen(&mut state, 80, 24).contains("more to read"));
+    insta::assert_snapshot!("long_question", screen_lines(&mut state));
     type_keys(&mut state, "G");
-    let end = screen(&mut state, 80, 24);
-    assert!(end.contains("rm x") && !end.contains("more to read"));
+    insta::assert_snapshot!("long_question_end", screen_lines(&mut state));
 }
 
 #[test]
 fn data_is_marked_stale_when_no_updates_arrive() {
     let mut state = state_with_question();
     state.now_ms += 30_000;
-    assert!(screen(&mut state, 80, 24).contains("STALE: 30s old"));
+    insta::assert_snapshot!("stale", screen_lines(&mut state));
 }
 
 #[test]

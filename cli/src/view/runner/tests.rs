@@ -21,6 +21,7 @@ fn running_runner() -> v1::Runner {
             ..Default::default()
         }),
         created_at_unix_ms: 1_700_000_000_000,
+        created_by: "alice".to_owned(),
         started_at_unix_ms: 1_700_000_001_500,
         ..Default::default()
     }
@@ -102,8 +103,7 @@ fn a_restart_policy_is_shown_with_the_next_restart() {
         );
     assert!(json.contains(r#""last_exit":{"code":7,"signal":null,"reason":"exited"},"#), "{json}");
     let text = anstream::adapter::strip_str(&format_details(&runner)).to_string();
-    assert!(text.contains("on-failure, 2 so far, 2 of 3 in a row, the next in 0s"), "{text}");
-    assert!(text.contains("exited with 7; it was 1.9 on alpha (logs --previous)"), "{text}");
+    insta::assert_snapshot!("details_before_a_restart", text);
     runner.state = RunnerState::Failed.into();
     (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT_REASON.to_owned());
     assert_eq!(reason_column(&runner), "exited with 7 after 3 restarts");
@@ -125,11 +125,11 @@ fn the_time_until_a_disconnected_runner_stops_is_shown() {
         to_compact_json(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#)
     );
     let text = |runner: &v1::Runner| anstream::adapter::strip_str(&format_details(runner)).to_string();
-    assert!(text(&runner).contains("stop after 1m 30s without contact"), "{}", text(&runner));
+    insta::assert_snapshot!("details_stop_on_disconnect", text(&runner));
     // The launch asked for `stop`, but `keep` is in force, because the host cannot guarantee the stop (it cannot "fence").
     runner.on_disconnect = v1::OnDisconnect::Keep.into();
     runner.spec.as_mut().unwrap().on_disconnect = stop;
-    assert!(text(&runner).contains("its host cannot fence"), "{}", text(&runner));
+    insta::assert_snapshot!("details_host_cannot_fence", text(&runner));
     assert!(
         to_compact_json(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"keep","hold_ms":null,"#)
     );
@@ -138,6 +138,33 @@ fn the_time_until_a_disconnected_runner_stops_is_shown() {
 #[test]
 fn details_leave_out_what_is_unknown() {
     let text = anstream::adapter::strip_str(&format_details(&running_runner())).to_string();
-    assert!(text.contains("epoch          1.42\n"), "{text}");
-    assert!(!text.contains("ended") && !text.contains("leftovers"), "{text}");
+    insta::assert_snapshot!("details_running", text);
+}
+
+#[test]
+fn the_table_shows_why_each_runner_is_in_its_state() {
+    // Two and a half hours ago, so that the age stays `2h` on a slow machine.
+    let created_at_unix_ms = jiff::Timestamp::now().as_millisecond() - 9_000_000;
+    let runner = |name: &str, id: &str, state: RunnerState| v1::Runner {
+        name: name.to_owned(),
+        id: id.to_owned(),
+        state: state.into(),
+        created_at_unix_ms,
+        ..running_runner()
+    };
+    let exit = v1::Exit { code: Some(3), reason: "exited".to_owned(), ..Default::default() };
+    let runners = [
+        runner("demo-1", "abcdefghjk", RunnerState::Running),
+        v1::Runner {
+            host: String::new(),
+            epoch: None,
+            pid: 0,
+            reason: "quota_reached".to_owned(),
+            ..runner("demo-2", "bcdefghjkm", RunnerState::Pending)
+        },
+        v1::Runner { exit: Some(exit), ..runner("demo-3", "cdefghjkmn", RunnerState::Failed) },
+    ];
+    let text = |verbose| anstream::adapter::strip_str(&table(&runners, verbose).render(None)).to_string();
+    insta::assert_snapshot!("table", text(false));
+    insta::assert_snapshot!("table_verbose", text(true));
 }
