@@ -95,7 +95,7 @@ fn bad_lines_unknown_methods_and_huge_input_are_refused_and_the_next_request_is_
         (json!({"project": "--god=now"}), "name"),
         (json!({"name": HOSTILE}), "name"),
         (json!({"agent": "sh"}), "invalid value"),
-        (json!({"token_limit": 0}), "token-limit"),
+        (json!({"token_limit": 0}), "token_limit"),
     ];
     wrong.into_iter().for_each(|(more, error)| mcp.refused("start_session", start(more), error));
     mcp.refused("read_session", json!({"session": HOSTILE}), "there is no session");
