@@ -161,7 +161,7 @@ pub struct Summary {
     /// Whether the session is a task, which means that its coding agent exits after one turn.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub task: bool,
-    /// Whether the run reads its messages from the [mailbox](crate::session::mailbox).
+    /// Whether the run reads its messages from the [`mailbox`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub takes_messages: bool,
     /// What the session has lost, in the words that the model was told. Empty if nothing.

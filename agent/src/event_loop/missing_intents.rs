@@ -18,7 +18,7 @@ use crate::supervisor::RunnerEvent;
 /// The reason why a start cannot proceed although it has its directory.
 const OLDER_IS_MISSING: &str = "an older start has no directory yet";
 
-/// The starts whose intent is not recorded. A [`RunnerKey`] identifies one start, and its [`Epoch`] is the position in the Raft
+/// The starts whose intent is not recorded. A [`RunnerKey`] identifies one start, and its `Epoch` is the position in the Raft
 /// log at which the start was requested.
 #[derive(Debug, Clone, Default)]
 pub struct MissingIntents {

@@ -30,7 +30,7 @@ use crate::state::row::{Row, RowKey};
 /// id. Otherwise creates a one-time link with which the caller can add a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateBearer {
-    /// The hash of the secret, computed by [`crate::identity::bearer::key_of`]. It takes the place of the hash of a public key.
+    /// The hash of the secret, computed by [`crate::identity::bearer::lookup_hash`]. It takes the place of the hash of a public key.
     pub key: SpkiHash,
     pub roles: Option<Arc<Roles>>,
     /// The lifetime of an API token. 0 selects the default.

@@ -68,7 +68,7 @@ impl Handle {
     /// This works on every node. A node that is not the leader forwards the entry, unless the entry is term-bound. The reply
     /// always comes from this node's own state machine. The search for a leader lasts at most five seconds. Concurrent proposals
     /// share disk syncs. Cancelling the future does not withdraw the proposal. The events that the entry causes can be read once
-    /// [`Self::applied`] has reached the entry's index.
+    /// [`Self::subscribe_to_applied_index`] has reached the entry's index.
     ///
     /// # Errors
     /// After [`ProposeError::NotLeader`], [`ProposeError::Refused`] and [`ProposeError::TooLarge`], nothing was written. After

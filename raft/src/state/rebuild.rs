@@ -42,7 +42,7 @@ impl Handle {
     }
 
     /// Replaces this node's state with a copy of the state of `peer`. The node keeps voting and replicating meanwhile.
-    /// Subscribers of [`Self::changes`] are told that the whole state was replaced (rule P16). Returns the index of the last
+    /// Subscribers of [`Self::subscribe_to_changes`] are told that the whole state was replaced (rule P16). Returns the index of the last
     /// log entry that the new state includes.
     ///
     /// # Errors
