@@ -30,7 +30,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual stub page deny lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -137,6 +137,9 @@ page: ## build the web page into node/ui/dist, after a change of its sources
 
 deny: cargo ## check the licences, bans and sources of the dependencies
 	@deploy/deny.sh
+
+doc: cargo ## build the documentation of the code, and fail on a broken link in it
+	$(DEBUG_ENV) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
 lint: packages cargo deny ## format and lints
 	deploy/toolchain.sh cargo fmt --all --check
