@@ -91,7 +91,7 @@ const EDGES: [(&str, &[&str]); 21] = [
 const NODE_LAYERS: [&str; 6] = [
     "limits tasks exit pace paged changes convert time_zone cron propose term config spending error persons data_dir storage",
     "hub identity listen peer address hosts health project_file join",
-    "history notify leader sessions link",
+    "backups history notify leader sessions link",
     "api",
     "web grpc monitoring",
     "server program sans_io",

@@ -80,6 +80,14 @@ sessions:
   archive_access_key: ""
   archive_secret_key: ""
 
+# stratavored: encrypted backups that the leader takes, the same on every node. Keep a copy of the password elsewhere. See docs/backups.md.
+backup:
+  to: ""                    # `archive` for sessions.archive, or the absolute path of a directory; empty means off
+  password: ""              # better: STRATAVORE_BACKUP__PASSWORD in /etc/stratavore/stratavored.env
+  every: 24h
+  keep: 14
+  alarm_after: ""           # the age of the newest backup that raises an alarm; empty means two periods
+
 # stratavored: quotas for all projects together, the same on every node. The leader applies them when this section has changed; `none`
 # removes one. For example {max_runners: 200, max_memory: 512G, max_cpu: 128, max_tokens_per_day: 50M}. See docs/quotas.md.
 quotas:

@@ -104,3 +104,8 @@ groups:
         for: 30m
         annotations:
           summary: "a user's notifications have been failing for half an hour; `stratavore notify list --all` says whose and why"
+      - alert: StratavoreBackupAlarm
+        expr: max(stratavore_backup_alarm) > 0
+        for: 15m
+        annotations:
+          summary: "scheduled backups fail, or the newest is too old; `stratavore doctor` says why"

@@ -200,3 +200,23 @@ tests:
           - exp_labels: {instance: a}
             exp_annotations:
               summary: "for an hour, the archive has been missing more than 1 GB of the session data on a"
+  - interval: 1m
+    input_series:
+      # The leader changes while backups fail.
+      - series: stratavore_backup_alarm{instance="a"}
+        values: 1x9 0x20
+      - series: stratavore_backup_alarm{instance="b"}
+        values: 0x9 1x10 0x9
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: StratavoreBackupAlarm
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: StratavoreBackupAlarm
+        exp_alerts:
+          - exp_labels: {}
+            exp_annotations:
+              summary: "scheduled backups fail, or the newest is too old; `stratavore doctor` says why"
+      - eval_time: 25m
+        alertname: StratavoreBackupAlarm
+        exp_alerts: []

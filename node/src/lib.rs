@@ -13,7 +13,7 @@
 //! configured to run behind a reverse proxy.
 //!
 //! The modules form layers, each of which uses only those below it: foundations; connections and identities; the services
-//! (`history`, `notify`, `leader`, `sessions`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
+//! (`backups`, `history`, `notify`, `leader`, `sessions`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
 //! `chaos/tests/architecture.rs` keeps that order.
 //!
 //! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends
@@ -32,6 +32,7 @@
 
 mod address;
 mod api;
+mod backups;
 mod changes;
 pub mod config;
 mod convert;

@@ -65,6 +65,8 @@ pub(crate) enum TaskKind {
     Certificate,
     /// Records in a file which public keys have been removed from the cluster.
     RemovedKeys,
+    /// Takes scheduled backups while this node is the leader.
+    Backups,
     /// One subscription of an API client.
     Subscription,
     /// Serves one host's calls about coding-agent sessions, or runs the node's background work for sessions.
@@ -112,6 +114,7 @@ impl TaskKind {
             Self::Web => ("web", OnError::Log),
             Self::Certificate => ("certificate", OnError::Log),
             Self::RemovedKeys => ("removed keys", OnError::Log),
+            Self::Backups => ("backups", OnError::Log),
             Self::Subscription => ("subscription", OnError::Log),
         }
     }

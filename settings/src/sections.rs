@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 13] = [
+pub const SECTIONS: [&str; 14] = [
     "agent",
+    "backup",
     "cli",
     "daemon",
     "database",

@@ -5,11 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use stratavore_certs::KeyPair;
-use stratavore_model::command::ReserveNode;
-use stratavore_model::{Actor, Code, Command, Entry, Reply, SecretBytes};
+use stratavore_model::Actor;
 use stratavore_proto::v1::SaveSnapshotResponse;
-use stratavore_raft::{Handle, ReservedNode};
+use stratavore_raft::Handle;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
@@ -17,17 +15,13 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Administer, Authorized};
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
-use crate::convert::id;
+use crate::backups::reserve::{KEY_PROPAGATION_TIME, reserve_node};
 use crate::data_dir::saved_ports;
 use crate::error::ApiError;
 use crate::tasks::TaskKind;
 
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
-
-/// The time that host agents need to receive and save the public key that [`reserve_node`] registers. All nodes could be lost
-/// right after a backup, and could then no longer deliver that key. So a backup is reported as complete only after this time.
-const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 type StreamItem = Result<SaveSnapshotResponse, ApiError>;
 
@@ -53,31 +47,6 @@ impl Api {
             }
         });
         ReceiverStream::new(receiver)
-    }
-}
-
-/// Restoring this backup will create a new node. This function prepares that node's identity: it generates a key pair and
-/// registers the public key now, so that host agents will already trust the new node (rule P18 in docs/protocol.md).
-///
-/// Returns `None` if the cluster has not enabled this feature yet, because its upgrade from an older release is not finalized
-/// (rule P22). A backup without such a key can still be restored, but an operator must then configure each host for the new node
-/// by hand.
-async fn reserve_node(
-    raft: &Handle,
-    actor: Actor,
-    metrics_port: Option<u16>,
-) -> Result<Option<ReservedNode>, ApiError> {
-    let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
-    // `spki` is the hash of the public key (its SubjectPublicKeyInfo).
-    let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
-    let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
-    match raft.propose(entry).await?.reply {
-        Reply::Node(node) => {
-            Ok(Some(ReservedNode { node, key: SecretBytes::new(key.pkcs8_der().to_vec()), metrics_port }))
-        }
-        Reply::Rejected(rejected) if rejected.code == Code::NotFinalized => Ok(None),
-        Reply::Rejected(rejected) => Err(rejected.into()),
-        other => Err(ApiError::Backup(format!("unexpected reply {other:?}"))),
     }
 }
 

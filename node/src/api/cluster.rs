@@ -334,13 +334,14 @@ impl Api {
     /// Collects this node's own status. It locks the replicated state, so it must not be called inside `raft.read`.
     fn local_status(&self) -> Box<peer_status::LocalStatus> {
         let store = self.sessions.store.status();
+        let backup_alarm = Vec::from_iter(self.backups.alarm(self.clock.now()));
         Box::new(peer_status::LocalStatus {
             store_catching_up: !store.is_caught_up,
             store_short_of_room: crate::sessions::is_short_of_room(&store),
             raft_metrics: self.raft.metrics(),
             quarantined: self.quarantine.reason().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
-            alarms: [self.history.alarms(), self.sessions.alarms(&store)].concat(),
+            alarms: [self.history.alarms(), self.sessions.alarms(&store), backup_alarm].concat(),
         })
     }
 

@@ -104,6 +104,7 @@ pub(crate) struct Api {
     pub(crate) clock: Clock,
     /// Gives access to the cluster's past events.
     pub(crate) history: History,
+    pub(crate) backups: crate::backups::status::BackupStatus,
     /// Notifies people of cluster events, for example by e-mail.
     pub(crate) notifier: Notifier,
     /// This node's store of session data.

@@ -1,6 +1,7 @@
 //! The configuration of a node. Each section has its own struct, with defaults and a `validate` method that
 //! returns all problems at once. The configuration is read at startup and never reloaded.
 
+pub mod backup;
 pub mod daemon;
 pub mod database;
 pub mod history;
@@ -20,6 +21,7 @@ use stratavore_settings::agent::AgentConfig;
 use stratavore_settings::log::LogOptions;
 use stratavore_settings::{Loaded, Sources, format_error_chain};
 
+pub use backup::Backup;
 pub use daemon::Daemon;
 pub use database::Database;
 pub use history::History;
@@ -37,6 +39,7 @@ use crate::exit::{Code, Failure};
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
+    pub backup: Backup,
     pub daemon: Daemon,
     pub database: Database,
     pub history: History,
@@ -69,6 +72,7 @@ impl Config {
     #[must_use]
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = self.daemon.validate();
+        problems.extend(self.backup.validate(&self.sessions));
         problems.extend(self.database.postgresql.validate());
         problems.extend(self.history.validate());
         problems.extend(self.lease.validate());

@@ -93,7 +93,7 @@ impl Sessions {
 }
 
 /// Parses a positive duration such as `10m` into milliseconds.
-fn parse_millis(text: &str) -> Option<u64> {
+pub(super) fn parse_millis(text: &str) -> Option<u64> {
     let duration = humantime::parse_duration(text).ok().filter(|duration| *duration > Duration::ZERO)?;
     u64::try_from(duration.as_millis()).ok()
 }

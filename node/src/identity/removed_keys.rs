@@ -129,7 +129,7 @@ pub(crate) fn create(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
     append(&data_dir.join(FILE_NAME), &format_lines(keys))
 }
 
-fn format_lines(keys: &[RemovedKey]) -> String {
+pub(crate) fn format_lines(keys: &[RemovedKey]) -> String {
     let format_line =
         |(spki, identity): &RemovedKey| format!("{} {identity}\n", data_encoding::HEXLOWER.encode(spki));
     keys.iter().map(format_line).collect()

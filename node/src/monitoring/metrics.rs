@@ -16,6 +16,7 @@ use stratavore_model::{EventKind, HostState, ShownState, State};
 use stratavore_raft::{Handle, Role};
 use tokio::sync::watch;
 
+use crate::backups::status::BackupStatus;
 use crate::health::clock::{self, Clock};
 use crate::health::metric_family::{
     bool_to_f64, counter_family, gauge_family, label_pairs, latency_histogram, single_gauge, u64_to_f64,
@@ -41,6 +42,7 @@ pub(crate) struct MetricSources {
     pub(crate) placement: PlacementCounters,
     /// The export of events to Postgres and RabbitMQ.
     pub(crate) event_export: History,
+    pub(crate) backups: BackupStatus,
     /// Sends notifications to users.
     pub(crate) notifier: Notifier,
     /// This node's storage for session data.
@@ -80,6 +82,7 @@ impl MetricSources {
             ),
         ]);
         families.extend(self.activity_families());
+        families.extend(self.backups.metric_families(self.clock.now()));
         families.extend(self.raft.read(|state| self.notifier.metric_families(state)));
         families.extend(self.event_export.metric_families(&self.raft));
         families.extend(self.event_metrics.start_durations.collect());

@@ -141,9 +141,12 @@ pub enum Command {
         /// Directory for the restored node: a new one, or an empty one
         #[arg(long, value_name = "D")]
         data_dir: PathBuf,
-        /// The backup file, written by `stratavore cluster snapshot FILE`
+        /// The backup: a file, a name that `stratavored backup list` shows, or `newest`
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
+        /// File with the password of an encrypted backup; `-` reads it from stdin [default: backup.password]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
         /// Host name or address that others reach this node at [default: that of the node that made the backup]
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Option<Advertise>,
@@ -156,6 +159,13 @@ pub enum Command {
         #[arg(long, value_name = "N", default_value_t = 0)]
         incarnation: u64,
     },
+    /// List and check backups, without a running cluster
+    #[command(after_help = "Example:\n  \
+        stratavored backup verify")]
+    Backup {
+        #[command(subcommand)]
+        command: BackupCommand,
+    },
     /// Inspect the configuration
     #[command(after_help = "Example:\n  \
         stratavored config show")]
@@ -167,6 +177,30 @@ pub enum Command {
     #[command(after_help = "Example:\n  \
         stratavored version")]
     Version,
+}
+
+/// The subcommands of `backup`.
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// List the scheduled backups in the place that backup.to names, newest first
+    #[command(after_help = "Example:\n  \
+        stratavored backup list")]
+    List,
+    /// Restore a backup in a temporary directory and say what it holds; no node, host or database is contacted
+    #[command(after_help = "Examples:\n  \
+        stratavored backup verify\n  \
+        stratavored backup verify farm.backup")]
+    Verify {
+        /// A file, a name that `stratavored backup list` shows, or `newest`
+        #[arg(default_value = "newest")]
+        backup: PathBuf,
+        /// File with the password of an encrypted backup; `-` reads it from stdin [default: backup.password]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+        /// A node's `removed-keys` file, as for `restore`
+        #[arg(long, value_name = "FILE")]
+        removed_keys: Option<PathBuf>,
+    },
 }
 
 /// The subcommands of `config`.

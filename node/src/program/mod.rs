@@ -5,6 +5,8 @@
 //! one core for the binary.
 
 pub mod args;
+mod backup;
+mod fetch;
 pub mod init;
 pub mod join;
 pub(crate) mod lost_quorum_check;
@@ -130,14 +132,14 @@ fn execute(args: Args) -> Result<(), Failure> {
                 build_runtime()?.block_on(recover::recover_accepting_data_loss(&data_dir, lost_quorum))?;
             print(&recovered.to_string())
         }
-        Some(Command::Restore { data_dir, from, advertise, removed_keys, incarnation }) => {
-            let config = load_config(&shared)?;
+        Some(Command::Restore { data_dir, from, password_file, advertise, removed_keys, incarnation }) => {
+            let config = backup::with_password(load_config(&shared)?, password_file.as_deref())?;
             // `removed_keys` is a file that lists the keys of users, hosts and nodes that were removed after the backup.
             let request =
                 restore::Request { file: from, advertise, removed_keys, incarnation_min: incarnation };
-            let restored = build_runtime()?.block_on(restore::restore(&data_dir, request, &config))?;
-            print(&restored.to_string())
+            print(&backup::restore(&data_dir, request, &config)?)
         }
+        Some(Command::Backup { command }) => print(&backup::run(command, load_config(&shared)?)?),
     }
 }
 

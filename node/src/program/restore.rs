@@ -62,6 +62,10 @@ pub struct Restored {
     pub is_key_known_to_agents: bool,
     /// The number of hosts in the backup. All of them must report their runners before the backup's pending runners start.
     pub host_count: usize,
+    /// When the backup was taken, as Unix time.
+    pub taken_at_ms: u64,
+    /// What the backup holds, such as `3 nodes, 2 hosts`.
+    pub contents: String,
     /// The user name of the new admin.
     pub admin: String,
     /// The file with the new admin's credentials and the node's address.
@@ -148,7 +152,12 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         node_id: identities.node_id.0,
         incarnation: restored.incarnation,
         index: restored.backup.index,
-        is_key_known_to_agents: restored.backup.reserved.is_some(),
+        is_key_known_to_agents: restored
+            .backup
+            .reserved
+            .is_some_and(|reserved| reserved.node == identities.node_id),
+        taken_at_ms: restored.backup.at.0,
+        contents: identities.contents,
         host_count: identities.host_count,
         admin: identities.admin_name.to_string(),
         admin_file,
@@ -178,6 +187,7 @@ struct NewIdentities {
     admin: Credentials,
     /// The number of hosts in the backup that are not removed.
     host_count: usize,
+    contents: String,
 }
 
 impl RestorePlan {
@@ -237,7 +247,9 @@ impl RestorePlan {
         let ca = Ca::from_parts(&cluster.ca_cert_der, cluster.ca_key_der.reveal())?;
         let now_s = id::now().0 / 1000;
         let location = self.choose_location(header, state)?;
-        let (id, key) = match &header.reserved {
+        // The cluster revokes a reserved key once there are enough newer backups, and a revoked key cannot join.
+        let is_revoked = |node| self.removed.iter().any(|(_, owner)| *owner == Actor::Node(node));
+        let (id, key) = match header.reserved.as_ref().filter(|reserved| !is_revoked(reserved.node)) {
             Some(ReservedNode { node, key, .. }) => (*node, KeyPair::from_pkcs8_der(key.reveal())?),
             None => (cluster.next_node, KeyPair::generate()?),
         };
@@ -250,7 +262,17 @@ impl RestorePlan {
         let identity = Identity::User { cluster: cluster.id.to_string(), name: admin_name.to_string() };
         let admin = generate_credentials(&ca, &identity, &[], now_s)?;
         let host_count = state.hosts().filter(|host| host.state != HostState::Removed).count();
-        Ok(NewIdentities { cluster: cluster.id, node_id: id, location, node, admin_name, admin, host_count })
+        let contents = describe_contents(state, host_count);
+        Ok(NewIdentities {
+            cluster: cluster.id,
+            node_id: id,
+            location,
+            node,
+            admin_name,
+            admin,
+            host_count,
+            contents,
+        })
     }
 
     /// The Raft log entries to apply after the incarnation is raised. They revoke the removed keys, replace the old nodes with
@@ -289,6 +311,19 @@ impl RestorePlan {
     }
 }
 
+fn describe_contents(state: &State, host_count: usize) -> String {
+    let counts = [
+        (state.nodes().filter(|node| !node.removed).count(), "node"),
+        (host_count, "host"),
+        (state.users().len(), "user"),
+        (state.projects().len(), "project"),
+        (state.live_runner_count(), "live runner"),
+        (state.sessions().filter(|session| !session.deleted).count(), "session"),
+        (state.schedules().len(), "schedule"),
+    ];
+    counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" })).join(", ")
+}
+
 /// Where the node is reached.
 struct Location {
     /// The DNS name or IP address of the node's machine. This is not a host in the sense of a machine that runs runners.
@@ -318,7 +353,8 @@ fn join_commands(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command;
     let secret: [u8; 32] = id::random()?;
     let secret_sha256 = Sha256::digest(secret).into();
     let labels = std::collections::BTreeMap::new();
-    let create = CreateToken { id: token, role, ttl_ms: TOKEN_TTL_MS, labels, secret_sha256, roles: None };
+    let create =
+        CreateToken { id: token, role, ttl_ms: TOKEN_TTL_MS, labels, secret_sha256, roles: None, uses: None };
     let redeem = RedeemToken { token, secret_sha256, spki, joiner };
     Ok([Command::CreateToken(create), Command::RedeemToken(redeem)])
 }
@@ -369,7 +405,7 @@ fn add_backup_cluster_id(failure: Failure, header: &BackupHeader) -> Failure {
     )
 }
 
-fn backup_failure(error: &BackupError) -> Failure {
+pub(super) fn backup_failure(error: &BackupError) -> Failure {
     let message = format_error_chain(error);
     match error {
         BackupError::Damaged { .. } => Failure::from_message(

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use self::parts::{NodeParts, TaskGroups};
 use crate::address::sockets::Sockets;
 use crate::address::{self, Advertise};
+use crate::backups;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::exit::{Code, Failure};
@@ -125,7 +126,7 @@ impl Server {
         let history = History::new(&options.config)
             .map_err(|error| Failure::generic("a history metric is not valid", &error))?;
         let notifier = crate::notify::Notifier::new(options.config.web.origin());
-        let services = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
+        let services = (clock.clone(), history, notifier, (&options.config.sessions, data_dir.path()));
         let peer_access = (dialer, registry.clone());
         let parts = NodeParts::new(&node_file, raft.clone(), tls, peer_access, services, &root, started_at)?;
         // QUIC derives its stateless reset tokens from a seed that must be secret and must survive restarts. The node's private
@@ -144,6 +145,8 @@ impl Server {
             options.config.daemon.idle_renewals_per_second,
             &options.config.quotas,
         );
+        let watched = (parts.backups.clone(), parts.quarantine.clone());
+        backups::schedule::start(&groups.loops, &options.config, data_dir.path(), (&raft, clock), watched);
         parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, web_listener)).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
         // New nodes, hosts and users join the cluster through this port.

@@ -10,6 +10,7 @@ mod majority;
 mod node;
 mod removal;
 mod repair;
+pub mod sealed;
 mod search;
 mod store;
 mod streams;
@@ -23,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-pub use archive::ArchiveConfig;
+pub use archive::{ArchiveConfig, Shelf};
 pub use machine::{DiskSpace, Machine};
 pub use removal::Removal;
 pub use store::Store;

@@ -9,6 +9,7 @@
 mod config;
 mod evict;
 mod object;
+mod shelf;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 
 pub use self::config::ArchiveConfig;
 use self::object::{Object, furthest_object};
+pub use self::shelf::Shelf;
 use crate::disk::ignore_not_found;
 use crate::machine::ThisMachine;
 use crate::wire::Chunk;

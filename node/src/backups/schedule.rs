@@ -1,0 +1,245 @@
+//! The loop in which the leader takes backups, deletes old ones, and keeps the list of removed keys beside them.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use stratavore_model::Actor;
+use stratavore_raft::{Handle, ReservedNode, Role};
+use stratavore_settings::format_error_chain;
+use stratavore_store::{Shelf, sealed};
+
+use crate::backups::name::{BackupName, Series};
+use crate::backups::policy::{self, Knowledge};
+use crate::backups::reserve::{KEY_PROPAGATION_TIME, reserve_node};
+use crate::backups::scratch::Scratch;
+use crate::backups::status::BackupStatus;
+use crate::config::Config;
+use crate::config::secret::Secret;
+use crate::data_dir::saved_ports;
+use crate::health::clock::Clock;
+use crate::health::quarantine::Quarantine;
+use crate::identity::removed_keys::{self, RemovedKey};
+use crate::tasks::{TaskKind, Tasks};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The longest pause after a failure, and how often the shelf is listed while nothing is due.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// How often the log repeats an alarm that stays.
+const REMINDER_PERIOD: Duration = Duration::from_secs(3600);
+const NO_PASSWORD: &str = "backup.password is not set; set STRATAVORE_BACKUP__PASSWORD in \
+    /etc/stratavore/stratavored.env on every node, and restart them";
+
+type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// Starts the loop, if backups are on.
+pub(crate) fn start(
+    tasks: &Tasks,
+    config: &Config,
+    data_dir: &Path,
+    (raft, clock): (&Handle, Clock),
+    (status, quarantine): (BackupStatus, Quarantine),
+) {
+    Scratch::sweep(data_dir);
+    let backup = &config.backup;
+    let (Some(shelf), Some(every_ms), Some(alarm_after_ms)) =
+        (backup.shelf(&config.sessions), backup.every_ms(), backup.alarm_after_ms())
+    else {
+        return;
+    };
+    let schedule = Schedule {
+        raft: raft.clone(),
+        clock,
+        quarantine,
+        status,
+        shelf,
+        password: backup.password.clone(),
+        every_ms,
+        alarm_after_ms,
+        keep: backup.keep as usize,
+        data_dir: data_dir.to_owned(),
+    };
+    let stop = tasks.cancellation_token().clone();
+    tasks.spawn_infallible(TaskKind::Backups, async move {
+        stop.run_until_cancelled(Box::pin(schedule.run())).await;
+    });
+}
+
+struct Schedule {
+    raft: Handle,
+    clock: Clock,
+    quarantine: Quarantine,
+    status: BackupStatus,
+    shelf: Shelf,
+    password: Secret,
+    every_ms: u64,
+    alarm_after_ms: u64,
+    keep: usize,
+    data_dir: PathBuf,
+}
+
+/// What the loop remembers between rounds.
+#[derive(Default)]
+struct Progress {
+    /// When the shelf was last listed in a round that succeeded.
+    listed_at: Option<Instant>,
+    /// How many removed keys the state had when their list was last stored.
+    removed_count: usize,
+    /// The identity of a backup that failed. The next attempt takes it, because each reservation revokes the oldest one, and a
+    /// night of failures would revoke those of all good backups.
+    unused: Option<ReservedNode>,
+    /// A backup that is stored and checked, but whose predecessors are not deleted yet.
+    unpruned: Option<BackupName>,
+}
+
+impl Schedule {
+    async fn run(self) {
+        let mut progress = Progress::default();
+        loop {
+            if let Some(term) = self.leading_term() {
+                let (since, alarm_after_ms) = (self.clock.now().0, self.alarm_after_ms);
+                self.status.set(Some(Knowledge { since, alarm_after_ms, newest: None, error: None }));
+                progress = Progress { unused: progress.unused.take(), ..Progress::default() };
+                tokio::select! {
+                    () = Box::pin(self.work(&mut progress)) => {}
+                    () = self.log_alarms_during(term) => {}
+                }
+                self.status.set(None);
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// `None` unless this node leads, and its state can be trusted.
+    fn leading_term(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        (metrics.role == Role::Leader && self.quarantine.reason().is_none()).then_some(metrics.term)
+    }
+
+    /// Returns when this node no longer leads in `term`.
+    async fn log_alarms_during(&self, term: u64) {
+        let mut logged_at: Option<Instant> = None;
+        while self.leading_term() == Some(term) {
+            match self.status.alarm(self.clock.now()) {
+                Some(alarm) if logged_at.is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) => {
+                    tracing::error!(reason = %alarm, "scheduled backups need attention");
+                    logged_at = Some(Instant::now());
+                }
+                None if logged_at.is_some() => {
+                    tracing::info!("scheduled backups work again");
+                    logged_at = None;
+                }
+                _ => {}
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// Never returns.
+    async fn work(&self, progress: &mut Progress) {
+        let mut pause = TICK;
+        loop {
+            let error = Box::pin(self.round(progress)).await.err().map(|error| format_error_chain(&*error));
+            let pause_max = PAUSE_MAX.min(Duration::from_millis(self.every_ms));
+            pause = if error.is_some() { (pause * 2).min(pause_max) } else { TICK };
+            self.status.update(|knowledge| knowledge.error = error);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn round(&self, progress: &mut Progress) -> Outcome {
+        let (series, removed_count) = self.raft.read(|state| {
+            let series = state.cluster().map(|cluster| Series {
+                cluster: cluster.id.to_string(),
+                incarnation: cluster.incarnation.n,
+            });
+            (series, state.keys().filter(|key| key.removed).count())
+        });
+        let Some(series) = series else { return Ok(()) };
+        let is_due = || policy::is_due(self.status.newest(), self.clock.now().0, self.every_ms);
+        let is_fresh = progress.listed_at.is_some_and(|at| at.elapsed() < PAUSE_MAX);
+        if is_fresh && !is_due() && removed_count == progress.removed_count {
+            return Ok(());
+        }
+        progress.listed_at = None;
+        let files: Vec<String> = self.shelf.list().await?.into_iter().map(|(name, _)| name).collect();
+        let newest = policy::newest(&files, &series, self.clock.now().0);
+        self.status.update(|knowledge| knowledge.newest = newest);
+        if self.password.is_empty() {
+            return Err(NO_PASSWORD.into());
+        }
+        let list = series.removed_keys_name();
+        if is_due() {
+            progress.unpruned = Some(Box::pin(self.take_backup(series, progress)).await?);
+        }
+        if removed_count > 0 && (removed_count != progress.removed_count || !files.contains(&list)) {
+            self.store_removed_keys(&list).await?;
+        }
+        progress.removed_count = removed_count;
+        if let Some(checked) = &progress.unpruned {
+            for name in policy::expired(&files, checked, self.keep) {
+                self.shelf.remove(&name).await?;
+            }
+        }
+        (progress.unpruned, progress.listed_at) = (None, Some(Instant::now()));
+        Ok(())
+    }
+
+    async fn take_backup(&self, series: Series, progress: &mut Progress) -> Outcome<BackupName> {
+        let is_valid = |reserved: &ReservedNode| {
+            self.raft.read(|state| state.keys_of(&Actor::Node(reserved.node)).any(|key| !key.removed))
+        };
+        if !progress.unused.as_ref().is_some_and(is_valid) {
+            let metrics_port = saved_ports(&self.data_dir).map(|ports| ports.metrics);
+            progress.unused = reserve_node(&self.raft, Actor::System, metrics_port).await?;
+            tokio::time::sleep(KEY_PROPAGATION_TIME).await;
+        }
+        let name = BackupName { series, at_ms: self.clock.now().0 };
+        let scratch = Scratch::create_in(&self.data_dir)?;
+        let path = scratch.join("plain");
+        self.raft.snapshot_to_file(&path, progress.unused.clone()).await?;
+        let plain = File::open(&path)?;
+        std::fs::remove_file(&path)?;
+        let file = name.to_string();
+        self.store(&file, plain, &scratch).await?;
+        if let Err(error) = self.read_back(&file, &scratch).await {
+            // It would count as the newest backup.
+            self.shelf.remove(&file).await.ok();
+            return Err(format!("the new backup cannot be read back: {error}").into());
+        }
+        progress.unused = None;
+        self.status.update(|knowledge| knowledge.newest = Some(name.at_ms));
+        tracing::info!(backup = %file, "a backup is stored");
+        Ok(name)
+    }
+
+    /// A backup still admits the keys that were removed after it, so a restore reads this list too.
+    async fn store_removed_keys(&self, name: &str) -> Outcome {
+        // The node's file also has keys that a restore was given, and of which the state has no record.
+        let recorded = removed_keys::read(&self.data_dir.join(removed_keys::FILE_NAME)).unwrap_or_default();
+        let mut keys: BTreeMap<_, _> = recorded.into_iter().collect();
+        self.raft.read(|state| {
+            keys.extend(state.keys().filter(|key| key.removed).map(|key| (key.spki, key.identity.clone())));
+        });
+        let keys: Vec<RemovedKey> = keys.into_iter().collect();
+        let scratch = Scratch::create_in(&self.data_dir)?;
+        self.store(name, io::Cursor::new(removed_keys::format_lines(&keys)), &scratch).await
+    }
+
+    async fn store(&self, name: &str, plain: impl Read + Send + 'static, scratch: &Scratch) -> Outcome {
+        let (path, password) = (scratch.join("sealed"), self.password.clone());
+        let output = File::create(&path)?;
+        tokio::task::spawn_blocking(move || sealed::seal(password.reveal(), plain, output)).await??;
+        Ok(self.shelf.put(name, &path).await?)
+    }
+
+    async fn read_back(&self, name: &str, scratch: &Scratch) -> Outcome {
+        let (path, password) = (scratch.join("sealed"), self.password.clone());
+        self.shelf.get(name, &path).await?;
+        let input = File::open(&path)?;
+        Ok(tokio::task::spawn_blocking(move || sealed::open(password.reveal(), input, io::sink())).await??)
+    }
+}
