@@ -1,9 +1,15 @@
 //! The `doctor` command. It checks this machine, the user's context, each node address, and the cluster with its hosts. It
 //! suggests a next step for every problem.
 
+mod bundle;
+mod collect;
+mod mask;
+
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
 
@@ -27,8 +33,29 @@ const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A certificate that expires in fewer days than this gets a warning.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
 
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DoctorArgs {
+    /// Write versions, configuration, status, metrics and recent logs to a .tar.gz for a bug report, without secrets or
+    /// conversations. The default name has the time in it.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<Option<PathBuf>>,
+}
+
 /// Runs every check and prints the results. The exit code is 1 if a check fails.
-pub(crate) async fn run(app: &App) -> Result<ExitCode> {
+pub(crate) async fn run(app: &App, args: DoctorArgs) -> Result<ExitCode> {
+    if let Some(file) = args.bundle {
+        return Box::pin(bundle::run(app, file)).await;
+    }
+    let checks = Box::pin(run_checks(app)).await;
+    let failed = checks.iter().any(|check| check.verdict == CheckVerdict::Fail);
+    match app.output() {
+        Output::Json => json::print(&List::new("CheckList", checks))?,
+        Output::Table => view::print(&render_table(&checks))?,
+    }
+    if failed { Ok(Exit::Generic.into()) } else { OK }
+}
+
+async fn run_checks(app: &App) -> Vec<Check> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
     checks.extend(crate::local::machine_checks::checks());
@@ -45,12 +72,7 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
             checks.extend(check_cluster(app).await);
         }
     }
-    let failed = checks.iter().any(|check| check.verdict == CheckVerdict::Fail);
-    match app.output() {
-        Output::Json => json::print(&List::new("CheckList", checks))?,
-        Output::Table => view::print(&render_table(&checks))?,
-    }
-    if failed { Ok(Exit::Generic.into()) } else { OK }
+    checks
 }
 
 /// The cause of a failure, which is the second line of its rendered text.
@@ -155,12 +177,12 @@ async fn check_cluster(app: &App) -> Vec<Check> {
     let allow_stale = false;
     let Ok(status) = status::fetch(app, allow_stale).await else { return Vec::new() };
     let mut checks = vec![check_control_plane(&status)];
-    checks.extend(
-        status
-            .alarms
-            .iter()
-            .map(|alarm| Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`")),
-    );
+    checks.extend(status.alarms.iter().map(|alarm| match alarm.strip_prefix("backup: ") {
+        Some(problem) => {
+            Check::warn("backup", problem, "correct that on the nodes; the leader tries again by itself")
+        }
+        None => Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`"),
+    }));
     checks.extend(check_store(&status));
     if status.hosts.is_empty() {
         checks.push(Check::warn("hosts", "no host has joined", "run `stratavore token create --role host`"));
