@@ -33,6 +33,8 @@ pub(crate) struct TokenSpec {
     pub(crate) ttl: Option<Duration>,
     /// The labels for a host that joins with the token.
     pub(crate) labels: Vec<(String, String)>,
+    /// How many hosts can join with the token. With `None`, one can.
+    pub(crate) uses: Option<u32>,
     /// The idempotency key, if the user gave one.
     pub(crate) request_id: Option<Uuid>,
 }
@@ -75,6 +77,7 @@ pub(crate) async fn create_join_token(
                 // Tells the node that this client will put the pin from the node's response into the token.
                 pins_answer: true,
                 roles: spec.roles.clone(),
+                uses: spec.uses,
             };
             client::tokens(channel).create_token(request).await
         })
@@ -84,6 +87,11 @@ pub(crate) async fn create_join_token(
         // discards the token's secret, so nobody can use that token.
         return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
             .cause("this node does not support roles, and would grant all rights")
+            .advise("update every node, then run `stratavore cluster finalize`"));
+    }
+    if spec.uses.is_some_and(|uses| uses > 1) && response.token.as_ref().is_none_or(|token| token.uses.is_none()) {
+        return Err(Failure::new(Exit::Conflict, "cannot create a token for several hosts")
+            .cause("this node is too old for that, and would admit only one")
             .advise("update every node, then run `stratavore cluster finalize`"));
     }
     // Prefer the pin from the response, because the cluster might have replaced the CA that this machine knows.
@@ -110,6 +118,7 @@ pub(crate) async fn create_api_token(app: &App, spec: TokenSpec) -> Result<(Stri
         labels: spec.labels.into_iter().collect(),
         secret_sha256: sha256(&token).to_vec().into(),
         roles: spec.roles,
+        uses: spec.uses,
         ..Default::default()
     };
     let call = async |channel, request_id| {

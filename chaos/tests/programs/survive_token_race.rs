@@ -62,3 +62,24 @@ fn one_joins_of(count: usize) {
     farm.try_join("late", &farm.path("late"), &token, &[]).refused(4, &["used"]);
     assert_eq!(farm.cli_until_ok(&["hosts", "--all", "-o", "json"]).items("HostList").len(), 1);
 }
+
+#[test]
+fn a_token_for_a_fleet_admits_its_number_of_hosts_until_it_is_revoked() {
+    let farm = Plan::default().nodes(3).agents(0).start();
+    let token = farm.token("host", &["--uses", "5", "--label", "pool=spot"]);
+    let joins: Vec<Child> = (0..12).map(|host| start_join(&farm, host, &token)).collect();
+    let joined = joins.into_iter().map(|mut join| join.wait().unwrap()).filter(|end| end.success()).count();
+    let hosts = farm.cli_until_ok(&["hosts", "--all", "-o", "json"]).items("HostList");
+    assert_eq!((joined, hosts.len()), (5, 5));
+    assert!(hosts.iter().all(|host| host["labels"]["pool"] == "spot"), "{hosts:?}");
+    farm.try_join("late", &farm.path("late"), &token, &[]).refused(4, &["all of its 5 hosts"]);
+
+    let token = farm.token("host", &["--uses", "2"]);
+    farm.try_join("first", &farm.path("first"), &token, &[]).ok();
+    let tokens = farm.cli(&["token", "list", "-o", "json"]).ok().items("TokenList");
+    let listed = tokens.iter().find(|token| token["uses"] == 2).unwrap();
+    assert_eq!((&listed["uses_taken"], &listed["state"]), (&1.into(), &"unused".into()));
+    farm.cli(&["token", "revoke", listed["id"].as_str().unwrap()]).ok();
+    farm.try_join("second", &farm.path("second"), &token, &[]).refused(4, &["revoked"]);
+    farm.cli(&["token", "create", "--role", "node", "--uses", "3"]).refused(2, &["only once"]);
+}

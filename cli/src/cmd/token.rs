@@ -24,9 +24,10 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a single-use join token and print the command that uses it; or create a token for REST calls.
+    /// Create a join token and print the command that uses it; or create a token for REST calls.
     #[command(after_help = "Examples:\n  \
         stratavore token create --role host --label gpu=yes\n  \
+        stratavore token create --role host --uses 50 --ttl 2h\n  \
         stratavore token create --role user --as developer --project web\n  \
         stratavore token create --role api --as viewer --ttl 90d")]
     Create {
@@ -42,6 +43,9 @@ pub(crate) enum TokenCommand {
         /// How long the token is valid (default 300s, or 30d for an API token).
         #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
         ttl: Option<Duration>,
+        /// How many hosts can join with this token (default 1).
+        #[arg(long, value_name = "N")]
+        uses: Option<u32>,
         /// A label for the host that joins with this token.
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value, action = ArgAction::Append)]
         labels: Vec<(String, String)>,
@@ -66,9 +70,9 @@ pub(crate) enum TokenCommand {
 /// Runs a subcommand of `token`.
 pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
-        TokenCommand::Create { role: holder_kind, user_role, projects, ttl, labels, request_id } => {
+        TokenCommand::Create { role: holder_kind, user_role, projects, ttl, uses, labels, request_id } => {
             let roles = roles_from_flags(user_role.map(|role| role.to_lowercase()), projects);
-            create_and_print(app, TokenSpec { holder_kind, roles, ttl, labels, request_id }).await
+            create_and_print(app, TokenSpec { holder_kind, roles, ttl, uses, labels, request_id }).await
         }
         TokenCommand::List => {
             let answer = app
@@ -134,8 +138,9 @@ async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     }
     view::print(&format!("{}\n{command}\n", secret.as_str()))?;
     let expires_at = view::time::format_rfc3339(info.expires_at_unix_ms).unwrap_or_default();
+    let how_often = info.uses.map_or_else(|| "once".to_owned(), |uses| format!("by {uses} hosts"));
     view::print_message(&format!(
-        "the token can be used once, until {expires_at}, and is shown only now. The second line of the output is the command to join with."
+        "the token can be used {how_often}, until {expires_at}, and is shown only now. The second line of the output is the command to join with."
     ));
     OK
 }

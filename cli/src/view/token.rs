@@ -30,6 +30,12 @@ pub(crate) struct TokenJson {
     /// The access roles, such as viewer or admin, that the token gives to its user.
     #[serde(skip_serializing_if = "Option::is_none")]
     roles: Option<RolesJson>,
+    /// How many hosts a token for a fleet admits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    uses: Option<u32>,
+    /// How many of them have joined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    uses_taken: Option<u32>,
     /// The full text of the token, including its secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
@@ -61,6 +67,8 @@ impl From<&v1::TokenInfo> for TokenJson {
             used_by: non_empty(&token.used_by),
             labels: token.labels.clone().into_iter().collect(),
             roles: token.roles.as_ref().map(RolesJson::from),
+            uses: token.uses,
+            uses_taken: token.uses.map(|_| token.uses_taken),
             token: None,
             join: None,
         }
@@ -82,7 +90,10 @@ pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
                 time::format_rfc3339(token.created_at_unix_ms).unwrap_or_default().into(),
                 time::format_rfc3339(token.expires_at_unix_ms).unwrap_or_default().into(),
                 token.created_by.as_str().into(),
-                token.used_by.as_str().into(),
+                match token.uses {
+                    Some(uses) => format!("{} of {uses} hosts", token.uses_taken).into(),
+                    None => token.used_by.as_str().into(),
+                },
             ]);
         }
         table

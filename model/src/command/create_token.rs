@@ -14,8 +14,8 @@ use crate::id::TokenId;
 use crate::identity::Role;
 use crate::identity::bearer::BearerKind;
 use crate::identity::role::Roles;
-use crate::identity::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState};
-use crate::limits::{TOKENS_MAX, check_labels};
+use crate::identity::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState, Uses};
+use crate::limits::{HOSTS_MAX, TOKENS_MAX, check_labels};
 use crate::state::canonical::Format;
 use crate::state::query::require_project;
 use crate::state::row::Row;
@@ -35,6 +35,9 @@ pub struct CreateToken {
     /// These are permissions, whereas the field `role` above is the kind of member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
+    /// How many hosts can join with a token for a fleet. `None` for a token that works once. Since cluster version 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uses: Option<u32>,
 }
 
 impl CommandHandler for CreateToken {
@@ -53,6 +56,9 @@ impl CommandHandler for CreateToken {
         audit.add("ttl_ms", self.ttl_ms);
         // The key is named after the `--as` option of `stratavore token create`, which sets the access roles.
         audit.add_quoted("as", self.roles.as_ref().map(ToString::to_string));
+        if let Some(uses) = self.uses {
+            audit.add("uses", uses);
+        }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -79,6 +85,7 @@ impl CommandHandler for CreateToken {
             return Err(Rejected::bad_argument("labels", message, "leave them out"));
         }
         check_labels("labels", &self.labels)?;
+        self.check_uses()?;
         for project in self.roles.iter().flat_map(|roles| roles.projects.keys()) {
             require_project(tx.state(), project)?;
         }
@@ -100,9 +107,26 @@ impl CommandHandler for CreateToken {
             created_by: tx.actor.clone(),
             state: TokenState::Unused,
             roles: self.roles.clone(),
+            uses: self.uses.map(|allowed| Uses { allowed, taken: 0 }),
         }));
         tx.emit_event(EventKind::TokenCreated, &format!("token {} for a {}", self.id, self.role.as_str()));
         Ok(Success::with_token_or_device_id(self.id))
+    }
+}
+
+impl CreateToken {
+    fn check_uses(&self) -> Result<(), Rejected> {
+        let Some(uses) = self.uses else { return Ok(()) };
+        // A node gets all secrets, and a person gets a name and rights of their own.
+        if self.role != Role::Host {
+            let message = format!("a token for a {} works only once", self.role.as_str());
+            return Err(Rejected::bad_argument("uses", message, "create one token for each"));
+        }
+        if !usize::try_from(uses).is_ok_and(|uses| (1..=HOSTS_MAX).contains(&uses)) {
+            let message = format!("{uses} is not between 1 and {HOSTS_MAX}, the most hosts that a cluster takes");
+            return Err(Rejected::bad_argument("uses", message, "choose the size of the fleet"));
+        }
+        Ok(())
     }
 }
 
@@ -127,6 +151,15 @@ mod tests {
         assert_eq!(token.expires_at.since(token.created_at), 300_000);
         assert_eq!(token.state_name(token.created_at), "unused");
         assert_eq!(token.state_name(token.expires_at), "expired");
+    }
+
+    #[test]
+    fn only_hosts_share_a_token_and_no_more_than_a_cluster_takes() {
+        let mut lab = Lab::new();
+        for (role, uses) in [(Role::Node, 2), (Role::User, 2), (Role::Host, 0), (Role::Host, u32::MAX)] {
+            let refused = create(&mut lab, |command| (command.role, command.uses) = (role, Some(uses)));
+            assert_eq!(refused.unwrap_err().field.as_deref(), Some("uses"), "{role:?} {uses}");
+        }
     }
 
     #[test]

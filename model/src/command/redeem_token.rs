@@ -24,7 +24,7 @@ use crate::event::EventKind;
 use crate::host::lease::update_sole_host_lease;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
 use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
-use crate::identity::token::{TokenRecord, TokenState};
+use crate::identity::token::{TokenRecord, TokenState, Uses};
 use crate::identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
 use crate::limits::{HOSTS_MAX, SLOTS_MAX, check_labels, truncate_text, users_max};
 use crate::runner::RunnerRecord;
@@ -111,8 +111,13 @@ impl CommandHandler for RedeemToken {
             _ => register_public_key(tx, self.spki, identity.clone(), Some(token.id))?,
         }
         tx.emit_event(EventKind::TokenRedeemed, &format!("token {} by {identity}", token.id));
-        let state = TokenState::Used { spki: self.spki, identity: identity.clone(), at: tx.now() };
-        tx.put(Row::from(TokenRecord { state, ..token }));
+        let uses = token.uses.map(|uses| Uses { taken: uses.taken + 1, ..uses });
+        let state = if uses.is_some_and(|uses| uses.taken < uses.allowed) {
+            TokenState::Unused
+        } else {
+            TokenState::Used { spki: self.spki, identity: identity.clone(), at: tx.now() }
+        };
+        tx.put(Row::from(TokenRecord { state, uses, ..token }));
         Ok(Success::done(Reply::Redeemed { identity, name }))
     }
 }
@@ -138,11 +143,20 @@ impl RedeemToken {
     /// If this key has already used the token, returns the same reply again, even if the token has expired since. This serves a
     /// retry after a lost reply.
     fn reply_to_retry(&self, tx: &Tx<'_>, token: &TokenRecord) -> Result<Option<Reply>, Rejected> {
-        let TokenState::Used { spki, identity, .. } = &token.state else { return Ok(None) };
-        if *spki != self.spki {
-            return Err(unusable_token_error(Code::TokenUsed, token, "was used already"));
-        }
-        if tx.state().key(spki).is_none_or(|key| key.removed) {
+        let key = tx.state().key(&self.spki);
+        // A token for a fleet does not list its hosts, but each key names its token.
+        let of_fleet = key.filter(|key| token.uses.is_some() && key.token == Some(token.id));
+        let identity = match (of_fleet, &token.state) {
+            (Some(key), _) => &key.identity,
+            (None, TokenState::Used { spki, identity, .. }) if *spki == self.spki => identity,
+            (None, TokenState::Used { .. }) => {
+                let times = token.uses.map(|uses| format!(", by all of its {} hosts", uses.allowed));
+                let problem = format!("was used already{}", times.unwrap_or_default());
+                return Err(unusable_token_error(Code::TokenUsed, token, &problem));
+            }
+            (None, _) => return Ok(None),
+        };
+        if key.is_none_or(|key| key.removed) {
             let message = format!("{identity} was removed");
             return Err(Rejected::new(Code::IdentityRemoved, message, "start over with a new token and key"));
         }
@@ -346,6 +360,29 @@ mod tests {
         let other = RedeemToken { spki: [77; 32], ..redeem };
         assert_eq!(lab.as_node(Command::RedeemToken(other)).unwrap_err().code, Code::TokenUsed);
         assert_eq!(lab.events_of(EventKind::UserJoined), 2, "only the admin and bob have joined");
+    }
+
+    #[test]
+    fn a_token_for_a_fleet_admits_its_number_of_hosts_and_a_retry_does_not_count() {
+        let mut lab = Lab::new();
+        let create = crate::command::CreateToken { uses: Some(3), ..lab.token_command(Role::Host) };
+        let token = create.id;
+        lab.apply_as_admin(Command::CreateToken(create)).unwrap();
+        let joins: Vec<_> = (1..=4)
+            .map(|number| {
+                let id = HostId::from_random([number; 10]);
+                let joiner = Joiner::Host { id, name: None, labels: Labels::new(), slots: 0 };
+                Command::RedeemToken(lab.redeem_command(token, joiner))
+            })
+            .collect();
+        let first = lab.as_node(joins[0].clone()).unwrap();
+        for join in &joins[1..3] {
+            assert_eq!(lab.as_node(joins[0].clone()).unwrap(), first);
+            lab.as_node(join.clone()).unwrap();
+        }
+        assert_eq!(lab.as_node(joins[3].clone()).unwrap_err().code, Code::TokenUsed);
+        assert_eq!(lab.as_node(joins[0].clone()).unwrap(), first);
+        assert_eq!(lab.events_of(EventKind::HostJoined), 3);
     }
 
     #[test]

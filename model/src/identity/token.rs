@@ -1,5 +1,5 @@
 //! Join tokens. A new node, host or user presents a token to join the cluster and register its public key. A token is
-//! short-lived and can be used once. The replicated state holds only the hash of the token's secret.
+//! short-lived and can be used once, unless it is for a fleet of hosts. The replicated state holds only the hash of the token's secret.
 
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ pub const TTL_MS_MAX: u64 = 7 * crate::time::DAY_MS;
 /// [`TokenRecord::state_name`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum TokenState {
+    /// It can still be used. A token for a fleet stays in this state until its last use.
     Unused,
     /// `spki` is the hash of the public key that was registered with the token, and `identity` is the node, host or user that
     /// owns the key.
@@ -32,6 +33,13 @@ pub enum TokenState {
     Revoked {
         at: Millis,
     },
+}
+
+/// How many hosts a token for a fleet admits, and how many have joined with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Uses {
+    pub allowed: u32,
+    pub taken: u32,
 }
 
 /// A join token.
@@ -51,6 +59,9 @@ pub struct TokenRecord {
     /// the similar name, this field is unrelated to `role` above.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
+    /// `None` for a token that works once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uses: Option<Uses>,
 }
 
 impl TokenRecord {

@@ -316,20 +316,23 @@ fn check_keys_and_ready_hosts(state: &State, violations: &mut Vec<Violation>) {
     }
 }
 
-/// A join token lets one node, host or user register its public key with the cluster. Checks that each used token has registered
-/// exactly one key, and that no other token has registered any.
+/// Checks that each join token has registered as many keys as it was used, and no more than it allows.
 fn check_join_tokens(state: &State, violations: &mut Vec<Violation>) {
-    let mut tokens_with_key = BTreeSet::new();
-    for key in state.keys() {
-        if let Some(token) = key.token
-            && !tokens_with_key.insert(token)
-        {
-            violations.push(violation!("token {token} registered two keys"));
-        }
+    let mut keys_of_token = BTreeMap::<_, u32>::new();
+    for token in state.keys().filter_map(|key| key.token) {
+        *keys_of_token.entry(token).or_default() += 1;
     }
     for token in state.tokens() {
         let used = matches!(token.state, TokenState::Used { .. });
-        if used != tokens_with_key.contains(&token.id) {
+        let keys = keys_of_token.get(&token.id).copied().unwrap_or(0);
+        if keys > 1 && token.uses.is_none() {
+            violations.push(violation!("token {} registered two keys", token.id));
+        }
+        // The keys of a fleet's removed hosts can be trimmed while its token is still valid.
+        let agrees = token.uses.map_or(used == (keys > 0), |uses| {
+            keys <= uses.taken && uses.taken <= uses.allowed && used == (uses.taken == uses.allowed)
+        });
+        if !agrees {
             violations.push(violation!("the state of token {} disagrees with the keys", token.id));
         }
     }

@@ -464,6 +464,7 @@ impl Lab {
             labels: Default::default(),
             secret_sha256: secret_of(id),
             roles: None,
+            uses: None,
         }
     }
 

@@ -55,6 +55,8 @@ fn token_info(state: &State, record: &KeyRecord, bearer: &Bearer, now: Millis) -
         used_by: record.identity.to_string(),
         labels: Default::default(),
         roles: Some(user::roles_to_proto(Roles::of(state, &record.identity))),
+        uses: None,
+        uses_taken: 0,
     }
 }
 

@@ -280,6 +280,7 @@ mod tests {
             expires_at: Millis(2),
             created_by: "system".parse().unwrap(),
             state: TokenState::Unused,
+            uses: None,
             roles: None,
         }));
         assert!(token.get("secret_sha256").is_none(), "{token}");

@@ -86,6 +86,14 @@ impl Api {
         caller: Authorized<Administer>,
         mut request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, ApiError> {
+        request.uses = request.uses.filter(|uses| *uses != 1);
+        if request.uses.is_some() {
+            if request.role() == Role::Api {
+                let message = "an API token works until it expires or is revoked";
+                return Err(Rejected::bad_argument("uses", message, "leave it out").into());
+            }
+            self.check_cluster_version(stratavore_model::VERSION_7, "a token for several hosts").await?;
+        }
         // `role` is the kind of token: node, host, user or API. `roles` holds the access rights that the token gives.
         if request.role() == Role::Api {
             return self.create_api_token(caller, request).await;

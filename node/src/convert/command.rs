@@ -142,6 +142,7 @@ pub fn create_token(request: v1::CreateTokenRequest) -> Result<Command, Rejected
         role: token::role_from_proto(request.role)?,
         ttl_ms: request.ttl_ms,
         roles: request.roles.as_ref().map(user::parse_roles).transpose()?.map(Into::into),
+        uses: request.uses,
         labels: request.labels,
         secret_sha256: id::parse_sha256("secret_sha256", &request.secret_sha256)?,
     }))

@@ -21,6 +21,8 @@ pub(crate) fn to_proto(record: &TokenRecord, now: Millis) -> v1::TokenInfo {
             TokenState::Unused | TokenState::Revoked { .. } => String::new(),
         },
         labels: record.labels.clone(),
+        uses: record.uses.map(|uses| uses.allowed),
+        uses_taken: record.uses.map_or(0, |uses| uses.taken),
         // Unlike `role`, which says whether the token admits a node, a host or a user, `roles` are the rights of a user who joins
         // with the token. The default is admin.
         roles: (record.role == Role::User)

@@ -115,6 +115,7 @@ impl Client {
             secret_sha256: token.secret_hash().to_vec().into(),
             pins_answer: true,
             roles: None,
+            uses: None,
         };
         self.tokens.create_token(request).await.unwrap();
         token

@@ -66,7 +66,7 @@ commands! {
     TaintHost { host, add, remove }
     SetResources { host, amounts }
     RemoveHost { host, force }
-    CreateToken { id, role, ttl_ms, labels, secret_sha256, roles }
+    CreateToken { id, role, ttl_ms, labels, secret_sha256, roles, uses }
     RevokeToken { id }
     CreateBearer { key, roles, ttl_ms, name }
     // Signs in a browser that has opened a one-time link. `link` and `key` are the hashes of the link's secret and of the

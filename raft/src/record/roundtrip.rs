@@ -243,6 +243,7 @@ fn host_and_token_commands() -> Vec<Command> {
             labels: labels(),
             secret_sha256: [7; 32],
             roles: Some(Arc::default()),
+            uses: Some(2),
         }),
         Command::RevokeToken(RevokeToken { id: token_id() }),
         redeem(Joiner::Host { id: host_id(), name: Some("h".parse().unwrap()), labels: labels(), slots: 8 }),
@@ -319,6 +320,7 @@ fn token_row(state: model::TokenState) -> Row {
         created_by: Actor::System,
         state,
         roles: None,
+        uses: Some(model::identity::token::Uses { allowed: 3, taken: 1 }),
     })
 }
 

@@ -105,8 +105,9 @@ message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms })
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
-    id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles
+    id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles, uses
 });
+message!(model::identity::token::Uses as TokenUses { allowed, taken });
 message!(model::DedupRecord as DedupRow { actor, request_id, payload, at: at_ms, reply });
 message!(model::SegmentRecord as SegmentRow { first, last, count, bytes, newest: newest_ms, chain });
 message!(model::ChainRecord as Chain { before, head });
