@@ -2,7 +2,7 @@
 //! disconnect members or partition them from each other. This needs root.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -17,8 +17,9 @@ const TAG_CHARS: usize = 8;
 #[derive(Debug)]
 pub struct Network {
     tag: String,
-    /// The first three octets of every address.
+    /// The first three octets of every IPv4 address. An IPv6 prefix is derived from them.
     prefix: [u8; 3],
+    is_ipv6: bool,
     members: BTreeMap<String, u8>,
 }
 
@@ -36,14 +37,26 @@ impl Network {
     /// When it cannot be made.
     #[must_use]
     pub fn create() -> Self {
+        Self::create_with(false)
+    }
+
+    /// Like [`Self::create`], but the members have IPv4 on their loopback interfaces only.
+    ///
+    /// # Panics
+    /// When it cannot be made.
+    #[must_use]
+    pub fn create_ipv6() -> Self {
+        Self::create_with(true)
+    }
+
+    fn create_with(is_ipv6: bool) -> Self {
         let random = uuid::Uuid::new_v4();
         let [second, third, ..] = *random.as_bytes();
         let tag = random.simple().to_string()[..TAG_CHARS].to_owned();
-        let network = Self { tag, prefix: [10, 64 + second % 64, third], members: BTreeMap::new() };
+        let network = Self { tag, prefix: [10, 64 + second % 64, third], is_ipv6, members: BTreeMap::new() };
         let bridge = network.bridge();
         ip(&["link", "add", &bridge, "type", "bridge"]);
-        let address = format!("{}/24", network.address(1));
-        ip(&["address", "add", &address, "dev", &bridge]);
+        network.add_address(&[], 1, &bridge);
         ip(&["link", "set", &bridge, "up"]);
         network
     }
@@ -64,11 +77,44 @@ impl Network {
         ip(&["link", "add", &outer, "type", "veth", "peer", "name", &inner]);
         ip(&["link", "set", &inner, "netns", &namespace]);
         ip(&["link", "set", &outer, "master", &self.bridge(), "up"]);
-        let address = format!("{}/24", self.address(number));
-        ip(&["-n", &namespace, "address", "add", &address, "dev", &inner]);
+        self.add_address(&["-n", &namespace], number, &inner);
         ip(&["-n", &namespace, "link", "set", "lo", "up"]);
         ip(&["-n", &namespace, "link", "set", &inner, "up"]);
         (name.to_owned(), self.address(number))
+    }
+
+    fn add_address(&self, options: &[&str], number: u8, device: &str) {
+        let address = format!("{}/{}", self.address(number), if self.is_ipv6 { 64 } else { 24 });
+        let mut arguments = options.to_vec();
+        arguments.extend(["address", "add", address.as_str(), "dev", device]);
+        // Otherwise the address cannot be bound until the search for duplicates is over.
+        arguments.extend(self.is_ipv6.then_some("nodad"));
+        ip(&arguments);
+    }
+
+    /// Makes a member's firewall silently drop the arriving packets that match `condition`, such as `meta l4proto udp`.
+    ///
+    /// # Panics
+    /// When `nft` fails.
+    pub fn drop_arriving(&self, name: &str, condition: &str) {
+        let chain = "add chain inet firewall input { type filter hook input priority 0; }";
+        self.nft(
+            name,
+            &format!("add table inet firewall; {chain}; add rule inet firewall input {condition} drop"),
+        );
+    }
+
+    /// Undoes every [`Self::drop_arriving`] of a member.
+    ///
+    /// # Panics
+    /// When it has no firewall.
+    pub fn remove_firewall(&self, name: &str) {
+        self.nft(name, "delete table inet firewall");
+    }
+
+    fn nft(&self, name: &str, commands: &str) {
+        let output = self.command(name, Path::new("nft")).arg(commands).output().expect("run nft");
+        assert!(output.status.success(), "nft {commands}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// Builds a command that runs in the member's network namespace. `nsenter` does not fork, so the child's process id
@@ -131,7 +177,7 @@ impl Network {
     }
 
     fn route(&self, what: &str, from: &str, to: &str) {
-        let blocked = format!("{}/32", self.address(self.number(to)));
+        let blocked = self.address(self.number(to)).to_string();
         ip(&["-n", &self.namespace(from), "route", what, "blackhole", &blocked]);
     }
 
@@ -141,7 +187,11 @@ impl Network {
 
     fn address(&self, number: u8) -> IpAddr {
         let [a, b, c] = self.prefix;
-        [a, b, c, number].into()
+        if self.is_ipv6 {
+            Ipv6Addr::new(0xfd00, a.into(), b.into(), c.into(), 0, 0, 0, number.into()).into()
+        } else {
+            [a, b, c, number].into()
+        }
     }
 
     fn bridge(&self) -> String {

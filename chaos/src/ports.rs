@@ -34,7 +34,7 @@ static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
 pub struct Ports {
     /// Public API, TCP.
     pub grpc: u16,
-    /// Agents, UDP.
+    /// Agents, UDP and TCP.
     pub quic: u16,
     /// Other nodes, TCP.
     pub raft: u16,

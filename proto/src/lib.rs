@@ -14,6 +14,7 @@ pub mod raft {
 }
 
 pub mod access;
+pub mod datagrams;
 pub mod frame;
 pub mod gather;
 mod host_answer;

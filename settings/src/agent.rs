@@ -1,5 +1,6 @@
 //! The agent's configuration. It is here because `stratavored --config-check` checks the whole file.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,9 @@ pub struct AgentConfig {
 pub struct AgentSection {
     /// Segmentation offload of the UDP socket. Off by default: some network drivers fail with it, and an agent gains nothing.
     pub udp_gso: bool,
+    /// The HTTP proxy through which the agent joins, and reaches nodes where UDP is blocked. Empty means `HTTPS_PROXY`, and `none`
+    /// means no proxy.
+    pub http_proxy: ProxyUrl,
     /// Socket on which systemd starts services for runners, separate from the agent's own service. The shipped unit files set it.
     pub runners_socket: Option<PathBuf>,
     /// How long to keep the output of ended runners, once the cluster has acknowledged their end, and the files of sessions.
@@ -49,6 +53,7 @@ impl Default for AgentSection {
     fn default() -> Self {
         Self {
             udp_gso: false,
+            http_proxy: ProxyUrl::default(),
             runners_socket: None,
             retain_days: 7,
             retain_runners: 10_000,
@@ -63,6 +68,17 @@ impl Default for AgentSection {
             uid_min: 2_100_000_000,
             uid_max: 2_100_999_999,
         }
+    }
+}
+
+/// `http://[USER:PASSWORD@]HOST:PORT`. `Debug` hides it, because of the password.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ProxyUrl(pub String);
+
+impl fmt::Debug for ProxyUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ProxyUrl").finish_non_exhaustive()
     }
 }
 

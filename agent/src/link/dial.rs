@@ -5,7 +5,6 @@
 //! After a restore or a forced recovery, nodes of the old incarnation might still be running. A host *follows* (obeys) one
 //! incarnation, and switches to a later one only when no node of the followed incarnation has answered for a while.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,6 +18,7 @@ use quinn::{
 };
 use stratavore_certs::tls::{self, Refusal};
 use stratavore_certs::{Credentials, SpkiHash};
+use stratavore_proto::datagrams::Transport;
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
@@ -29,6 +29,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::followed::{FollowedIncarnation, proves_quorum};
+use super::reach::{Reached, reach};
+use super::route::Routes;
 use crate::data_dir::membership::{Gateway, TrustBundle};
 use crate::event_loop::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
@@ -90,8 +92,12 @@ pub(super) enum DialError {
     Socket(#[source] std::io::Error),
     #[error("the address cannot be dialled")]
     Connect(#[from] quinn::ConnectError),
-    #[error("no answer within {} s; is UDP to that port open?", HANDSHAKE_TIMEOUT.as_secs())]
+    #[error("no answer within {} s", HANDSHAKE_TIMEOUT.as_secs())]
     Timeout,
+    #[error(transparent)]
+    Tcp(std::io::Error),
+    #[error("the node does not run, or its port is closed to this host; over UDP: {udp}; over TCP: {tcp}")]
+    Unreachable { udp: String, tcp: String },
     #[error("connected, but no welcome within {} s", WELCOME_TIMEOUT.as_secs())]
     NoWelcome,
     #[error(transparent)]
@@ -108,6 +114,16 @@ pub(super) enum DialError {
     LaterIncarnation(String),
     #[error("the agent cannot prepare its hello message yet")]
     NoHello,
+}
+
+impl DialError {
+    /// Whether an attempt over UDP has failed without a word from the node, so that another way to it might work.
+    pub(super) fn is_silence(&self) -> bool {
+        matches!(
+            self,
+            Self::Resolve(_) | Self::NoAddress | Self::Socket(_) | Self::Connect(_) | Self::Timeout
+        )
+    }
 }
 
 impl From<ConnectionError> for DialError {
@@ -135,6 +151,7 @@ pub(super) struct Dialer {
     pub(super) followed: FollowedIncarnation,
     /// Whether to use UDP generic segmentation offload.
     pub(super) gso: bool,
+    pub(super) routes: Routes,
     /// The input queue of the event loop, the task that supervises the runners. The event loop composes the hello and checks the
     /// welcome.
     pub(super) event_loop_inputs: mpsc::Sender<Input>,
@@ -143,8 +160,7 @@ pub(super) struct Dialer {
 /// A connection after its handshake; no hello has been sent yet.
 struct Handshaken {
     node: Gateway,
-    endpoint: Endpoint,
-    connection: quinn::Connection,
+    reached: Reached,
 }
 
 impl Dialer {
@@ -194,12 +210,12 @@ impl Dialer {
     ) -> Option<Welcomed> {
         while !order.is_empty() {
             let handshaken = self.first_handshake(&order, findings).await?;
-            let node = handshaken.node.clone();
+            let (node, transport) = (handshaken.node.clone(), handshaken.reached.transport);
             order.retain(|other| other.id != node.id);
             let Gateway { id, quic } = &node;
             match self.exchange_hello(handshaken, follows, hello_sent).await {
                 Ok(welcomed) => {
-                    info!(node = id, address = quic, "welcomed");
+                    info!(node = id, address = quic, transport = transport.as_str(), "welcomed");
                     return Some(welcomed);
                 }
                 Err(DialError::Refused(Refusal::Revoked)) => findings.revoked = true,
@@ -250,28 +266,13 @@ impl Dialer {
     }
 
     async fn handshake<'a>(&self, node: &'a Gateway) -> (&'a Gateway, Result<Handshaken, DialError>) {
-        (node, self.handshake_any_address(node).await)
+        (node, self.handshake_any_way(node).await)
     }
 
-    async fn handshake_any_address(&self, node: &Gateway) -> Result<Handshaken, DialError> {
-        let mut last_error = DialError::NoAddress;
-        for address in tokio::net::lookup_host(&node.quic).await.map_err(DialError::Resolve)? {
-            match self.handshake_address(node, address).await {
-                // Try the next address of the node, which might be of the other IP version.
-                Err(error @ (DialError::Timeout | DialError::Connect(_) | DialError::Socket(_))) => {
-                    last_error = error
-                }
-                result => return result,
-            }
-        }
-        Err(last_error)
-    }
-
-    async fn handshake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Handshaken, DialError> {
-        let endpoint = create_endpoint(address, &self.credentials, self.trust.keys(), self.gso)?;
-        let connecting = endpoint.connect(address, tls::SERVER_NAME)?;
-        let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| DialError::Timeout)??;
-        Ok(Handshaken { node: node.clone(), endpoint, connection })
+    async fn handshake_any_way(&self, node: &Gateway) -> Result<Handshaken, DialError> {
+        let config = client_config(&self.credentials, self.trust.keys(), self.gso)?;
+        let reached = reach(&node.quic, &config, &self.routes).await?;
+        Ok(Handshaken { node: node.clone(), reached })
     }
 
     async fn exchange_hello(
@@ -280,12 +281,12 @@ impl Dialer {
         follows: u64,
         hello_sent: &AtomicBool,
     ) -> Result<Welcomed, DialError> {
-        let Handshaken { node, endpoint, connection } = handshaken;
+        let Handshaken { node, reached: Reached { endpoint, connection, transport } } = handshaken;
         hello_sent.store(true, Ordering::Relaxed);
         // Our side of the handshake is done; the node's first reply shows whether it accepts our certificate.
         let exchanged = timeout(
             WELCOME_TIMEOUT,
-            request_welcome(&connection, &self.event_loop_inputs, &self.trust, follows),
+            request_welcome(&connection, &self.event_loop_inputs, &self.trust, follows, transport),
         )
         .await;
         match exchanged.unwrap_or(Err(DialError::NoWelcome)) {
@@ -356,9 +357,14 @@ async fn request_welcome(
     inputs: &mpsc::Sender<Input>,
     trust: &TrustBundle,
     follows: u64,
+    transport: Transport,
 ) -> Result<HelloResult, DialError> {
     let hello = query_event_loop(inputs, Input::Hello).await.ok_or(DialError::NoHello)?;
-    let hello = v1::Hello { follows, ..hello };
+    let mut hello = v1::Hello { follows, ..hello };
+    // Features are replicated with every hello, so each node can show the transport.
+    if let Some(facts) = &mut hello.facts {
+        facts.features.extend(transport.feature().map(str::to_owned));
+    }
     let connection_number = hello.connection;
     let (mut send, recv) = connection.open_bi().await?;
     send.set_priority(PRIORITY_CONTROL).ok();
@@ -410,25 +416,17 @@ pub(super) async fn query_event_loop<T>(
     answer.await.ok()
 }
 
-/// Creates the QUIC endpoint. Each connection gets a new socket, so that a change of the host's own addresses takes effect.
-fn create_endpoint(
-    remote: SocketAddr,
+fn client_config(
     credentials: &Credentials,
     trusted: Option<Vec<SpkiHash>>,
     gso: bool,
-) -> Result<Endpoint, DialError> {
+) -> Result<ClientConfig, DialError> {
     let tls_error = |error: &dyn std::error::Error| DialError::Tls(error.to_string());
     let config = tls::quic_client(credentials, trusted).map_err(|error| tls_error(&error))?;
     let crypto = QuicClientConfig::try_from(config).map_err(|error| tls_error(&error))?;
     let mut client = ClientConfig::new(Arc::new(crypto));
     client.transport_config(Arc::new(transport_config(gso)));
-    let local: SocketAddr = match remote {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    };
-    let mut endpoint = Endpoint::client(local).map_err(DialError::Socket)?;
-    endpoint.set_default_client_config(client);
-    Ok(endpoint)
+    Ok(client)
 }
 
 fn transport_config(gso: bool) -> TransportConfig {

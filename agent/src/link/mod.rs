@@ -12,8 +12,12 @@ mod choose;
 mod dial;
 mod failover;
 pub(crate) mod followed;
+mod http_proxy;
 mod live;
 mod liveness;
+mod reach;
+pub(crate) mod route;
+mod tcp;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -37,6 +41,7 @@ use failover::Failover;
 use followed::FollowedIncarnation;
 use live::{LinkEnd, LiveLink};
 use liveness::LivenessProbe;
+use route::Routes;
 
 /// How long the agent still waits for a failover after the old link has ended. The agent then dials all nodes. The wait is
 /// limited because a failover can skip the node of the old link, and that node might be the only one that works.
@@ -56,6 +61,7 @@ pub(crate) struct LinkParts {
     pub(crate) trust: TrustBundle,
     /// Whether to use UDP generic segmentation offload.
     pub(crate) gso: bool,
+    pub(crate) routes: Routes,
     /// Sends the events of the link to the agent's main loop.
     pub(crate) inputs: mpsc::Sender<Input>,
     /// The coding-agent sessions on this host. They use the link for their own requests to the cluster.
@@ -161,12 +167,13 @@ impl Link {
     }
 
     fn dialer(&self) -> Dialer {
-        let LinkParts { credentials, trust, gso, inputs, .. } = &self.parts;
+        let LinkParts { credentials, trust, gso, routes, inputs, .. } = &self.parts;
         Dialer {
             credentials: Arc::clone(credentials),
             trust: trust.clone(),
             followed: self.followed.clone(),
             gso: *gso,
+            routes: routes.clone(),
             event_loop_inputs: inputs.clone(),
         }
     }

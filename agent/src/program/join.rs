@@ -6,14 +6,16 @@
 //! of a cluster as soon as that file exists.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role};
-use stratavore_join::{JoinError, Kind};
+use stratavore_join::{Connect, Connecting, JoinError, Kind};
 use stratavore_proto::v1;
 use stratavore_settings::format_error_chain;
 
 use crate::data_dir::DataDir;
 use crate::data_dir::membership::{Gateway, Membership, TrustBundle};
+use crate::link::route::Routes;
 use crate::program::args;
 use crate::program::failure::{Code, Failure};
 
@@ -24,7 +26,7 @@ const CREDENTIALS_NAME: &str = "host";
 const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";
 
 /// Joins the cluster, and returns a message that tells the user what to run next.
-pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
+pub(crate) async fn join(args: args::Join, routes: Routes) -> Result<String, Failure> {
     let token = read_token(args.token_file.as_deref())?;
     if token.role() != Role::Host {
         let cause = format!("this token is for a {}", describe_role_with_advice(token.role()));
@@ -56,7 +58,9 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
         host_id,
         ..stratavore_join::request(&token, &key).map_err(join_failure)?
     };
-    let response = stratavore_join::redeem(&args.server, &token, &request).await.map_err(join_failure)?;
+    let response = stratavore_join::redeem_through(&connector(routes), &args.server, &token, &request)
+        .await
+        .map_err(join_failure)?;
     let credentials = stratavore_join::credentials(&token, key, &response).map_err(join_failure)?;
     let membership = store_response(&dir, &args, &credentials, response)?;
     Ok(format!(
@@ -66,6 +70,13 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
         membership.host_id,
         stratavore_settings::dirs::start_command("stratavore-agent", dir.root())
     ))
+}
+
+fn connector(routes: Routes) -> Connect {
+    Arc::new(move |server: String| -> Connecting {
+        let routes = routes.clone();
+        Box::pin(async move { routes.connect(&server).await.map(|(stream, _)| stream) })
+    })
 }
 
 pub(crate) fn resolve_data_dir(path: &Path) -> Result<DataDir, Failure> {

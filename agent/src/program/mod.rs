@@ -18,6 +18,7 @@ use stratavore_settings::log::{self, LogFormat, LogOptions};
 use stratavore_settings::{Sources, owner, threads, tilde};
 
 use crate::config::AgentConfig;
+use crate::link::route::Routes;
 use crate::program::args::{Arguments, Command, Run};
 use crate::program::failure::{Code, Failure};
 
@@ -70,8 +71,9 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
         Command::Version => Ok(format!("stratavore-agent {}", env!("CARGO_PKG_VERSION"))),
         Command::Join(args) => {
             init_quiet_log(format)?;
+            let routes = routes(&config_for_join())?;
             owner::with_ownership_preserved(&args.data_dir.clone(), IDENTITY_FILE, || {
-                block_on(join::join(args))
+                block_on(join::join(args, routes))
             })
         }
         Command::Stop(args) => {
@@ -87,7 +89,8 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
         Command::Run(args) => {
             let dir = join::resolve_data_dir(&args.data_dir)?;
             let config = configure(&args, format)?;
-            block_on(run::run(dir, config)).map(|()| String::new())
+            let routes = routes(&config)?;
+            block_on(run::run(dir, config, routes)).map(|()| String::new())
         }
     }
 }
@@ -115,6 +118,25 @@ fn configure(args: &Run, format: Option<LogFormat>) -> Result<AgentConfig, Failu
         .map_err(|error| Failure::from_error(Code::Usage, &error, "correct log.level"))?;
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(loaded.value)
+}
+
+/// `join` needs only the proxy from the configuration, so a fault in that does not stop it.
+fn config_for_join() -> AgentConfig {
+    match stratavore_settings::load::<AgentConfig>(Sources::new(None)) {
+        Ok(loaded) => loaded.value,
+        Err(error) => {
+            let error = stratavore_settings::format_error_chain(&error);
+            tracing::warn!(error, "the configuration is not valid, so the join ignores agent.http_proxy");
+            AgentConfig::default()
+        }
+    }
+}
+
+fn routes(config: &AgentConfig) -> Result<Routes, Failure> {
+    Routes::from_setting(&config.agent.http_proxy.0).map_err(|error| {
+        let next_step = "set it to a URL such as http://proxy.example:3128, or to `none`";
+        Failure::new(Code::Usage, "agent.http_proxy is not valid", error.to_string(), next_step)
+    })
 }
 
 fn block_on<T>(task: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {

@@ -25,6 +25,7 @@ use crate::event_loop::adopt::adopt_all;
 use crate::event_loop::registry::Registry;
 use crate::event_loop::{self, Ending, EventLoop};
 use crate::isolation::account::Accounts;
+use crate::link::route::Routes;
 use crate::link::{self, Link};
 use crate::machine::facts;
 use crate::machine::memory::{MemoryGauge, protect_agent_from_oom_killer};
@@ -45,7 +46,7 @@ const FAILOVER_REQUESTS_MAX: usize = 1;
 
 /// Runs the agent with the data directory `dir`. It exits on a signal, on `stratavore-agent stop`, or when the cluster removes
 /// this host.
-pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure> {
+pub(crate) async fn run(dir: DataDir, config: AgentConfig, routes: Routes) -> Result<(), Failure> {
     // The membership is the content of agent.json, which was written when this host joined the cluster.
     let membership =
         Membership::load(&dir).map_err(|error| Failure::from_error(Code::Usage, &error, JOIN_ADVICE))?;
@@ -83,6 +84,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         trust,
         // Whether the UDP socket uses generic segmentation offload.
         gso: config.agent.udp_gso,
+        routes,
         inputs: event_loop_inputs.clone(),
         sessions: Arc::clone(&sessions),
         failover_requests: failover_receiver,

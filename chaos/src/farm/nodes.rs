@@ -62,7 +62,7 @@ impl Node {
     /// Where clients reach it.
     #[must_use]
     pub fn endpoint(&self) -> String {
-        format!("{}:{}", self.address, self.ports.grpc)
+        SocketAddr::new(self.address, self.ports.grpc).to_string()
     }
 
     /// Where agents connect.
@@ -74,7 +74,7 @@ impl Node {
     /// The address through which hosts and other nodes join.
     #[must_use]
     pub fn join_server(&self) -> String {
-        format!("{}:{}", self.address, self.ports.join)
+        SocketAddr::new(self.address, self.ports.join).to_string()
     }
 
     /// Whether its process is alive. A process stopped with SIGSTOP counts as alive.

@@ -19,6 +19,7 @@ pub struct Plan {
     lease: Option<Lease>,
     kept_log_entries: Option<u64>,
     networked: bool,
+    ipv6_only: bool,
     more: String,
     programs: Option<Binaries>,
 }
@@ -48,6 +49,7 @@ impl Default for Plan {
             lease: None,
             kept_log_entries: None,
             networked: false,
+            ipv6_only: false,
             more: String::new(),
             programs: None,
         }
@@ -119,6 +121,13 @@ impl Plan {
         self
     }
 
+    /// Like [`Self::networked`], on a network without IPv4.
+    #[must_use]
+    pub fn ipv6_only(mut self) -> Self {
+        self.ipv6_only = true;
+        self.networked()
+    }
+
     /// Sets the first agent's data directory.
     #[must_use]
     pub fn agent_data(mut self, directory: &Path) -> Self {
@@ -185,7 +194,7 @@ impl Plan {
             farm.nodes[0].data.clone_from(directory);
         }
         if self.networked {
-            let mut network = Network::create();
+            let mut network = if self.ipv6_only { Network::create_ipv6() } else { Network::create() };
             farm.nodes[0].place(network.join("n0"));
             farm.network = Some(network);
         }

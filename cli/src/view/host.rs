@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use stratavore_proto::datagrams::Transport;
 use stratavore_proto::v1::{self, HostState};
 
 use super::json::non_empty;
@@ -44,6 +45,8 @@ pub(crate) struct HostJson {
     resources: BTreeMap<String, ResourceUseJson>,
     /// Tags that keep runners away. A runner is placed here only if its launch request says that it tolerates every one of them.
     taints: Vec<String>,
+    /// How the host is connected to its gateway: "udp", "tcp" or "tcp-proxy".
+    transport: Option<&'static str>,
 }
 
 #[derive(Debug, Serialize)]
@@ -107,8 +110,14 @@ impl From<&v1::Host> for HostJson {
             taints: host.taints.clone(),
             memory_bytes: host.memory_bytes,
             memory_pressure: host.memory_pressure,
+            transport: transport(host).map(Transport::as_str),
         }
     }
+}
+
+/// `None` if the host is not connected.
+fn transport(host: &v1::Host) -> Option<Transport> {
+    (!host.gateway.is_empty()).then(|| Transport::from_features(&host.features))
 }
 
 /// Prints hosts.
@@ -122,6 +131,8 @@ pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result
 pub(crate) fn build_table(hosts: &[v1::Host], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
     let mut headers = vec!["HOST", "ID", "STATE", "SLOTS", "RUNNERS", "LEASE", "GATEWAY"];
+    let shows_transport = verbose || hosts.iter().filter_map(transport).any(|used| used != Transport::Udp);
+    headers.extend(shows_transport.then_some("TRANSPORT"));
     if verbose {
         headers.extend(["MEMORY", "AGE", "AGENT", "FEATURES"]);
     }
@@ -147,6 +158,7 @@ pub(crate) fn build_table(hosts: &[v1::Host], verbose: bool) -> Table {
             lease.into(),
             if host.gateway.is_empty() { Cell::styled(QUIET, "-") } else { host.gateway.as_str().into() },
         ];
+        row.extend(shows_transport.then(|| transport(host).map_or("-", Transport::as_str).into()));
         if verbose {
             row.push(format_memory(host).into());
             row.push(time::format_age(host.joined_at_unix_ms).into());
@@ -237,13 +249,24 @@ mod tests {
                 r#"{"id":"h123456789","name":"alpha","state":"ready","cordoned":false,"labels":{"zone":"a"},"#,
                 r#""slots":1000,"slots_used":3,"boot_id":"b","lease_ms_left":14000,"gateway":"1","runners":3,"#,
                 r#""features":["cgroup2"],"lease":"bounded","draining":false,"forgotten":false,"#,
-                r#""memory_bytes":0,"memory_pressure":false,"resources":{},"taints":[]}"#
+                r#""memory_bytes":0,"memory_pressure":false,"resources":{},"taints":[],"transport":"udp"}"#
             )
         );
         let empty_host = HostJson::from(&v1::Host::default());
         assert!(
             to_compact_json(&empty_host).contains(r#""boot_id":null,"lease_ms_left":null,"gateway":null"#)
         );
+    }
+
+    #[test]
+    fn the_transport_is_shown_once_a_connected_host_does_without_udp() {
+        let table = |gateway: &str| {
+            let features = vec!["transport:tcp-proxy".to_owned()];
+            let host = v1::Host { gateway: gateway.to_owned(), features, ..Default::default() };
+            build_table(&[host], false).render(None)
+        };
+        assert!(table("1").contains("TRANSPORT") && table("1").contains("tcp-proxy"));
+        assert!(!table("").contains("TRANSPORT"));
     }
 
     #[test]

@@ -28,7 +28,8 @@ pub(crate) fn check_joining_node(
 ) -> Result<(), Rejected> {
     let joiner_is_loopback = is_loopback(&joiner.raft);
     let reject = |message: String, advice: &str| Rejected::bad_argument("advertise", message, advice);
-    if joiner_is_loopback && source_ip.is_some_and(|source_ip| !source_ip.is_loopback()) {
+    // A node that listens on `::` sees IPv4 peers at mapped addresses, such as `::ffff:127.0.0.1`.
+    if joiner_is_loopback && source_ip.is_some_and(|source_ip| !source_ip.to_canonical().is_loopback()) {
         let message =
             format!("the joining node advertises {}, which only its own machine reaches", joiner.raft);
         return Err(reject(
@@ -66,7 +67,7 @@ pub(crate) fn warn_if_loopback(config: &Config, host: &str) {
     if let Some(address) = ips.first().filter(|_| ips.iter().all(IpAddr::is_loopback)) {
         tracing::warn!(
             "{host} is {address} on this machine, so no other machine will reach this node; start the node with \
-             --listen 0.0.0.0 (daemon.listen), or advertise the machine's network address"
+             --listen 0.0.0.0 (daemon.listen; :: for IPv6), or advertise the machine's network address"
         );
     }
 }

@@ -1,13 +1,16 @@
 //! The QUIC endpoint to which host agents connect: its transport settings and its accept loop. The loop limits concurrent
 //! handshakes, so that a flood of new connections cannot starve the agents that are already connected.
+//!
+//! There are two quinn endpoints with the same settings: one on the UDP socket, and one on the TCP streams of `tcp`.
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{Endpoint, Incoming, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt};
+use quinn::{Endpoint, Incoming, MtuDiscoveryConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use stratavore_proto::window;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -15,6 +18,7 @@ use crate::exit::{Code, Failure};
 use crate::link::driver::DriverThreadRuntime;
 use crate::link::handshake::Handshaker;
 use crate::link::reset;
+use crate::link::tcp::StreamSocket;
 use crate::listen::bounds::HANDSHAKE_TIMEOUT;
 use crate::tasks::{TaskKind, Tasks};
 
@@ -60,6 +64,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The endpoint that accepts agents' connections.
 pub(crate) struct AgentEndpoint {
     endpoint: Endpoint,
+    /// The endpoint on `streams`.
+    tcp_endpoint: Endpoint,
+    streams: Arc<StreamSocket>,
     /// Takes over each connection once its QUIC handshake is complete.
     handshaker: Arc<Handshaker>,
     tasks: Tasks,
@@ -79,18 +86,28 @@ impl AgentEndpoint {
         tasks: Tasks,
     ) -> Result<Self, Failure> {
         let config = server_config(tls.borrow().clone())?;
+        let cannot_open = |error: std::io::Error| Failure::generic("cannot open the QUIC endpoint", &error);
+        let streams = Arc::new(StreamSocket::new(socket.local_addr().map_err(cannot_open)?));
+        // With the same key, this endpoint would hand out valid resets for the connections of the other one.
+        let tcp_config = reset::endpoint_config(&[secret, b"tcp".as_slice()].concat());
+        let tcp_endpoint = Endpoint::new_with_abstract_socket(
+            tcp_config,
+            Some(without_migration(config.clone())),
+            streams.clone(),
+            Arc::new(TokioRuntime),
+        )
+        .map_err(cannot_open)?;
         let open =
             |runtime| Endpoint::new(reset::endpoint_config(secret), Some(config), socket, Arc::new(runtime));
         // This runtime reads the socket on a dedicated thread, so that handshakes cannot delay the reading.
-        let endpoint = DriverThreadRuntime::new()
-            .and_then(open)
-            .map_err(|error| Failure::generic("cannot open the QUIC endpoint", &error))?;
-        Ok(Self { endpoint, handshaker: Arc::new(handshaker), tasks })
+        let endpoint = DriverThreadRuntime::new().and_then(open).map_err(cannot_open)?;
+        Ok(Self { endpoint, tcp_endpoint, streams, handshaker: Arc::new(handshaker), tasks })
     }
 
     /// Starts accepting agents. When `tls` changes, new connections use the new certificate.
     pub(crate) fn start(self, tls: watch::Receiver<Arc<rustls::ServerConfig>>) {
         let tasks = self.tasks.clone();
+        tasks.spawn_infallible(TaskKind::Accept, Arc::clone(&self.streams).listen(tasks.clone()));
         tasks.spawn(TaskKind::AcceptAgents, async move { self.run(tls).await });
     }
 
@@ -108,16 +125,24 @@ impl AgentEndpoint {
                     Some(incoming) => self.admit(incoming, &limits),
                     None => break,
                 },
+                incoming = self.tcp_endpoint.accept() => match incoming {
+                    Some(incoming) => self.admit_over_tcp(incoming, &limits),
+                    None => break,
+                },
             }
         }
         // Refuse new connections. The tasks of open connections watch `stop` themselves.
         self.endpoint.set_server_config(None);
+        self.tcp_endpoint.set_server_config(None);
         Ok(())
     }
 
     fn reconfigure(&self, tls: Arc<rustls::ServerConfig>) {
         match server_config(tls) {
-            Ok(config) => self.endpoint.set_server_config(Some(config)),
+            Ok(config) => {
+                self.tcp_endpoint.set_server_config(Some(without_migration(config.clone())));
+                self.endpoint.set_server_config(Some(config));
+            }
             Err(error) => tracing::error!(%error, "the renewed certificate is not usable for agents"),
         }
     }
@@ -137,12 +162,7 @@ impl AgentEndpoint {
         };
         let (handshaker, handshakes) = (self.handshaker.clone(), limits.handshakes.clone());
         self.tasks.spawn_infallible(TaskKind::AgentLink, async move {
-            let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, handshakes.acquire_owned()).await else {
-                tracing::debug!(%address, "the handshake queue timed out, agent refused for now");
-                incoming.refuse();
-                return;
-            };
-            let connected = perform_handshake(incoming, address, permit).await;
+            let connected = handshake_in_turn(incoming, handshakes).await;
             drop(pending_permit);
             if let Some(quic) = connected {
                 handshaker.serve_connection(quic).await;
@@ -150,9 +170,30 @@ impl AgentEndpoint {
         });
     }
 
+    /// TCP has proved the address already, and the slots of unauthenticated streams limit the pending connections.
+    fn admit_over_tcp(&self, incoming: Incoming, limits: &HandshakeLimits) {
+        let Some(stream) = self.streams.claim(incoming.remote_address()) else { return incoming.ignore() };
+        let (handshaker, handshakes) = (self.handshaker.clone(), limits.handshakes.clone());
+        self.tasks.spawn_infallible(TaskKind::AgentLink, async move {
+            // An agent closes the stream when its attempt over UDP succeeds, so a busy node saves this handshake.
+            let connected = tokio::select! {
+                connected = handshake_in_turn(incoming, handshakes) => connected,
+                () = stream.ended() => None,
+            };
+            let Some(quic) = connected else { return };
+            stream.mark_authenticated();
+            let mut serving = pin!(handshaker.serve_connection(quic.clone()));
+            tokio::select! {
+                () = &mut serving => return,
+                () = stream.ended() => quic.close(super::close::ENDED.into(), b"the TCP stream ended"),
+            }
+            serving.await;
+        });
+    }
+
     /// Returns a handle with which to close the endpoint at shutdown.
     pub(crate) fn closer(&self) -> EndpointCloser {
-        EndpointCloser { endpoint: self.endpoint.clone() }
+        EndpointCloser { endpoints: [self.endpoint.clone(), self.tcp_endpoint.clone()] }
     }
 }
 
@@ -166,15 +207,31 @@ struct HandshakeLimits {
 
 /// Closes the endpoint at shutdown, and waits until the agents have been notified.
 pub(crate) struct EndpointCloser {
-    endpoint: Endpoint,
+    endpoints: [Endpoint; 2],
 }
 
 impl EndpointCloser {
     /// Closes all remaining connections and waits up to `CLOSE_TIMEOUT` for that to finish.
     pub(crate) async fn close_and_wait(&self) {
-        self.endpoint.close(VarInt::from_u32(super::close::STOPPING), b"node stopping");
-        tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await.ok();
+        for endpoint in &self.endpoints {
+            endpoint.close(VarInt::from_u32(super::close::STOPPING), b"node stopping");
+        }
+        let [udp, tcp] = &self.endpoints;
+        tokio::time::timeout(CLOSE_TIMEOUT, futures::future::join(udp.wait_idle(), tcp.wait_idle()))
+            .await
+            .ok();
     }
+}
+
+/// Queues for one of the `handshakes` permits, and then performs the handshake.
+async fn handshake_in_turn(incoming: Incoming, handshakes: Arc<Semaphore>) -> Option<quinn::Connection> {
+    let address = incoming.remote_address();
+    let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, handshakes.acquire_owned()).await else {
+        tracing::debug!(%address, "the handshake queue timed out, agent refused for now");
+        incoming.refuse();
+        return None;
+    };
+    perform_handshake(incoming, address, permit).await
 }
 
 /// Performs the QUIC handshake. Releases `permit` when the handshake ends or after `PERMIT_HOLD_MAX`, whichever comes first.
@@ -211,6 +268,12 @@ fn server_config(tls: Arc<rustls::ServerConfig>) -> Result<ServerConfig, Failure
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(Arc::new(transport()));
     Ok(config)
+}
+
+/// Keeps each connection on the stream on which it has authenticated.
+fn without_migration(mut config: ServerConfig) -> ServerConfig {
+    config.migration(false);
+    config
 }
 
 fn transport() -> TransportConfig {

@@ -26,6 +26,7 @@ pub(crate) mod hello;
 pub(crate) mod ingest;
 pub(crate) mod renewals;
 mod reset;
+mod tcp;
 
 use std::time::Duration;
 

@@ -85,7 +85,7 @@ impl JoinRateLimiter {
     /// Counts an attempt from `address`, and returns whether it is allowed. Loopback has no per-network
     /// limit, since all users of the machine share that address.
     pub(crate) fn allow(&mut self, address: IpAddr, now: Instant) -> bool {
-        if !address.is_loopback() && !self.allow_network(network_of(address), now) {
+        if !address.to_canonical().is_loopback() && !self.allow_network(network_of(address), now) {
             return false;
         }
         self.shared.try_take(now, JOINS_PER_SECOND, JOINS_BURST)

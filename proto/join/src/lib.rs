@@ -2,6 +2,8 @@
 //! and receives a certificate. Repeating the call with the same key is safe, so callers store the key first and retry a call whose answer
 //! may have been lost.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -23,6 +25,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times each server is tried: enough to outlast a leader election.
 const ROUNDS: u32 = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// Opens a TCP stream to `HOST:PORT`, for example through a proxy.
+pub type Connect = Arc<dyn Fn(String) -> Connecting + Send + Sync>;
+/// The result of [`Connect`].
+pub type Connecting = Pin<Box<dyn Future<Output = std::io::Result<TcpStream>> + Send>>;
+
+fn direct() -> Connect {
+    Arc::new(|server: String| -> Connecting { Box::pin(TcpStream::connect(server)) })
+}
 
 /// Why a join failed.
 #[derive(Debug, thiserror::Error)]
@@ -94,13 +105,26 @@ pub async fn redeem(
     token: &JoinToken,
     request: &JoinRequest,
 ) -> Result<JoinResponse, JoinError> {
+    redeem_through(&direct(), servers, token, request).await
+}
+
+/// Like [`redeem`], over the streams that `open` makes.
+///
+/// # Errors
+/// The same as for [`redeem`].
+pub async fn redeem_through(
+    open: &Connect,
+    servers: &[String],
+    token: &JoinToken,
+    request: &JoinRequest,
+) -> Result<JoinResponse, JoinError> {
     let mut last_error = String::new();
     for round in 0..ROUNDS {
         if round > 0 {
             tokio::time::sleep(ROUND_PAUSE).await;
         }
         for server in servers {
-            match ask(server, token, request).await {
+            match ask_through(open, server, token, request).await {
                 Err(JoinError::Unanswered(cause)) => {
                     tracing::warn!(server, cause, "no answer");
                     last_error = format!("{server}: {cause}");
@@ -117,18 +141,28 @@ pub async fn redeem(
 /// # Errors
 /// All but [`JoinError::Unanswered`] are final.
 pub async fn ask(server: &str, token: &JoinToken, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
-    let answer = JoinServiceClient::new(connect(server, token).await?).join(request.clone()).await;
+    ask_through(&direct(), server, token, request).await
+}
+
+async fn ask_through(
+    open: &Connect,
+    server: &str,
+    token: &JoinToken,
+    request: &JoinRequest,
+) -> Result<JoinResponse, JoinError> {
+    let answer =
+        JoinServiceClient::new(connect(Arc::clone(open), server, token).await?).join(request.clone()).await;
     Ok(answer.map_err(|status| error_from_status(&status))?.into_inner())
 }
 
 /// Connects to `server`. The handshake checks the CA against the key hash in the token, so the secret never reaches another cluster.
-async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> {
+async fn connect(open: Connect, server: &str, token: &JoinToken) -> Result<Channel, JoinError> {
     let connector = TlsConnector::from(tls::join_client_config(token.pin(), token.cluster_prefix())?);
     let server = with_default_port(server, PORT);
     let dial = tower::service_fn(move |_| {
-        let (server, connector) = (server.clone(), connector.clone());
+        let (connecting, connector) = (open(server.clone()), connector.clone());
         async move {
-            let tcp = TcpStream::connect(server).await?;
+            let tcp = connecting.await?;
             tcp.set_nodelay(true)?;
             connector.connect(tls::server_name(), tcp).await.map(TokioIo::new)
         }
