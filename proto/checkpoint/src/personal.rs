@@ -1,7 +1,9 @@
-//! What a person's own machine adds to a repository without git seeing it: global ignore rules, and a coding agent's ignored instructions.
+//! What a person's own machine adds to a repository without git seeing it: global ignore rules and line endings, and a coding agent's
+//! ignored instructions.
 
 use std::path::{Path, PathBuf};
 
+use crate::config;
 use crate::error::Result;
 use crate::git::{bytes_to_path, lossy_string};
 use crate::manifest::ByteString;
@@ -33,6 +35,18 @@ pub(crate) fn is_always_carried(tree: &Path, path: &[u8], is_session: bool) -> b
         .any(|pair| pair[0] == ".claude" && FOLDERS.split(' ').any(|folder| folder == pair[1]));
     INSTRUCTIONS.split(' ').any(|known| parts.last() == Some(&known))
         || (in_folder && !parts.into_iter().any(is_unwanted))
+}
+
+/// Adds this machine's global settings for line endings. Without them a host would find every file with CRLF changed, and an agent
+/// would commit it so.
+pub(crate) fn add_global_line_endings(repository: &Repository, state: &mut RepositoryState) -> Result<()> {
+    let all = config::read(repository.query("config").with_user_config())?;
+    for key in ["core.autocrlf", "core.eol"] {
+        if let (Some(value), None) = (config::get(&all, key), config::get(&state.config, key)) {
+            state.config.push((key.into(), value.into()));
+        }
+    }
+    Ok(())
 }
 
 /// Puts this machine's global ignore rules before those of `.git/info/exclude`, where they have the same effect on any host.

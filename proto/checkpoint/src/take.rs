@@ -138,6 +138,7 @@ fn take_without(
     let mut survey = Survey::scan(request.tree, enclosing_repository, tracked, store, is_session)?;
     for (repository, state) in survey.repositories.iter_mut().filter(|_| !is_session) {
         personal::add_global_ignore_rules(repository, state)?;
+        personal::add_global_line_endings(repository, state)?;
     }
     // The checkpoint to build on: normally `request.base`, or an older checkpoint if the base needs too many packs. It is `None`
     // if there is no base, or if the chosen checkpoint is not on this machine.

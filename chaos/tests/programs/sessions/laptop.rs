@@ -76,3 +76,24 @@ fn a_conversation_of_the_laptop_resumes_at_the_farm_with_the_persons_settings_an
         "a user's sessions in one project share the agent's memory"
     );
 }
+
+#[test]
+fn a_tree_as_windows_leaves_it_comes_back_with_only_the_sessions_changes() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.laptop("for f in kept edited committed; do echo one >$f; done; echo true >script; chmod +x script; ln -s kept link");
+    farm.repository();
+    // A Windows drive shows every file as executable, and has a link as a file that names its target.
+    farm.laptop(
+        "git config --global core.autocrlf true; git config core.filemode false; git config core.symlinks false
+        rm kept edited committed script link; git checkout -q .; chmod 777 *; grep -q \"$(printf 'one\\r')\" kept",
+    );
+    let script = r#"git status --porcelain >../status; printf 'two\r\n' >>committed
+        git -c user.name=A -c user.email=a@example.org commit -qam Two; printf 'two\r\n' >>edited; mv ../status ."#;
+    farm.cli(&["launch", "--from", ".", "--", "sh", "-ec", script]).ok();
+    farm.await_session("work-1", "resting", |session| session["state"] == "resting");
+    farm.cli(&["pull", "work-1"]).ok();
+    assert_eq!(
+        farm.laptop("git diff --numstat --summary main stratavore/work-1; git show stratavore/work-1:committed stratavore/work-1:edited"),
+        "1\t0\tcommitted\n1\t0\tedited\n0\t0\tstatus\n create mode 100644 status\none\ntwo\none\ntwo\n"
+    );
+}
