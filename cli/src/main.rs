@@ -18,6 +18,7 @@ mod fd_readiness;
 mod keys;
 #[cfg(target_os = "linux")]
 mod local;
+mod machines;
 mod manual;
 mod session;
 mod signals;

@@ -19,6 +19,8 @@ use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
+use crate::machines::create::{self, CreateArgs};
+use crate::machines::upgrade::{Upgrade, UpgradeArgs};
 use crate::view;
 use crate::view::cluster::ClusterOutcome;
 
@@ -40,6 +42,14 @@ pub(crate) enum ClusterCommand {
     /// Show the nodes, and what would happen if one of them failed.
     #[command(after_help = "Example:\n  stratavore cluster status")]
     Status(StaleReadArgs),
+    /// Install nodes on machines over ssh, make them a cluster, and log in to it.
+    #[command(after_help = "Examples:\n  \
+        stratavore cluster create node-1 node-2 node-3\n  \
+        stratavore cluster create root@node-1 --advertise node-1=10.0.0.1 --name farm")]
+    Create(CreateArgs),
+    /// Upgrade all machines over ssh: take a backup, then one node at a time, then the hosts.
+    #[command(after_help = "Example:\n  stratavore cluster upgrade --release ./release")]
+    Upgrade(UpgradeArgs),
     /// Remove a node permanently and revoke its credentials; a non-voting node, if any, takes over its vote.
     #[command(after_help = "Example:\n  stratavore cluster remove 3")]
     Remove {
@@ -134,6 +144,8 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
         ClusterCommand::Resources { amounts, request } => {
             return constraints::run_cluster_resources(app, request.request_id, amounts).await;
         }
+        ClusterCommand::Create(args) => return Box::pin(create::run(app, args)).await,
+        ClusterCommand::Upgrade(args) => return Box::pin(upgrade(app, args)).await,
         ClusterCommand::Status(args) => {
             view::cluster::print_nodes(app.output(), &status::fetch(app, args.stale).await?)?;
             return OK;
@@ -157,6 +169,24 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
     };
     view::cluster::print_outcome(app.output(), &outcome)?;
     OK
+}
+
+async fn upgrade(app: &App, args: UpgradeArgs) -> Result<ExitCode> {
+    let mut upgrade = Box::pin(Upgrade::prepare(app, &args)).await?;
+    if let Some(file) = upgrade.backup_file(app, &args)? {
+        snapshot::save(app, &file).await?;
+        view::print_message(&format!("backup: {}; it contains the cluster's private CA key", file.display()));
+    }
+    let is_complete = Box::pin(upgrade.carry_out(app)).await;
+    let printed = upgrade.print(app);
+    if is_complete && args.finalize {
+        if let ClusterOutcome::Version { version } = finalize(app, None, None).await? {
+            view::print_message(&format!("finalized: the cluster version is {version}"));
+        }
+    } else if is_complete {
+        view::print_message("next, once you do not want to go back: stratavore cluster finalize");
+    }
+    printed
 }
 
 async fn remove(

@@ -17,6 +17,7 @@ use crate::client;
 use crate::cluster_reads;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
+use crate::machines::add::{self, AddArgs};
 use crate::term::prompt::confirm_or_abort;
 use crate::view;
 
@@ -56,6 +57,11 @@ pub(crate) enum HostsCommand {
     /// Show the hosts.
     #[command(after_help = "Example:\n  stratavore hosts list --all")]
     List(HostsListArgs),
+    /// Install the host agent on machines over ssh, and join them to the cluster.
+    #[command(after_help = "Examples:\n  \
+        stratavore hosts add big-1 me@big-2\n  \
+        stratavore hosts add gpu-1 --label gpu=yes --release ./release")]
+    Add(AddArgs),
     /// Stop placing new runners on a host.
     #[command(after_help = "Example:\n  stratavore hosts cordon big-1")]
     Cordon(HostArg),
@@ -121,6 +127,7 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
     let changed_host = match args.command {
         None => return list(app, &args.list).await,
         Some(HostsCommand::List(args)) => return list(app, &args).await,
+        Some(HostsCommand::Add(args)) => return Box::pin(add::run(app, args)).await,
         Some(HostsCommand::Cordon(host)) => cordon(app, &host, true).await?,
         Some(HostsCommand::Uncordon(host)) => cordon(app, &host, false).await?,
         Some(HostsCommand::Label { host, changes }) => label(app, &host, changes).await?,

@@ -20,6 +20,10 @@ use super::{output, read};
 /// Prefixes of lines that are skipped because they would change the machine that runs the test.
 const SKIPPED: [&str; 2] = ["make ", "export PATH="];
 
+/// Prefixes of lines that are skipped because they need other machines. `ssh_install` tests these commands.
+const OVER_SSH: [&str; 3] =
+    ["stratavore cluster create ", "stratavore hosts add ", "stratavore cluster upgrade"];
+
 /// A line that still contains one of these would reach outside the farm.
 const FOREIGN: [&str; 7] = ["/var/", "/etc/", ".example", ":5005", "https://", "sudo ", "systemctl "];
 
@@ -164,7 +168,7 @@ impl Reader {
             let log = farm.path(&format!("logs/by-hand-{}.log", self.node));
             let process = Spawned::start("node", &mut self.shell(farm, &format!("exec {line}")), &log);
             farm.nodes[self.node].process = Some(process);
-        } else if !SKIPPED.iter().any(|start| line.starts_with(start)) {
+        } else if !SKIPPED.iter().chain(&OVER_SSH).any(|start| line.starts_with(start)) {
             let ran: Ran = eventually(line, 2 * SOON, || {
                 let ran = run(&mut self.shell(farm, &format!("{prelude}{line}")));
                 if TRY_AGAIN.contains(&ran.code) { Err(ran) } else { Ok(ran) }

@@ -1,0 +1,296 @@
+//! `cluster upgrade`: finds every member's machine, and then upgrades the nodes one at a time and after them the hosts.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use futures::StreamExt;
+use futures::future::join_all;
+use stratavore_proto::v1::{GetStatusResponse, HostState};
+
+use super::destination::{self, Destination};
+use super::facts::Member;
+use super::known::Known;
+use super::machine::{self, Machine};
+use super::plan::{self, Plan};
+use super::release::Release;
+use super::report::{self, Outcome};
+use super::{PARALLEL, ReleaseArg, Role};
+use crate::app::App;
+use crate::context::contexts_file;
+use crate::errors::{Exit, Failure, Result};
+use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct UpgradeArgs {
+    /// Where ssh reaches members that it does not reach as they were installed, nor by their address or name.
+    #[arg(value_name = "[USER@]HOST", value_parser = Destination::parse)]
+    machines: Vec<Destination>,
+    #[command(flatten)]
+    source: ReleaseArg,
+    /// Write the backup to this file; by default into the directory `backups` beside the contexts.
+    #[arg(long, value_name = "FILE")]
+    backup: Option<PathBuf>,
+    /// Finalize once every machine is upgraded. There is no way back after that.
+    #[arg(long)]
+    pub(crate) finalize: bool,
+}
+
+/// A node or a host that has to be found.
+#[derive(Debug)]
+struct Sought {
+    role: Role,
+    member: Member,
+    /// A node's id or a host's name.
+    name: String,
+    /// Where it might be, the likeliest first.
+    guesses: Vec<Destination>,
+}
+
+#[derive(Debug)]
+struct Step {
+    name: String,
+    machine: Machine,
+    plan: Plan,
+}
+
+/// An upgrade that is planned and has changed nothing yet.
+#[derive(Debug)]
+pub(crate) struct Upgrade {
+    cluster: String,
+    /// The steps' files are in its temporary directory.
+    release: Release,
+    nodes: Vec<Step>,
+    hosts: Vec<Step>,
+    outcomes: Vec<Outcome>,
+    is_stopped: bool,
+}
+
+/// The machines that have been asked.
+type Inspected = Vec<(Destination, Result<Machine>)>;
+
+impl Upgrade {
+    pub(crate) async fn prepare(app: &App, args: &UpgradeArgs) -> Result<Self> {
+        let status = machine::status(app).await?;
+        let (release, known) = (Release::open(&args.source).await?, Known::of(app)?);
+        let sought = members(&status, &known);
+        let inspected = search(&args.machines, &sought).await;
+        let mut upgrade = Self {
+            cluster: status.cluster_id,
+            release,
+            nodes: Vec::new(),
+            hosts: Vec::new(),
+            outcomes: Vec::new(),
+            is_stopped: false,
+        };
+        for (destination, machine) in
+            inspected.iter().filter(|(destination, _)| args.machines.contains(destination))
+        {
+            let failure = match machine {
+                Ok(machine) if sought.iter().any(|one| one.is_on(machine)) => continue,
+                Ok(machine) => no_member(machine),
+                Err(failure) => failure.clone(),
+            };
+            upgrade.outcomes.push(Outcome::failed(destination.as_str(), Role::Host, &failure));
+        }
+        for one in &sought {
+            let planned = match one.find(&inspected) {
+                Some(machine) => {
+                    known.remember(one.role, &one.member, &machine.destination);
+                    Box::pin(upgrade.plan(one, machine))
+                        .await
+                        .map_err(|failure| (machine.name().to_owned(), failure))
+                }
+                None => Err((format!("{} {}", one.role.word(), one.name), one.not_found(&inspected))),
+            };
+            if let Err((machine, failure)) = planned {
+                upgrade.outcomes.push(Outcome::failed(&machine, one.role, &failure));
+                // Nodes come first, and all of them are needed.
+                upgrade.is_stopped |= one.role == Role::Node;
+            }
+        }
+        Ok(upgrade)
+    }
+
+    async fn plan(&mut self, sought: &Sought, machine: &Machine) -> Result<()> {
+        let (facts, role) = (&machine.facts, sought.role);
+        plan::check_machine(facts, role)?;
+        plan::check_replaceable(facts, role)?;
+        match plan::upgrade(facts, role, &self.release.offer(facts, role).await?)? {
+            None => {
+                self.outcomes.push(Outcome::new(machine.name(), role, &sought.name, "unchanged", Vec::new()))
+            }
+            Some(plan) => {
+                let steps = if role == Role::Node { &mut self.nodes } else { &mut self.hosts };
+                steps.push(Step { name: sought.name.clone(), machine: machine.clone(), plan });
+            }
+        }
+        Ok(())
+    }
+
+    /// The file for the backup, in a directory that exists; or `None` if nothing is going to change.
+    pub(crate) fn backup_file(&self, app: &App, args: &UpgradeArgs) -> Result<Option<PathBuf>> {
+        if self.is_stopped || (self.nodes.is_empty() && self.hosts.is_empty()) {
+            return Ok(None);
+        }
+        if args.backup.is_some() {
+            return Ok(args.backup.clone());
+        }
+        let directory = contexts_file(&app.globals)?.with_file_name("backups");
+        std::fs::create_dir_all(&directory).map_err(|error| {
+            Failure::new(Exit::Generic, format!("cannot make {}", directory.display()))
+                .cause(error.to_string())
+                .advise("give --backup FILE")
+        })?;
+        let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
+        Ok(Some(directory.join(format!("{}-{time}.backup", self.cluster))))
+    }
+
+    /// Takes the steps, and returns whether every member runs the release now.
+    pub(crate) async fn carry_out(&mut self, app: &App) -> bool {
+        let (nodes, hosts) = (std::mem::take(&mut self.nodes), std::mem::take(&mut self.hosts));
+        // One host tries the release before several do.
+        let (trial, others) = hosts.split_at(hosts.len().min(1));
+        for steps in nodes.chunks(1).chain(trial.chunks(1)).chain(others.chunks(PARALLEL)) {
+            if self.is_stopped {
+                self.outcomes.extend(steps.iter().map(|step| {
+                    Outcome::new(step.machine.name(), step.plan.role, &step.name, "not begun", Vec::new())
+                }));
+                continue;
+            }
+            let version = self.release.version();
+            let taken = join_all(steps.iter().map(|step| step.take(app, version))).await;
+            for (step, outcome) in steps.iter().zip(taken) {
+                // A host that failed before its restart works as before, and holds up no other.
+                self.is_stopped |= outcome.exit == Exit::Timeout
+                    || (outcome.exit != Exit::Ok && step.plan.role == Role::Node);
+                self.outcomes.push(outcome);
+            }
+        }
+        let is_complete = report::exit_of(&self.outcomes) == Exit::Ok;
+        view::print_message(&if is_complete {
+            format!("every machine runs release {}", self.release.version())
+        } else {
+            "the upgrade is not complete, and nothing was finalized; next: remove the cause and run this command again, \
+             or go back by running it with the earlier release"
+                .to_owned()
+        });
+        is_complete
+    }
+
+    pub(crate) fn print(&self, app: &App) -> Result<ExitCode> {
+        report::print(app.output(), &self.outcomes)
+    }
+}
+
+impl Step {
+    async fn take(&self, app: &App, version: &str) -> Outcome {
+        let (machine, role) = (&self.machine, self.plan.role);
+        let take = async {
+            if role == Role::Node {
+                self.await_other_nodes(app).await?;
+            }
+            report::progress(
+                machine.name(),
+                &format!("upgrading {} {} to {version}", role.word(), self.name),
+            );
+            let applied = machine.apply(app, &self.plan).await?;
+            machine.await_ready(app, role, applied).await
+        };
+        Box::pin(take).await.unwrap_or_else(|failure| Outcome::failed(machine.name(), role, &failure))
+    }
+
+    /// A node that works is restarted only while all others do.
+    async fn await_other_nodes(&self, app: &App) -> Result<()> {
+        let look = |status: &GetStatusResponse| {
+            let down = status.nodes.iter().filter(|node| !node.reachable || !node.quarantined.is_empty());
+            let down: Vec<String> = down.map(|node| node.id.to_string()).collect();
+            if down.is_empty() || down.contains(&self.name) {
+                Ok(())
+            } else {
+                Err(format!("node {} does not work, so a restart might cost the quorum", down.join(", ")))
+            }
+        };
+        machine::await_status(app, look).await.map_err(|cause| {
+            Failure::new(Exit::Conflict, "it was not restarted")
+                .cause(cause)
+                .advise("stratavore cluster status")
+        })
+    }
+}
+
+/// All members in the order of the upgrade. A node that is down has nothing to lose; the leader is last, so that it changes once.
+fn members(status: &GetStatusResponse, known: &Known) -> Vec<Sought> {
+    let machines = known.load().remove(&status.cluster_id).unwrap_or_default();
+    let sought = |role: Role, id: String, name: String, guess: &str| {
+        let guesses =
+            machines.destination(role, &id).into_iter().chain(Destination::parse(guess).ok()).collect();
+        Sought { role, member: Member { cluster: status.cluster_id.clone(), id }, name, guesses }
+    };
+    let mut nodes: Vec<_> = status.nodes.iter().collect();
+    nodes.sort_by_key(|node| (node.reachable, node.role == "leader", node.id));
+    let nodes = nodes.into_iter().map(|node| {
+        sought(Role::Node, node.id.to_string(), node.id.to_string(), destination::without_port(&node.address))
+    });
+    let hosts = status.hosts.iter().filter(|host| host.state() != HostState::Removed);
+    nodes
+        .chain(hosts.map(|host| sought(Role::Host, host.id.clone(), host.name.clone(), &host.name)))
+        .collect()
+}
+
+/// Asks the machines that the person has named, and then each guess for a member that is still missing.
+async fn search(named: &[Destination], sought: &[Sought]) -> Inspected {
+    let mut inspected = Inspected::new();
+    let mut round = named.to_vec();
+    loop {
+        let asking = destination::distinct(&round).into_iter().map(|destination| async move {
+            let machine = Machine::inspect(&destination).await;
+            (destination, machine)
+        });
+        let answers: Inspected = futures::stream::iter(asking).buffered(PARALLEL).collect().await;
+        inspected.extend(answers);
+        let is_new = |guess: &&Destination| inspected.iter().all(|(asked, _)| asked != *guess);
+        let missing = sought.iter().filter(|one| one.find(&inspected).is_none());
+        round = missing.filter_map(|one| one.guesses.iter().find(is_new).cloned()).collect();
+        if round.is_empty() {
+            return inspected;
+        }
+    }
+}
+
+impl Sought {
+    fn is_on(&self, machine: &Machine) -> bool {
+        machine.facts.member(self.role) == Some(&self.member)
+    }
+
+    fn find<'a>(&self, inspected: &'a Inspected) -> Option<&'a Machine> {
+        inspected.iter().filter_map(|(_, machine)| machine.as_ref().ok()).find(|machine| self.is_on(machine))
+    }
+
+    fn not_found(&self, inspected: &Inspected) -> Failure {
+        let tried = inspected.iter().filter(|(destination, _)| self.guesses.contains(destination));
+        let reasons: Vec<String> = tried
+            .map(|(destination, machine)| {
+                let failure = match machine {
+                    Ok(machine) => plan::check_machine(&machine.facts, self.role).err(),
+                    Err(failure) => Some(failure.clone()),
+                };
+                let absent = || format!("this {} is not installed there", self.role.word());
+                format!("{destination}: {}", failure.map_or_else(absent, |failure| failure.render_one_line()))
+            })
+            .collect();
+        Failure::new(Exit::NotFound, "cannot reach its machine")
+            .cause(reasons.join("; "))
+            .advise("name the machine as an argument, [USER@]HOST, or upgrade it by hand as docs/tasks/upgrade.md says")
+    }
+}
+
+fn no_member(machine: &Machine) -> Failure {
+    let refusal =
+        [Role::Node, Role::Host].into_iter().find_map(|role| plan::check_machine(&machine.facts, role).err());
+    refusal.unwrap_or_else(|| {
+        Failure::new(Exit::Conflict, "it is no member of this cluster")
+            .cause("it has no node and no host that the cluster lists")
+            .advise("leave it out, or select its cluster with --context")
+    })
+}
