@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -16,9 +17,25 @@ struct Link {
     is_sidechain: bool,
 }
 
+/// The whole line at the end of `line`, if a torn one stands before it. A write that fills the disk leaves no line end, so the next line
+/// that the program writes, however much later, continues it.
+pub(crate) fn after_torn_line(line: &[u8]) -> Option<&[u8]> {
+    let is_whole = |text: &[u8]| serde_json::from_slice::<Link>(text).is_ok();
+    if serde_json::from_slice::<IgnoredAny>(line).is_ok() {
+        return None;
+    }
+    // Quotes within a string are escaped, so only objects begin like this.
+    (1..line.len()).map(|at| &line[at..]).filter(|rest| rest.starts_with(b"{\"")).find(|rest| is_whole(rest))
+}
+
+/// `line` without a torn line before it.
+fn whole(line: &str) -> &str {
+    after_torn_line(line.as_bytes()).map_or(line, |rest| &line[line.len() - rest.len()..])
+}
+
 /// What identifies a line even if the program writes it again with other details.
 pub fn line_identity(line: &str) -> String {
-    serde_json::from_str::<Link>(line).map_or_else(|_| line.into(), |link| link.uuid)
+    serde_json::from_str::<Link>(whole(line)).map_or_else(|_| line.into(), |link| link.uuid)
 }
 
 /// Is shown all lines of a session's transcripts twice: first [`Mender::learn`], and then [`Mender::mend`].
@@ -33,11 +50,13 @@ pub struct Mender {
 
 impl Mender {
     pub fn learn(&mut self, line: &str) {
-        self.known.extend(serde_json::from_str::<Link>(line).ok().map(|link| link.uuid));
+        self.known.extend(serde_json::from_str::<Link>(whole(line)).ok().map(|link| link.uuid));
     }
 
     /// Returns the line as it is written back. Its length never changes, since the journal counts the file's bytes.
     pub fn mend(&mut self, file: &str, line: String) -> String {
+        let kept = whole(&line);
+        let line = kept.to_owned() + &" ".repeat(line.len() - kept.len());
         let Ok(Link { uuid, parent_uuid, is_sidechain: false }) = serde_json::from_str(&line) else {
             return line;
         };
@@ -75,6 +94,15 @@ mod tests {
         let torn = r#"{"parentUuid":"b","uu"#.to_owned();
         let (lines, gaps) = mended(&[line("a", "0"), line("b", "a"), torn, line("e", "d")]);
         assert_eq!((&lines[3], gaps), (&line("e", "b"), vec!["e".to_owned()]));
+    }
+
+    #[test]
+    fn a_whole_line_that_continues_a_torn_one_is_kept() {
+        let joined = format!(r#"{{"parentUuid":"a","message":{{"id":"{}"#, line("c", "b"));
+        let (lines, gaps) = mended(&[line("a", "0"), joined.clone(), line("d", "c")]);
+        assert_eq!((lines[1].trim_end(), lines[1].len()), (line("c", "a").as_str(), joined.len()));
+        assert_eq!((&lines[2], gaps), (&line("d", "c"), vec!["c".to_owned()]));
+        assert_eq!(line_identity(&joined), line_identity(&lines[1]));
     }
 
     #[test]

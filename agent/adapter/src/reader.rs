@@ -157,7 +157,10 @@ impl Reader {
     /// Applies one line of the transcript at the path `file`, and returns the entries to show to a person for that line. An
     /// incomplete or unknown line has no entries.
     pub fn read(&mut self, file: &str, line: &[u8]) -> Vec<TranscriptEntry> {
-        let Ok(line) = serde_json::from_slice::<Value>(line) else { return Vec::new() };
+        let parse = |line| serde_json::from_slice::<Value>(line).ok();
+        let Some(line) = parse(line).or_else(|| parse(crate::gaps::after_torn_line(line)?)) else {
+            return Vec::new();
+        };
         let key = self.kind.adapter().conversation_key(file);
         if self.threads.len() >= THREADS_MAX && !self.threads.contains_key(key) {
             self.evict_oldest_thread();

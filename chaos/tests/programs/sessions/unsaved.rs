@@ -103,6 +103,11 @@ fn a_transcript_with_a_gap_or_one_that_was_rewritten_gives_the_model_its_whole_c
     farm.request_with("SECOND");
     farm.await_session(&name, "through with it", |session| session["waiting_messages"] == 0);
     farm.beside(&name, "f=$(ls -d ../agent/projects/*/*.jsonl); rmdir $f; mv $HOME/kept $f");
+    // The write that filled the disk has left the start of a line, without its end.
+    farm.beside(
+        &name,
+        r#"printf '{"type":"assistant","message":{"id":"msg_' >>$(ls ../agent/projects/*/*.jsonl)"#,
+    );
     farm.turn(&name, "THIRD");
     farm.beside(&name, "f=$(ls ../agent/projects/*/*.jsonl); tail -n 1 $f >$HOME/short; cat $HOME/short >$f");
     assert_eq!(farm.turn(&name, "FOURTH")["turns"], 3);
@@ -116,6 +121,7 @@ fn a_transcript_with_a_gap_or_one_that_was_rewritten_gives_the_model_its_whole_c
     {
         assert_eq!(request.matches(word).count(), 1, "{word}: {request}");
     }
+    assert_eq!(request.matches("THIRD").count(), 2, "the message and its answer: {request}");
 }
 
 #[test]
