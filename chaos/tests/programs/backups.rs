@@ -78,6 +78,9 @@ fn a_failing_backup_is_an_alarm_until_it_works() {
     eventually_true("the alarm", SOON, has_alarm);
     assert!(farm.cli(&["doctor", "-o", "json"]).stdout.contains("not-mounted"));
     assert!(farm.metric(0, "stratavore_backup_alarm").unwrap() > 0.0);
+    let alerts =
+        || farm.cli(&["events", "--no-follow", "--since", "0", "--type", "system.alert"]).ok().stdout;
+    eventually_true("the event", SOON, || alerts().contains("backups need attention"));
     fs::create_dir(&shelf).unwrap();
     eventually_true("the alarm ends", SOON, || !has_alarm());
     await_file(&shelf, ".backup");

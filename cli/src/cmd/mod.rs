@@ -275,8 +275,8 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  stratavore login --server farm.example:50054 --token-file token.txt")]
     Login(login::LoginArgs),
     /// Check this machine and the cluster for common problems.
-    #[command(after_help = "Example:\n  stratavore doctor")]
-    Doctor,
+    #[command(after_help = "Examples:\n  stratavore doctor\n  stratavore doctor --bundle")]
+    Doctor(doctor::DoctorArgs),
     /// Manage this machine's saved logins to clusters.
     #[command(visible_alias = "contexts")]
     #[command(after_help = "Example:\n  stratavore context")]
@@ -379,7 +379,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Users(args) => Box::pin(users::run(app, args)).await,
         Command::Ui(args) => Box::pin(ui::run(app, args)).await,
         Command::Login(args) => Box::pin(login::run(app, args)).await,
-        Command::Doctor => doctor::run(app).await,
+        Command::Doctor(args) => Box::pin(doctor::run(app, args)).await,
         Command::Context(args) => context::run(app, args),
         Command::Completion(args) => completion::run(&args),
         Command::Version => version::run(app).await,

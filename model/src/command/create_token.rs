@@ -123,7 +123,8 @@ impl CreateToken {
             return Err(Rejected::bad_argument("uses", message, "create one token for each"));
         }
         if !usize::try_from(uses).is_ok_and(|uses| (1..=HOSTS_MAX).contains(&uses)) {
-            let message = format!("{uses} is not between 1 and {HOSTS_MAX}, the most hosts that a cluster takes");
+            let message =
+                format!("{uses} is not between 1 and {HOSTS_MAX}, the most hosts that a cluster takes");
             return Err(Rejected::bad_argument("uses", message, "choose the size of the fleet"));
         }
         Ok(())

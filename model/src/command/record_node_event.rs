@@ -28,6 +28,8 @@ pub enum NodeNote {
     Rebuilt,
     /// Its clock differs from the clocks of the other voting nodes.
     ClockOff,
+    /// Something that it is in charge of, such as the backups, needs a person. Since cluster version 7.
+    Alert,
 }
 
 impl CommandHandler for RecordNodeEvent {
@@ -44,6 +46,7 @@ impl CommandHandler for RecordNodeEvent {
             NodeNote::Quarantined => EventKind::NodeQuarantined,
             NodeNote::Rebuilt => EventKind::NodeRebuilt,
             NodeNote::ClockOff => EventKind::NodeClockOff,
+            NodeNote::Alert => EventKind::SystemAlert,
         };
         tx.emit_event(kind, &truncate_text(&format!("node {}: {}", self.node, self.text)));
         Ok(Success::done(Reply::Done))

@@ -7,7 +7,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use stratavore_model::Actor;
+use stratavore_model::command::NodeNote;
+use stratavore_model::{Actor, VERSION_7};
 use stratavore_raft::{Handle, ReservedNode, Role};
 use stratavore_settings::format_error_chain;
 use stratavore_store::{Shelf, sealed};
@@ -21,6 +22,7 @@ use crate::config::Config;
 use crate::config::secret::Secret;
 use crate::data_dir::saved_ports;
 use crate::health::clock::Clock;
+use crate::health::notes::NodeNotes;
 use crate::health::quarantine::Quarantine;
 use crate::identity::removed_keys::{self, RemovedKey};
 use crate::tasks::{TaskKind, Tasks};
@@ -122,10 +124,16 @@ impl Schedule {
     /// Returns when this node no longer leads in `term`.
     async fn log_alarms_during(&self, term: u64) {
         let mut logged_at: Option<Instant> = None;
+        let Some(leader) = self.raft.metrics().leader else { return };
+        let mut notes = NodeNotes::new(leader, self.raft.clone());
         while self.leading_term() == Some(term) {
             match self.status.alarm(self.clock.now()) {
                 Some(alarm) if logged_at.is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) => {
                     tracing::error!(reason = %alarm, "scheduled backups need attention");
+                    // One message for each alarm. An older node could not read this note.
+                    if logged_at.is_none() && self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
+                        notes.add(NodeNote::Alert, format!("scheduled backups need attention: {alarm}"));
+                    }
                     logged_at = Some(Instant::now());
                 }
                 None if logged_at.is_some() => {
@@ -134,6 +142,7 @@ impl Schedule {
                 }
                 _ => {}
             }
+            notes.flush().await;
             tokio::time::sleep(TICK).await;
         }
     }

@@ -56,7 +56,7 @@ pub struct Ports {
     /// Port for API clients, and for API calls from other nodes (default 50051)
     #[arg(long, global = true, value_name = "PORT")]
     pub grpc_port: Option<u16>,
-    /// UDP port for host agents, the daemons on the hosts (default 50052)
+    /// UDP and TCP port for host agents, the daemons on the hosts (default 50052)
     #[arg(long, global = true, value_name = "PORT")]
     pub quic_port: Option<u16>,
     /// Port for Raft traffic between nodes (default 50053)

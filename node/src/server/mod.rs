@@ -132,12 +132,8 @@ impl Server {
         // QUIC derives its stateless reset tokens from a seed that must be secret and must survive restarts. The node's private
         // key meets both needs.
         let reset_seed = credentials.key().pkcs8_der();
-        let endpoint_closer = parts.start_host_agent_endpoint(
-            &groups,
-            sockets.quic,
-            reset_seed,
-            host_agent_periods(&options.config),
-        )?;
+        let periods = host_agent_periods(&options.config);
+        let endpoint_closer = parts.start_host_agent_endpoint(&groups, sockets.quic, reset_seed, periods)?;
         parts.start_leader_tasks(
             &groups,
             // Each host regularly renews a lease to show that it is alive. If all renewals together would exceed this rate, hosts

@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use crate::address::announce::Announcer;
 use crate::address::{self, Advertise};
 use crate::api::Api;
+use crate::backups::status::BackupStatus;
 use crate::config::{self, daemon};
 use crate::data_dir::NodeFile;
 use crate::exit::Failure;
@@ -108,7 +109,8 @@ pub(super) struct NodeParts {
     channels: Channels,
     dialer: Dialer,
     /// Whether this node has stopped serving because its copy of the replicated state is damaged.
-    quarantine: Quarantine,
+    pub(super) quarantine: Quarantine,
+    pub(super) backups: BackupStatus,
     /// Supplies the timestamps of Raft entries, and knows how far this node's clock is from those of the other voters.
     clock: Clock,
     /// Issues certificates.
@@ -161,6 +163,7 @@ impl NodeParts {
             channels,
             dialer,
             quarantine: Quarantine::new(damage),
+            backups: BackupStatus::default(),
             clock,
             issuer: Issuer::new(raft.clone()),
             renewals: RenewalQueue::new(),
@@ -326,6 +329,7 @@ impl NodeParts {
         (config, web_listener): (&config::Web, Option<Listener>),
     ) {
         let api = Api {
+            backups: self.backups.clone(),
             web_origin: config.origin(),
             // The list of sessions and other commands that the web page shows.
             overview: crate::api::page::OverviewCache::default(),
@@ -411,6 +415,7 @@ impl NodeParts {
     pub(super) fn start_http(&self, groups: &TaskGroups, listener: Option<TcpListener>, data_dir: &Path) {
         let Some(listener) = listener else { return };
         let metrics = MetricSources {
+            backups: self.backups.clone(),
             store: self.sessions.store.clone(),
             raft: self.raft.clone(),
             hub: self.hub.clone(),

@@ -272,7 +272,7 @@ async fn a_drain_does_not_wait_for_viewers() {
     up.send(open(&fixture.order.runner)).await.unwrap();
     let mut down = fixture.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
     let _stream = HostStream::accept(&fixture.agent.quic).await;
-    with_timeout("the drain", fixture.node.stop()).await;
+    with_timeout("the drain", Box::pin(fixture.node.stop())).await;
     let end = with_timeout("the end of the attach", down.message()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
     with_timeout("the end of the agent's connection", fixture.agent.quic.closed()).await;

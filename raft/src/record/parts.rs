@@ -19,7 +19,7 @@ use super::RecordError;
 use super::fields::{Field, Stored, Widened, message, numbered, scalar};
 
 numbered!(model::OnDisconnect as OnDisconnect, "disconnect policy", [Keep, Stop]);
-numbered!(model::command::NodeNote as NodeNote, "node note", [Quarantined, Rebuilt, ClockOff]);
+numbered!(model::command::NodeNote as NodeNote, "node note", [Quarantined, Rebuilt, ClockOff, Alert]);
 numbered!(model::RestartPolicy as RestartPolicy, "restart policy", [Never, OnFailure, Always]);
 numbered!(
     model::RunnerState as RunnerState,
