@@ -40,22 +40,31 @@ pub(crate) async fn run(app: &App, args: AddArgs) -> Result<ExitCode> {
     }
     let status = machine::status(app).await?;
     let release = Release::open(&args.source).await?;
-    let (args, status, release) = (&args, &status, &release);
-    let adding = destinations.iter().map(|destination| async move {
-        let added = Box::pin(add(app, args, status, release, destination)).await;
-        added.unwrap_or_else(|failure| Outcome::failed(destination.as_str(), Role::Host, &failure))
-    });
-    let outcomes: Vec<Outcome> = futures::stream::iter(adding).buffered(PARALLEL).collect().await;
-    report::print(app.output(), &outcomes)
+    let (name, labels) = (args.name.as_deref(), &args.labels[..]);
+    let joining = Joining { status: &status, release: &release, name, labels };
+    report::print(app.output(), &joining.add_all(app, &destinations).await)
 }
 
-async fn add(
-    app: &App,
-    args: &AddArgs,
-    status: &GetStatusResponse,
-    release: &Release,
-    destination: &Destination,
-) -> Result<Outcome> {
+/// What all machines of one command have in common.
+pub(super) struct Joining<'a> {
+    pub(super) status: &'a GetStatusResponse,
+    pub(super) release: &'a Release,
+    pub(super) name: Option<&'a str>,
+    pub(super) labels: &'a [(String, String)],
+}
+
+impl Joining<'_> {
+    pub(super) async fn add_all(&self, app: &App, destinations: &[Destination]) -> Vec<Outcome> {
+        let adding = destinations.iter().map(|destination| async move {
+            let added = Box::pin(add(app, self, destination)).await;
+            added.unwrap_or_else(|failure| Outcome::failed(destination.as_str(), Role::Host, &failure))
+        });
+        futures::stream::iter(adding).buffered(PARALLEL).collect().await
+    }
+}
+
+async fn add(app: &App, joining: &Joining<'_>, destination: &Destination) -> Result<Outcome> {
+    let Joining { status, release, name, labels } = *joining;
     let machine = Machine::inspect(destination).await?;
     let facts = &machine.facts;
     let present = status.hosts.iter().filter(|host| host.state() != HostState::Removed);
@@ -65,8 +74,8 @@ async fn add(
     let entry = if facts.member(Role::Host).is_some() {
         Entry::Stay
     } else {
-        let name = args.name.clone().unwrap_or_else(|| address::host_name(destination, facts));
-        Entry::Host { name, labels: args.labels.clone() }
+        let name = name.map_or_else(|| address::host_name(destination, facts), str::to_owned);
+        Entry::Host { name, labels: labels.to_vec() }
     };
     let applied = machine.install(app, release, Role::Host, entry).await?;
     machine.await_ready(app, Role::Host, applied).await

@@ -10,6 +10,7 @@ use stratavore_proto::v1::GetStatusResponse;
 use stratavore_settings::context::{Context, ContextError, Contexts};
 use stratavore_settings::format_error_chain;
 
+use super::add::Joining;
 use super::destination::{self, Destination};
 use super::known::{FOUNDING, Known, Machines};
 use super::machine::{self, Applied, Machine};
@@ -32,6 +33,9 @@ pub(crate) struct CreateArgs {
     /// One, three or five machines, as you name them to ssh.
     #[arg(required = true, value_name = "[USER@]HOST", value_parser = Destination::parse)]
     machines: Vec<Destination>,
+    /// Then make these machines hosts, as `hosts add` does.
+    #[arg(long, value_name = "[USER@]HOST", value_delimiter = ',', value_parser = Destination::parse)]
+    hosts: Vec<Destination>,
     #[command(flatten)]
     source: ReleaseArg,
     /// The address at which nodes, hosts and people reach a machine; by default the one at which ssh reaches it.
@@ -97,8 +101,12 @@ pub(crate) async fn run(app: &App, args: CreateArgs) -> Result<ExitCode> {
     let existing = existing_cluster(&named, &found, &known.load(), &logins);
     refuse_taken_name(app, args.name.as_deref(), existing.as_deref())?;
     let creation = Creation { args: &args, release: &release };
+    let hosts = destination::distinct(&args.hosts);
+    let not_begun =
+        || hosts.iter().map(|host| Outcome::new(host.as_str(), Role::Host, "", "not begun", Vec::new()));
     let Some((cluster, first)) = Box::pin(creation.start(app, existing, &mut machines, &mut outcomes)).await
     else {
+        outcomes.extend(not_begun());
         return report::print(app.output(), &outcomes);
     };
     known.edit(FOUNDING, |founding| founding.created_with.clear());
@@ -118,8 +126,15 @@ pub(crate) async fn run(app: &App, args: CreateArgs) -> Result<ExitCode> {
     outcomes.extend(first.into_iter().chain(repaired));
     let status = machine::status(app).await;
     outcomes.extend(join_all(others.iter().map(|machine| creation.join(app, machine, &status))).await);
-    if status.is_ok() {
+    if let Ok(status) = &status {
         Box::pin(conclude(app, &context, &cluster)).await?;
+        let joining = Joining { status, release: &release, name: None, labels: &[] };
+        outcomes.extend(joining.add_all(app, &hosts).await);
+        if hosts.is_empty() && status.hosts.is_empty() {
+            view::print_message("next: stratavore hosts add HOST");
+        }
+    } else {
+        outcomes.extend(not_begun());
     }
     report::print(app.output(), &outcomes)
 }
@@ -330,6 +345,5 @@ async fn conclude(app: &App, context: &str, cluster: &str) -> Result<()> {
     }
     let user = &app.target()?.context.user;
     view::print_message(&format!("logged in to cluster {cluster} as {user} (context {context})"));
-    view::print_message("next: stratavore hosts add HOST");
     Ok(())
 }
