@@ -17,6 +17,7 @@ mod interpolate;
 mod layers;
 mod loaded;
 pub mod log;
+#[cfg(target_os = "linux")]
 pub mod owner;
 pub mod project;
 pub mod quotas;

@@ -151,13 +151,19 @@ impl Gate {
     }
 }
 
-/// Whether another Unix user owns the client socket of the local connection between these two ports. This can be determined only
-/// on Linux; elsewhere the result is false. Root does not count as another user: port forwarders run as root, and root can read
-/// the user's client certificate for the cluster anyway.
+const SOCKET_TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+
+/// Whether this system says who owns a socket. macOS does not.
+pub(super) fn can_tell_users_apart() -> bool {
+    std::fs::File::open(SOCKET_TABLES[0]).is_ok()
+}
+
+/// Whether another Unix user owns the client socket of the local connection between these two ports. It is false unless
+/// [`can_tell_users_apart`]. Root does not count as another user: port forwarders run as root, and root can read the user's
+/// client certificate for the cluster anyway.
 fn is_from_another_user(client_port: u16, server_port: u16) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
-    let tables =
-        ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
+    let tables = SOCKET_TABLES.map(|file| std::fs::read_to_string(file).unwrap_or_default());
     tables
         .iter()
         .flat_map(|table| socket_owners(table, client_port, server_port))

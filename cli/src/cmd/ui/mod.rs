@@ -82,6 +82,12 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     view::print_message(
         "the link works for one browser; Enter prints another link, and Ctrl-C stops serving the page",
     );
+    if !gate::can_tell_users_apart() {
+        view::print_message(
+            "warning: this system does not say which user a browser belongs to, so whoever opens the link first is let in; \
+             on a shared machine use --no-open, which keeps the link out of the process list",
+        );
+    }
     if !args.no_open {
         open_browser(&link);
     }
