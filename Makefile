@@ -22,6 +22,9 @@ UP := --nodes 3 --agents 2
 # For example UP_FLAGS="--with-postgres --with-rabbitmq".
 UP_FLAGS ?=
 
+# Of `make package`. The first must be this machine's.
+TARGETS ?= x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darwin
+
 SIM_FROM ?= 1
 SIM_TO ?= 20001
 # Of `make test-long`.
@@ -30,7 +33,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox demo-install package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -47,6 +50,10 @@ build: packages cargo ## build the release programs into target/release
 	@echo "building (the first time takes 20 minutes or more on two cores)" >&2
 	@$(RELEASE_BUILD) $(addprefix --bin ,$(PROGRAMS))
 	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
+
+package: cargo ## build archives, .deb and .rpm into dist; CROSS_NODES=1 adds the node for aarch64
+	@deploy/packages.sh package && deploy/page.sh install
+	@deploy/package/release.sh dist $(TARGETS)
 
 up: build ## build, start a local cluster, run the demo
 	@case "$(UP_FLAGS)" in *--with-*) deploy/packages.sh history ;; esac
@@ -76,6 +83,12 @@ demo-inbox: build ## Claude Code asks, and is answered from the command line, th
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub $(CHAOS)
 	@deploy/demo-inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
 	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
+
+demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
+	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
+	@deploy/packages.sh test && deploy/agents.sh claude
+	@cargo build --quiet -p stratavore-stub --bin stratavore-stub
+	@deploy/demo-install.sh dist "$(CARGO_TARGET_DIR)/debug/stratavore-stub" "$(CACHE)/agents/bin/claude"
 
 demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
 	@deploy/demo-failover.sh target/release/stratavore

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Installs what is missing. Usage: packages.sh build|test|history|agents|bench|chaos|rocksdb
+# Installs what is missing. Usage: packages.sh build|test|history|agents|bench|chaos|rocksdb|package
 # build = what compiling needs; test = also the programs that the test suite drives; history = also
 # Postgres and RabbitMQ; bench = also what the benchmarks compare with; chaos = also what makes hosts and networks;
-# rocksdb = also the compression libraries that a prebuilt RocksDB is linked with.
+# rocksdb = also the compression libraries that a prebuilt RocksDB is linked with; package = also what makes packages.
 set -euo pipefail
 
 # Programs whose presence is enough, and the Debian package of each.
@@ -21,6 +21,11 @@ history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
 test+=(pgbouncer:pgbouncer openssl:openssl)
 # Readers of the manual pages and of -o yaml that are not ours.
 test+=(man:man-db pyyaml:python3-yaml)
+# Installation over ssh, packages, and networks that block UDP or have a proxy.
+ssh=(ssh:openssh-client sshd:openssh-server sudo:sudo)
+test+=("${ssh[@]}" rpmbuild:rpm shellcheck:shellcheck nft:nftables tinyproxy:tinyproxy-bin)
+# What makes packages, and runs those for the other processor.
+packing=(venv:python3-venv npm:npm readelf:binutils rpmbuild:rpm qemu-aarch64:qemu-user arm-libc:libc6-arm64-cross)
 # The browser that drives the web page.
 browser=(chromium:chromium)
 test+=("${browser[@]}")
@@ -34,6 +39,7 @@ has() {
     pam_systemd) compgen -G '/usr/lib/*/security/pam_systemd.so' >/dev/null ;;
     lib*.a) compgen -G "/usr/lib/*/$1" >/dev/null ;;
     tzdata) [ -e /usr/share/zoneinfo/Europe/Berlin ] ;;
+    arm-libc) [ -e /usr/aarch64-linux-gnu/lib/libc.so.6 ] ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
     pyyaml) python3 -c 'import yaml' 2>/dev/null ;;
     *) command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] ;;
@@ -80,8 +86,9 @@ case "${1:-}" in
   agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux curl:curl) ;;
   bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}") ;;
   chaos) wanted=("${build[@]}" git:git unshare:util-linux ip:iproute2) ;;
+  package) wanted=("${build[@]}" "${packing[@]}") ;;
   rocksdb) wanted=("${build[@]}" libsnappy.a:libsnappy-dev libz.a:zlib1g-dev liblz4.a:liblz4-dev) ;;
-  *) say "usage: $0 build|test|history|agents|bench|chaos|rocksdb"; exit 2 ;;
+  *) say "usage: $0 build|test|history|agents|bench|chaos|rocksdb|package"; exit 2 ;;
 esac
 
 missing=()

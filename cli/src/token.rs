@@ -89,7 +89,9 @@ pub(crate) async fn create_join_token(
             .cause("this node does not support roles, and would grant all rights")
             .advise("update every node, then run `stratavore cluster finalize`"));
     }
-    if spec.uses.is_some_and(|uses| uses > 1) && response.token.as_ref().is_none_or(|token| token.uses.is_none()) {
+    if spec.uses.is_some_and(|uses| uses > 1)
+        && response.token.as_ref().is_none_or(|token| token.uses.is_none())
+    {
         return Err(Failure::new(Exit::Conflict, "cannot create a token for several hosts")
             .cause("this node is too old for that, and would admit only one")
             .advise("update every node, then run `stratavore cluster finalize`"));

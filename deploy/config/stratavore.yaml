@@ -7,7 +7,7 @@
 # stratavored: where a node listens. Ports that are not set are those that `init` or `join` recorded.
 daemon:
   grpc_port: 50051
-  quic_port: 50052          # UDP
+  quic_port: 50052          # UDP, and TCP for hosts whose network blocks UDP
   raft_port: 50053
   join_port: 50054
   metrics_port: 9091
@@ -113,6 +113,7 @@ metrics:
 # stratavore-agent
 agent:
   udp_gso: false
+  http_proxy: ""            # for joining, and for TCP to the nodes; empty: HTTPS_PROXY; none: no proxy
   runners_socket: null      # where systemd starts services for runners; the shipped units name it
   retain_days: 7            # how long to keep the output of ended runners and the files of sessions that do not run
   retain_runners: 10000

@@ -49,7 +49,15 @@ impl World {
 
     pub(super) fn fresh_token(&mut self, role: Role) -> CreateToken {
         let id = TokenId::from_random(std::array::from_fn(|_| self.random.next().to_le_bytes()[0]));
-        CreateToken { id, role, ttl_ms: 0, labels: Default::default(), secret_sha256: [7; 32], roles: None, uses: None }
+        CreateToken {
+            id,
+            role,
+            ttl_ms: 0,
+            labels: Default::default(),
+            secret_sha256: [7; 32],
+            roles: None,
+            uses: None,
+        }
     }
 
     /// Commits a setup entry immediately, bypassing the simulated network.

@@ -164,6 +164,8 @@ async fn create_and_print_api_token(app: &App, spec: TokenSpec) -> Result<ExitCo
 /// Returns the shell command to run on the joining machine. The token goes through stdin, so that `ps` does not show it.
 fn join_command(holder_kind: HolderKind, token: &str, addresses: &[String]) -> String {
     let servers = if addresses.is_empty() { "NODE:50054".to_owned() } else { addresses.join(",") };
+    // To a shell, the brackets of an IPv6 address are a pattern.
+    let servers = crate::suggested_commands::shell_quote(&servers);
     let join = match holder_kind {
         HolderKind::Node => {
             format!(

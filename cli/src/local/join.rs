@@ -62,7 +62,8 @@ async fn run_join_command(
     member: &Member,
     servers: &str,
 ) -> Result<()> {
-    let spec = TokenSpec { holder_kind, roles: None, ttl: None, uses: None, labels: Vec::new(), request_id: None };
+    let spec =
+        TokenSpec { holder_kind, roles: None, ttl: None, uses: None, labels: Vec::new(), request_id: None };
     let (token, _) = token::create_join_token(app, spec).await?;
     command.arg("--data-dir").arg(&member.data_dir).arg("--server").arg(servers).args(["--token-file", "-"]);
     // This names the operation in error messages.

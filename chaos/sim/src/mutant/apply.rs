@@ -175,5 +175,13 @@ fn unused_again(state: &State, redeem: &RedeemToken) -> Option<CreateToken> {
     let mut id = [0; TokenId::LENGTH];
     id.iter_mut().zip(redeem.spki).for_each(|(byte, of_key)| *byte = of_key);
     let (role, labels, secret_sha256) = (token.role, token.labels.clone(), token.secret_sha256);
-    Some(CreateToken { id: TokenId::from_random(id), role, ttl_ms: 0, labels, secret_sha256, roles: None, uses: None })
+    Some(CreateToken {
+        id: TokenId::from_random(id),
+        role,
+        ttl_ms: 0,
+        labels,
+        secret_sha256,
+        roles: None,
+        uses: None,
+    })
 }

@@ -1,0 +1,11 @@
+# shellcheck shell=sh
+# Part of the .deb and the .rpm. It restarts nothing: a package manager would restart all nodes at once.
+if command -v systemd-sysusers >/dev/null; then systemd-sysusers stratavore-agent.conf; fi
+if [ -d /run/systemd/system ]; then
+  systemctl daemon-reload || true
+  for unit in stratavored stratavore-agent; do
+    if systemctl is-active --quiet "$unit"; then
+      echo "$unit still runs the earlier program; next, one machine at a time: systemctl restart $unit"
+    fi
+  done
+fi
