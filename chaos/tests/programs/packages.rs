@@ -40,7 +40,7 @@ fn the_install_script_installs_a_release_and_nothing_of_a_damaged_one() {
     };
     let sum = |bytes: &[u8]| format!("{:x}  {name}\r\n", Sha256::digest(bytes));
 
-    install().refused(1, &["cannot get SHA256SUMS"]);
+    install().refused(1, &["cannot get sha256sums"]);
     fs::write(release.join("SHA256SUMS"), sum(b"").replace("linux", "macos")).unwrap();
     install().refused(1, &["no programs for linux"]);
     fs::write(release.join("SHA256SUMS"), sum(b"another")).unwrap();

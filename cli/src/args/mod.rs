@@ -7,5 +7,7 @@ mod state;
 pub(crate) mod value;
 
 pub(crate) use globals::{Format, Globals, Output};
-pub(crate) use local::{DownArgs, PortArgs, SuperviseArgs, UpArgs};
+#[cfg(target_os = "linux")]
+pub(crate) use local::PortArgs;
+pub(crate) use local::{DownArgs, SuperviseArgs, UpArgs};
 pub(crate) use state::State;
