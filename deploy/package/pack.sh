@@ -86,7 +86,7 @@ $(cd "$root" && find . -type f -printf '"/%P"\n' | sort)
 %dir /usr/share/stratavore
 %dir /usr/share/stratavore/isolation
 SPEC
-  rpmbuild --quiet -bb --target "$arch-linux" --define "_topdir $work/rpm" --define '_buildhost localhost' "$work/spec" >&2
+  rpmbuild --quiet -bb --target "$arch-linux" --define "_topdir $work/rpm" --define '_buildhost localhost' "$work/spec" >/dev/null
   mv "$work/rpm/RPMS/$arch/stratavore-$version-1.$arch.rpm" "$release/"
 }
 

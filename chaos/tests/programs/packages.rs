@@ -93,7 +93,9 @@ mod long {
 
     #[test]
     fn an_api_server_accepts_the_helm_chart() {
-        script("deploy/helm/check.sh", &[]);
+        if is_root() {
+            script("deploy/helm/check.sh", &[&Binaries::directory()]);
+        }
     }
 
     #[test]
