@@ -34,7 +34,7 @@ until_so "the runner is taken over" inside box "$cli send kept still-here && $cl
 [ "$(pid)" = "$before" ] || fail "the runner did not outlive the upgrade"
 
 inside box 'dpkg --purge stratavore'
-left=$(inside box 'find /usr /etc -name "*stratavore*"; pgrep -a "^(stratavore|sleep)" || true')
+left=$(inside box 'find /usr /etc -name "*stratavore*"; pgrep -a ^stratavore || pgrep -ax sleep || true')
 [ -z "$left" ] || fail "the removal has left: $left"
 inside box 'test -e /var/lib/stratavore/node.json -a -e /var/lib/stratavore-agent/agent.json' || fail "the removal has taken the data"
 echo "the .deb was installed, upgraded under a runner, and removed"
