@@ -16,8 +16,8 @@ const FIRST: u16 = 20_000;
 const END: u16 = 32_000;
 /// The range that `stratavore up` uses for its own Postgres and RabbitMQ. It is skipped because `up` ignores our locks.
 const LOCAL_SERVER_PORTS: std::ops::Range<u16> = 25_400..26_300;
-/// Ports of one node, taken as one block.
-const BLOCK: u16 = 10;
+/// Ports of one node, taken as one block. `stratavore up --nodes 3` puts its other nodes 10 and 20 ports above the first.
+const BLOCK: u16 = 30;
 /// How many random blocks to try before giving up. With a few test clusters running, the first is nearly always free.
 const ATTEMPTS: u32 = 200;
 /// Name prefix of a directory with an empty file for each block ever used; the process that holds a file's lock owns the block. Each

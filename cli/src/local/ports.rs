@@ -63,7 +63,7 @@ pub(crate) fn choose(
     let (mut next_block, mut next_metrics_offset) = (0, 0);
     for node in 0..u16::try_from(node_count).unwrap_or(u16::MAX) {
         let requested = requested_for_node(requested, node);
-        refuse_unusable(requested, &can_bind)?;
+        refuse_unusable(requested, node, &can_bind)?;
         let is_available =
             |kind, port| can_bind(kind, port) && !chosen.iter().any(|ports| ports.uses(kind, port));
         let free_block = (next_block..BLOCKS_MAX).find_map(|block| {
@@ -142,7 +142,7 @@ fn block_ports(requested: PortArgs, block: u16) -> Ports {
 }
 
 /// Fails if a requested port is 0 or taken.
-fn refuse_unusable(requested: PortArgs, can_bind: impl Fn(PortKind, u16) -> bool) -> Result<()> {
+fn refuse_unusable(requested: PortArgs, node: u16, can_bind: impl Fn(PortKind, u16) -> bool) -> Result<()> {
     let named = [
         ("--grpc-port", PortKind::Tcp, requested.grpc_port),
         ("--quic-port", PortKind::Udp, requested.quic_port),
@@ -159,10 +159,15 @@ fn refuse_unusable(requested: PortArgs, can_bind: impl Fn(PortKind, u16) -> bool
         }
         if !can_bind(kind, port) {
             let protocol = if kind == PortKind::Udp { "UDP" } else { "TCP" };
+            let need = match node {
+                0 => format!("which was requested with {flag}"),
+                _ => format!(
+                    "which node {} needs: each node's ports lie above those of the one before",
+                    node + 1
+                ),
+            };
             return Err(Failure::new(Exit::Conflict, format!("port {port} is taken"))
-                .cause(format!(
-                    "another program uses {protocol} port {port}, which was requested with {flag}"
-                ))
+                .cause(format!("another program uses {protocol} port {port}, {need}"))
                 .advise(format!("give {flag} another number, or leave it out to get a free port")));
         }
     }
@@ -217,6 +222,8 @@ mod tests {
         let refused = choose(requested, 1, free_except(&[20009])).unwrap_err();
         assert_eq!(refused.exit_status(), Exit::Conflict);
         assert!(refused.render().contains("--metrics-port"), "{}", refused.render());
+        let refused = choose(requested, 3, free_except(&[20020])).unwrap_err();
+        assert!(refused.render().contains("node 3 needs"), "{}", refused.render());
     }
 
     #[test]
