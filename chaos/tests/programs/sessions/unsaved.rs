@@ -59,7 +59,9 @@ fn s12_move_and_drain_refuse_to_leave_work_until_the_loss_is_accepted_and_then_a
 #[test]
 fn a_move_whose_last_checkpoint_is_refused_starts_the_session_again_where_it_was() {
     let farm = small_store();
-    let script = format!("trap '{TOO_MUCH}; exit' INT TERM; touch ready; while :; do sleep 0.1; done");
+    // The stop's next signal comes half a second later, and would leave a file that is small enough to be stored.
+    let on_stop = format!("trap \"\" INT TERM HUP; test -e output || {{ {TOO_MUCH}; }}; exit");
+    let script = format!("trap '{on_stop}' INT TERM; touch ready; while :; do sleep 0.1; done");
     let name = text(&farm.launch("web", &["--from", "."], &["sh", "-c", &script]), "name");
     farm.await_session(&name, "running", |session| session["state"] == "running");
     farm.beside(&name, "until test -e ready; do sleep 0.1; done");
@@ -71,7 +73,8 @@ fn a_move_whose_last_checkpoint_is_refused_starts_the_session_again_where_it_was
     );
     assert_eq!(farm.beside(&name, "cat source"), "work\n");
     farm.rest(&name);
-    assert!(farm.cli(&["pull", &name]).ok().stderr.contains("cannot store the current files"));
+    let pulled = farm.cli(&["pull", &name]).ok();
+    assert!(pulled.stderr.contains("cannot store the current files"), "{pulled}");
     farm.beside(&name, "rm output");
     assert!(!farm.cli(&["pull", &name]).ok().stderr.contains("cannot store"));
     farm.beside(&name, TOO_MUCH);
