@@ -28,14 +28,18 @@ pub(crate) fn after_torn_line(line: &[u8]) -> Option<&[u8]> {
     (1..line.len()).map(|at| &line[at..]).filter(|rest| rest.starts_with(b"{\"")).find(|rest| is_whole(rest))
 }
 
-/// `line` without a torn line before it.
-fn whole(line: &str) -> &str {
-    after_torn_line(line.as_bytes()).map_or(line, |rest| &line[line.len() - rest.len()..])
+/// The link of `line`, or of the whole line after a torn one, and the number of bytes before that line.
+fn parse(line: &str) -> Option<(Link, usize)> {
+    if let Ok(link) = serde_json::from_str(line) {
+        return Some((link, 0));
+    }
+    let rest = after_torn_line(line.as_bytes())?;
+    Some((serde_json::from_slice(rest).ok()?, line.len() - rest.len()))
 }
 
 /// What identifies a line even if the program writes it again with other details.
 pub fn line_identity(line: &str) -> String {
-    serde_json::from_str::<Link>(whole(line)).map_or_else(|_| line.into(), |link| link.uuid)
+    parse(line).map_or_else(|| line.into(), |(link, _)| link.uuid)
 }
 
 /// Is shown all lines of a session's transcripts twice: first [`Mender::learn`], and then [`Mender::mend`].
@@ -50,16 +54,17 @@ pub struct Mender {
 
 impl Mender {
     pub fn learn(&mut self, line: &str) {
-        self.known.extend(serde_json::from_str::<Link>(whole(line)).ok().map(|link| link.uuid));
+        self.known.extend(parse(line).map(|(link, _)| link.uuid));
     }
 
     /// Returns the line as it is written back. Its length never changes, since the journal counts the file's bytes.
-    pub fn mend(&mut self, file: &str, line: String) -> String {
-        let kept = whole(&line);
-        let line = kept.to_owned() + &" ".repeat(line.len() - kept.len());
-        let Ok(Link { uuid, parent_uuid, is_sidechain: false }) = serde_json::from_str(&line) else {
+    pub fn mend(&mut self, file: &str, mut line: String) -> String {
+        let Some((Link { uuid, parent_uuid, is_sidechain }, torn_bytes)) = parse(&line) else { return line };
+        line.drain(..torn_bytes);
+        line.extend(std::iter::repeat_n(' ', torn_bytes));
+        if is_sidechain {
             return line;
-        };
+        }
         let before = self.last.insert(file.into(), uuid.clone());
         match parent_uuid.filter(|parent| !self.known.contains(parent)).zip(before) {
             Some((missing, before)) if missing.len() == before.len() && before != uuid => {
