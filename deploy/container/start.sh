@@ -220,8 +220,6 @@ join_host() {
 run_node() {
   # Under Kubernetes an init container has joined, and a node that has its data must not depend on the API server.
   [[ $secrets && -e $data/node/node.json ]] || join_node
-  # A node exits only when its name lookups have ended. For a peer that has just stopped, one can outlast the grace period.
-  export RES_OPTIONS=${RES_OPTIONS:-timeout:2 attempts:1}
   exec stratavored run --data-dir "$data/node"
 }
 

@@ -121,7 +121,10 @@ fn execute(args: Args) -> Result<(), Failure> {
         }
         Some(Command::Run { data_dir, advertise, peers }) => {
             let config = load_config(&shared)?;
-            build_runtime()?.block_on(run::run(Options { data_dir, config, advertise, peers }))
+            let runtime = build_runtime()?;
+            let outcome = runtime.block_on(run::run(Options { data_dir, config, advertise, peers }));
+            runtime.shutdown_timeout(EXIT_TIMEOUT);
+            outcome
         }
         Some(Command::Recover { data_dir, lost_quorum, .. }) => {
             // This command needs the configuration only to set up logging.
@@ -173,6 +176,9 @@ fn check_thread_limit() -> Result<(), Failure> {
 /// returning a message to its sender. When these libraries really fail, they return an error, and this program logs it.
 const LIBRARY_LOG_LEVELS: [(&str, &str); 4] =
     [("openraft", "error"), ("openraft::raft::raft_inner", "off"), ("lapin", "off"), ("sqlx", "error")];
+
+/// How long a stopped node waits for blocking calls. The lookup of a peer's name cannot be cancelled, and can take a minute.
+const EXIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 fn read_join_token(file: &Path) -> Result<stratavore_certs::JoinToken, Failure> {
     stratavore_certs::JoinToken::read(file).map_err(|error| {
