@@ -48,13 +48,14 @@ impl JoinService for JoinHandler {
         let peer = request.extensions().get::<ConnectionInfo>().map(|info| info.address);
         let request = request.into_inner();
         let (role, token) = (request.role, request.token_id.clone());
+        let from = peer.map(tracing::field::display);
         match self.redeem(request, peer.map(|peer| peer.ip())).await {
             Ok(response) => {
-                tracing::info!(token = %token.escape_debug(), id = %response.id, from = ?peer, "joined");
+                tracing::info!(token = %token.escape_debug(), id = %response.id, from, "joined");
                 Ok(Response::new(response))
             }
             Err(error) => {
-                tracing::warn!(token = %token.escape_debug(), role, from = ?peer, %error, "join refused");
+                tracing::warn!(token = %token.escape_debug(), role, from, %error, "join refused");
                 Err(error.into())
             }
         }

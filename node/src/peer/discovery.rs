@@ -66,7 +66,9 @@ impl Discovery {
             if let Some(node) =
                 self.dialer.identify_node_at(&candidate).await.filter(|node| unreachable.remove(node))
             {
-                tracing::info!(%node, address = candidate, "found a node at an address other than its registered address");
+                if !registered.contains(&(node, candidate.clone())) {
+                    tracing::info!(%node, address = candidate, "found a node at an address other than its registered address");
+                }
                 self.dialer.set_last_seen_address(node, candidate);
             }
         }
