@@ -41,6 +41,7 @@ spec:
           ports:
             - {name: grpc, containerPort: 50051}
             - {name: quic, containerPort: 50052, protocol: UDP}
+            - {name: quic-tcp, containerPort: 50052, protocol: TCP}
             - {name: raft, containerPort: 50053}
             - {name: join, containerPort: 50054}
           # Commands, because the port of the probes also has the metrics, and stays on loopback where sessions cannot read it.
