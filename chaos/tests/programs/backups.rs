@@ -43,6 +43,18 @@ fn backup_command(farm: &LocalFarm, arguments: &[&str]) -> Ran {
 }
 
 #[test]
+fn backups_in_s3_are_thinned_out_and_can_be_verified() {
+    let s3 = LocalFarm::empty();
+    let more = format!("  every: 2s\n  keep: 2\n{}", crate::sessions::store::serve_s3(&s3));
+    let mut farm = plan(Path::new("archive"), &more).start();
+    let first = await_file(&s3.work().join("bucket/farm/backups"), ".backup");
+    eventually_true("the first backup goes", SOON, || !first.exists());
+    farm.kill_node();
+    let verified = backup_command(&farm, &["verify"]).ok();
+    assert!(verified.stdout.contains("holds: 1 node, 0 hosts, 1 user"), "{verified}");
+}
+
+#[test]
 fn old_backups_go_and_foreign_files_stay() {
     let shelf = tempfile::tempdir().unwrap();
     let foreign = ["notes.txt", "farm.backup"].map(|name| shelf.path().join(name));

@@ -8,7 +8,7 @@ mod deaths;
 mod demanding;
 mod laptop;
 mod messages;
-mod store;
+pub(crate) mod store;
 mod unsaved;
 
 use stratavore_chaos::farm::Lease;

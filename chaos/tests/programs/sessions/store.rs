@@ -90,7 +90,7 @@ fn newer_than_the_backup(farm: &SessionFarm) -> String {
 
 /// Serves the work directory of `place` as S3 with rclone, which ends when `place` is dropped. Returns the configuration that
 /// uses it as the archive.
-fn serve_s3(place: &LocalFarm) -> String {
+pub(crate) fn serve_s3(place: &LocalFarm) -> String {
     fs::create_dir(place.work().join("bucket")).unwrap();
     let mut rclone =
         place.command(&std::env::home_dir().unwrap().join(".cache/stratavore/archives/bin/rclone"));

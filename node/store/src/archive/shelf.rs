@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use object_store::path::Path as ObjectPath;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -115,7 +116,18 @@ impl Shelf {
                 let mut file = tokio::fs::File::create(target).await?;
                 for start in (0..size).step_by(PART_BYTES as usize) {
                     let range = start..size.min(start + PART_BYTES);
-                    file.write_all(&client.get_range(&path, range).await.map_err(failed)?).await?;
+                    match client.get_range(&path, range).await {
+                        Ok(part) => file.write_all(&part).await?,
+                        // Some servers, such as rclone's, answer a range with status 200, which the client refuses.
+                        Err(_) if start == 0 => {
+                            let mut whole = client.get(&path).await.map_err(failed)?.into_stream();
+                            while let Some(part) = whole.try_next().await.map_err(failed)? {
+                                file.write_all(&part).await?;
+                            }
+                            break;
+                        }
+                        Err(error) => return Err(failed(error)),
+                    }
                 }
                 Ok(file.flush().await?)
             }
