@@ -222,6 +222,7 @@ mod tests {
         let refused = choose(requested, 1, free_except(&[20009])).unwrap_err();
         assert_eq!(refused.exit_status(), Exit::Conflict);
         assert!(refused.render().contains("--metrics-port"), "{}", refused.render());
+        let requested = PortArgs { metrics_port: None, ..requested };
         let refused = choose(requested, 3, free_except(&[20020])).unwrap_err();
         assert!(refused.render().contains("node 3 needs"), "{}", refused.render());
     }
