@@ -83,6 +83,15 @@ boot() {
   echo "$address $(cat "$files/etc/ssh/ssh_host_ed25519_key.pub")" >>"$own/known_hosts"
 }
 
+# Gives a system's dpkg a database that has what the .deb depends on.
+list_base_packages() {
+  local package
+  mkdir -p "$own/$1/var/lib/dpkg/"{info,updates}
+  for package in libc6 tzdata; do
+    dpkg -s "$package" | grep -E '^(Package|Status|Version|Architecture|Maintainer|Description):' && echo
+  done >"$own/$1/var/lib/dpkg/status"
+}
+
 answers() { ssh -n -o BatchMode=yes "$1" true; }
 
 power_off_all() {

@@ -13,8 +13,7 @@ for version in 1.0.0 1.0.1; do
   COMPRESSION=1 "$project/deploy/package/pack.sh" "$own/box/var/$version" "$version" "$(uname -m)-unknown-linux-gnu" "$1"
 done
 rpm -qpl "$own"/box/var/1.0.0/*.rpm | grep -x /usr/lib/systemd/system/stratavored.service >/dev/null
-mkdir -p "$own/box/var/lib/dpkg/"{info,updates}
-for package in libc6 tzdata; do dpkg -s "$package" | grep -E '^(Package|Status|Version|Architecture|Maintainer|Description):' && echo; done >"$own/box/var/lib/dpkg/status"
+list_base_packages box
 until_so "the system is up" answers box
 cli='stratavore --context /var/lib/stratavore/admin.yaml'
 pid() { inside box "$cli describe kept -o json | grep '\"pid\"'"; }

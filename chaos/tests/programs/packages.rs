@@ -72,6 +72,13 @@ mod long {
     }
 
     #[test]
+    fn a_fleet_of_deb_rpm_and_cloud_machines_is_upgraded_from_a_web_server() {
+        if is_root() {
+            script("deploy/package/check-fleet.sh", &[&Binaries::directory()]);
+        }
+    }
+
+    #[test]
     fn five_systems_are_installed_and_upgraded_under_a_session() {
         if !is_root() {
             return;
