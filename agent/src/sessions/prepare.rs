@@ -40,6 +40,7 @@ struct Preparation<'a> {
     records: Vec<Record>,
     /// The transcript lines that follow a gap.
     gaps: Vec<String>,
+    unconfirmed_hosts: Vec<String>,
 }
 
 /// Prepares the run, and returns its plan marked as ready.
@@ -56,8 +57,15 @@ pub(super) async fn prepare(
             .status_writer
             .write_line(&format!("the session's last run on this host is not completely stored: {error}"));
     }
-    let mut preparation =
-        Preparation { sessions, session_dir, gateway, plan, records: Vec::new(), gaps: Vec::new() };
+    let mut preparation = Preparation {
+        sessions,
+        session_dir,
+        gateway,
+        plan,
+        records: Vec::new(),
+        gaps: Vec::new(),
+        unconfirmed_hosts: Vec::new(),
+    };
     let mut journal = preparation.fetch_conversation().await?;
     if preparation.plan.after_lack_of_memory {
         preparation.show_and_record_note(
@@ -111,7 +119,11 @@ impl Preparation<'_> {
                 .await
             {
                 Err(Error::Transient(reason)) => self.gateway.status_writer.report_wait(&reason),
-                answer => break answer?.into_first_record(),
+                answer => {
+                    let mut answer = answer?;
+                    self.unconfirmed_hosts = std::mem::take(&mut answer.unconfirmed_hosts);
+                    break answer.into_first_record();
+                }
             }
             // The delay grows with the time already spent waiting.
             tokio::time::sleep(RETRY_DELAY + started_at.elapsed().min(PREVIOUS_HOST_TIMEOUT) / 32).await;
@@ -389,6 +401,7 @@ impl Preparation<'_> {
             is_same_tree,
             has_late_lines: run_blocking(has_late_lines).await?,
             gaps: std::mem::take(&mut self.gaps),
+            unconfirmed_hosts: std::mem::take(&mut self.unconfirmed_hosts),
             now_ms: now_ms(),
         };
         let (given, waiting) = match start.kind {

@@ -149,6 +149,16 @@ impl Sessions {
         busy
     }
 
+    /// Uploads what the store lacks of one session, which is about to start elsewhere. Fails while the session is in use here.
+    pub(crate) async fn resend(self: &Arc<Self>, session: &str) -> Result<(), Error> {
+        let session_dir = SessionDir::new(self.registry.data_dir(), session)?;
+        let _guard = self
+            .lock_of(session)
+            .try_lock_owned()
+            .map_err(|_| Error::Failed("the session is in use".into()))?;
+        self.upload_missing_runs(&session_dir).await
+    }
+
     /// Evicts the resting sessions that are older than the configured number of days. While the disk is full, it evicts newer
     /// ones too, the oldest first. For the sessions that stay, it retries unfinished uploads. Returns whether one of them
     /// is still unfinished.

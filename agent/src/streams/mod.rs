@@ -97,6 +97,10 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
         // `Lend` asks this host to upload a project's directory, for a coding-agent session that starts on another host.
         Some(Request::Lend(stream)) => Box::pin(tunnel::lend_directory(stream, &mut writer, sessions)).await,
+        Some(Request::Resend(stream)) => match Box::pin(sessions.resend(&stream.session)).await {
+            Ok(()) => writer.write(Reply::Resent(true)).await,
+            Err(error) => Err(error.into()),
+        },
         // Asks for a project's settings file, `.stratavore.yaml`.
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
         // Asks for the full text of a question that a coding agent has put to its user.

@@ -10,10 +10,16 @@ const WARNING: &str = "[Stratavore]";
 /// A script for the model stub. The turn appends to a file of its own, so that work that is done twice shows, and lists the
 /// files, so that each turn is a witness of the earlier ones. It then goes on for `pause_s` seconds.
 pub(super) fn message(session: usize, number: u32, pause_s: usize) -> String {
+    let heading = heading(session, number);
     format!(
-        "say: message {number} of session {session} ;; run: echo {number} >>f{number} && echo wrote {number} beside f* \
+        "{heading} ;; run: echo {number} >>f{number} && echo wrote {number} beside f* \
          ;; wait: {pause_s} ;; say: done"
     )
+}
+
+/// How a message begins.
+pub(super) fn heading(session: usize, number: u32) -> String {
+    format!("say: message {number} of session {session}")
 }
 
 /// The number of the message that writes the file with this name.

@@ -239,7 +239,9 @@ impl<'a> Scene<'a> {
         (0..SLOTS).for_each(|slot| self.world.machines().destroy_node(slot));
         self.world.evidence().disaster = Some(self.world.now());
         self.world.note("all nodes are destroyed");
-        self.world.restore()
+        self.world.restore()?;
+        self.world.await_conversations();
+        Some(())
     }
 }
 

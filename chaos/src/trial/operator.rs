@@ -2,13 +2,18 @@
 //! way, and none accepts a loss.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use uuid::Uuid;
 
+use super::conversation;
 use super::schedule::SLOTS;
-use super::world::{UNKNOWN, World};
+use super::world::{TICK, UNKNOWN, World};
 use crate::ran::Ran;
+
+/// How long hosts get to send their conversations to a restored cluster. A message that a full disk has dropped never comes.
+const RESEND_TIME: Duration = Duration::from_secs(60);
 
 pub(super) fn succeeded(ran: Ran) -> Option<Ran> {
     (ran.code == Some(0)).then_some(ran)
@@ -133,5 +138,26 @@ impl World {
         self.grow()?;
         // A host that died before it had reported would hold up all older runners, until a person declared it dead.
         self.await_hosts()
+    }
+
+    /// Waits until the restored cluster shows the last message that each model has got. Until then a host has the only copy, and to
+    /// destroy it would be the loss of two machines at once.
+    pub(super) fn await_conversations(&self) {
+        let deadline = Instant::now() + RESEND_TIME;
+        let stories = self.evidence().sessions.clone();
+        for (index, story) in stories.iter().enumerate() {
+            let Some(last) = story.requests.last().and_then(|request| request.messages().last()) else {
+                continue;
+            };
+            let is_shown = || {
+                let shown = self.list(&["sessions", "show", &story.name, "--transcript"]);
+                shown.iter().any(|session| {
+                    session["transcript"].to_string().contains(&conversation::heading(index, last))
+                })
+            };
+            while !is_shown() && Instant::now() < deadline {
+                std::thread::sleep(TICK);
+            }
+        }
     }
 }

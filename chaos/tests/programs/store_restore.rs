@@ -5,7 +5,7 @@ use std::fs;
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 fn back_up(farm: &SessionFarm) {
     farm.cli(&["cluster", "snapshot", "../backup"]).ok();
@@ -95,4 +95,57 @@ fn s6_a_session_that_ended_after_the_backup_rests_with_its_turns_and_resume_send
     assert_eq!(farm.beside(&name, "cat went-on ../agent/memory/notes"), "done\nremembered\n");
     let notes = farm.said(&name, "transcript", "note");
     assert!(notes.iter().all(|note| !note.contains("settings")), "{notes:?}");
+}
+
+/// A chat that rests in the backup, and that has had one more turn since. Returns its name, the host of that turn, and the other host.
+/// The agent of the first is killed, and the cluster is restored.
+fn restored_without_its_newest_turn(farm: &mut SessionFarm) -> (String, usize, String) {
+    farm.repository();
+    let name = farm.chat(&[]);
+    farm.turn(&name, "say: rhubarb");
+    farm.rest(&name);
+    let (first, later) = (format!("host-{}", farm.host_of(&name)), 1 - farm.host_of(&name));
+    back_up(farm);
+    farm.cli(&["resume", &name, "--host", &format!("host-{later}"), "-m", "run: echo sorrel >plant"]).ok();
+    farm.await_turn(&name, 2);
+    farm.rest(&name);
+    farm.kill_agent(later);
+    restore(farm);
+    farm.await_host(&first, "ready");
+    (name, later, first)
+}
+
+/// Runs a shell command for each journal of a host, which is its `$0`.
+fn with_journals(farm: &SessionFarm, host: usize, command: &str) {
+    farm.laptop(&format!("find ../disk-{host} -name '*.journal*' -exec sh -c '{command}' {{}} ';'"));
+}
+
+#[test]
+fn s6_a_resume_right_after_a_restore_waits_for_the_host_that_has_the_newest_turn() {
+    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let (name, later, first) = restored_without_its_newest_turn(&mut farm);
+    // While its journals are hidden, the host is connected and cannot send them.
+    with_journals(&farm, later, "mv $0 $0.hidden");
+    farm.boot(later);
+    farm.cli(&["resume", &name, "--detach", "--host", &first, "-m", "say: after the restore"]).ok();
+    let has_gone_on =
+        || farm.stub.requests().iter().any(|request| request.body.contains("after the restore"));
+    let is_waiting = || farm.cli(&["logs", &name]).stdout.contains(&format!("host-{later} has not yet sent"));
+    eventually_true("the start", TIMEOUT, || is_waiting() || has_gone_on());
+    with_journals(&farm, later, "mv $0 ${0%.hidden}");
+
+    let request = farm.request_with("after the restore");
+    assert!(request.contains("sorrel") && !request.contains("did not answer"), "{request}");
+    assert_eq!(farm.beside(&name, "cat plant"), "sorrel\n");
+}
+
+#[test]
+fn s6_a_resume_after_a_restore_names_the_host_that_stays_away_to_person_and_model() {
+    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let (name, later, first) = restored_without_its_newest_turn(&mut farm);
+    farm.cli(&["resume", &name, "--detach", "--host", &first, "-m", "say: after the restore"]).ok();
+
+    let (request, notice) = (farm.request_with("after the restore"), format!("host-{later} did not answer"));
+    assert!(request.contains("rhubarb") && request.contains(&notice), "{request}");
+    farm.await_session(&name, "with the notice", |session| text(session, "missing").contains(&notice));
 }

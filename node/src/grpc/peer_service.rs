@@ -172,9 +172,12 @@ impl PeerServiceImpl {
         if !self.raft.is_fresh() {
             return Err(Status::unavailable("the host's gateway has lost touch with the cluster"));
         }
-        self.check_user(&open.caller)?;
-        let host: HostId = open.host.parse().map_err(|_| Status::invalid_argument("host"))?;
         let request = open.header.and_then(|header| header.request);
+        // A node asks for that on its own behalf, and the answer shows nothing.
+        if !matches!(request, Some(v1::stream_header::Request::Resend(_))) {
+            self.check_user(&open.caller)?;
+        }
+        let host: HostId = open.host.parse().map_err(|_| Status::invalid_argument("host"))?;
         let request = request.ok_or_else(|| Status::invalid_argument("header"))?;
         // A link is a host agent's connection. `get_current` finds none if the host has since moved to another gateway.
         let link = self.raft.read(|state| state.host(host).and_then(|host| self.hub.get_current(host)));

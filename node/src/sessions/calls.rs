@@ -136,7 +136,9 @@ impl Sessions {
         match call.call {
             Some(Call::Open(open)) => {
                 // `impatient` lets the run start even if the previous host has not uploaded the end of its journal.
-                let record = Box::pin(self.open_run(session_run, open.impatient)).await?;
+                let record;
+                (record, answer.unconfirmed_hosts) =
+                    Box::pin(self.open_run(session_run, open.impatient)).await?;
                 answer.value = Some(Value::FirstRecord(record));
             }
             // The host lacks the project's directory, and asks for a copy from another host.

@@ -12,6 +12,7 @@ mod needs;
 mod open_run;
 mod prune;
 pub(crate) mod questions;
+mod resend;
 mod restored;
 mod share;
 pub(crate) mod store_only;
@@ -21,7 +22,7 @@ mod usage;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use stratavore_journal::remote::PIECE_BYTES;
@@ -64,6 +65,7 @@ pub(crate) struct Sessions {
     /// The gRPC connections to the other nodes.
     channels: Channels,
     earlier_runs: Arc<restored::EarlierRuns>,
+    started_at: Instant,
 }
 
 impl Sessions {
@@ -94,6 +96,7 @@ impl Sessions {
             store,
             config: Arc::new(config.clone()),
             runner_api: Arc::default(),
+            started_at: Instant::now(),
             node,
             raft,
             hub,

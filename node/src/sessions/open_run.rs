@@ -21,18 +21,27 @@ use crate::error::ApiError;
 use crate::persons;
 
 impl Sessions {
-    /// Commits the run's resume point, starts the run's journal and returns the journal's first record. Repeating the call is
-    /// harmless.
+    /// Commits the run's resume point and starts the run's journal. Returns the journal's first record, and the names of the hosts that
+    /// might hold a part of the conversation that a recovery has lost. Repeating the call is harmless.
     ///
     /// With `skip_missing_data`, the run starts even if the previous host has not uploaded the end of its journal.
     pub(super) async fn open_run(
         &self,
         session_run: SessionRun,
         skip_missing_data: bool,
-    ) -> Result<Bytes, ApiError> {
+    ) -> Result<(Bytes, Vec<String>), ApiError> {
         let (session, _) = self.current_run(session_run)?;
+        let unconfirmed = Box::pin(self.ask_hosts_to_resend(&session, session_run)).await;
         if session.resume_point.is_none_or(|resume_point| resume_point.epoch != session_run.epoch) {
             let previous_end = self.find_previous_end(&session, session_run, skip_missing_data).await?;
+            let may_wait = !skip_missing_data
+                && session.resume_point.is_none_or(|point| session.loss_accepted_for != Some(point.epoch));
+            if let Some(host) = unconfirmed.iter().find(|host| may_wait && host.is_worth_waiting) {
+                return Err(ApiError::Store(Error::Unavailable(format!(
+                    "the cluster was restored, and host {} has not yet sent what it has of the session",
+                    host.name
+                ))));
+            }
             let after =
                 previous_end.map(|Point { epoch, offset }| session::JournalPosition { epoch, offset });
             // The command `JoinSession` records the resume point. Its field `after` is the end of the previous journal.
@@ -47,7 +56,7 @@ impl Sessions {
             .write(&mut first_record);
         let journal_key = names::journal(&session.id.to_string(), session_run.journal_number());
         remote::put(self, &journal_key, &first_record).await?;
-        Ok(first_record.into())
+        Ok((first_record.into(), unconfirmed.into_iter().map(|host| host.name).collect()))
     }
 
     /// Returns the session and the person who launched the run. Fails if `session_run` is not the session's current run. The

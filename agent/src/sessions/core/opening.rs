@@ -42,6 +42,8 @@ pub struct Circumstances {
     pub has_late_lines: bool,
     /// The transcript lines that follow a gap.
     pub gaps: Vec<String>,
+    /// The hosts that might have had a run that a recovery has lost, and that have not sent what they have.
+    pub unconfirmed_hosts: Vec<String>,
     pub now_ms: u64,
 }
 
@@ -136,7 +138,17 @@ impl Circumstances {
             advice: "The files can have changes that you do not remember.",
             is_certain: false,
         });
-        let losses = [self.loss_of_files(history), late, gap].into_iter().flatten();
+        let restored = (!self.unconfirmed_hosts.is_empty()).then(|| Loss {
+            id: format!("restored-{}", self.epoch),
+            about: format!(
+                "the cluster was restored from a backup, and {} did not answer: any work that the session did there after the backup might be missing",
+                self.unconfirmed_hosts.join(", ")
+            ),
+            advice: "The user might refer to turns that you do not have.",
+            is_certain: false,
+        });
+        // The row shows the last of them.
+        let losses = [restored, self.loss_of_files(history), late, gap].into_iter().flatten();
         losses.filter(|loss| !history.messages.is_known(&loss.id)).collect()
     }
 

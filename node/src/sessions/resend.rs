@@ -1,0 +1,94 @@
+//! Before a session's first run after a recovery, makes the hosts send what they have of it (rule S6 in docs/protocol.md).
+//!
+//! The row cannot say where the session has worked since the backup. Hosts send their journals again by themselves, but a start that
+//! came first would fix its resume point before them, and so drop those turns from the conversation.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use stratavore_journal::names;
+use stratavore_model::{Actor, HostRecord, HostState, SessionRecord, State, session};
+use stratavore_proto::v1::{self, stream_header};
+
+use super::Sessions;
+use super::calls::SessionRun;
+use crate::hub::relay::RelayError;
+use crate::peer::terminal::HostRoute;
+
+/// How long after its own start a node waits for hosts that it has not heard since the recovery. Hosts try to connect every 8 s.
+const RETURN_TIME: Duration = Duration::from_secs(30);
+/// A host that takes longer goes on sending, and is asked again.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const HOSTS_AT_ONCE: usize = 64;
+
+/// A host that has not confirmed that the store has all that it holds of a session.
+#[derive(Debug, Clone)]
+pub(super) struct UnconfirmedHost {
+    pub(super) name: String,
+    /// It is connected, or might still be on its way back.
+    pub(super) is_worth_waiting: bool,
+}
+
+/// Whether the session might have had runs that a recovery has removed from the state.
+fn might_have_lost_runs(state: &State, session: &SessionRecord, run: SessionRun) -> bool {
+    let previous = session.resume_point.and_then(|point| match point.epoch == run.epoch {
+        // The host repeats its call. Journal 0 belongs to no run.
+        true => point.after.filter(|end| end.epoch > 0).map(|end| names::unpack_epoch(end.epoch).incarnation),
+        false => Some(point.epoch.incarnation),
+    });
+    // A session without a known run might have been queued in the backup, unless this is the runner of its launch.
+    let is_resumed = session.owning_runner(state).is_some_and(|owner| owner.created_at != session.created_at);
+    previous.or(is_resumed.then_some(1)).is_some_and(|incarnation| incarnation < state.incarnation())
+}
+
+/// The hosts that might have had such a run. The run's own host has sent its journals before it asked to open the run.
+fn hosts_to_ask(state: &State, session: &SessionRecord, run: SessionRun) -> Vec<HostRecord> {
+    if !might_have_lost_runs(state, session, run) {
+        return Vec::new();
+    }
+    let hosts = state.hosts().filter(|host| host.id != run.host && host.state != HostState::Removed);
+    let runs_sessions = |host: &&HostRecord| {
+        state.is_forgotten(host) || host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE)
+    };
+    hosts.filter(runs_sessions).cloned().collect()
+}
+
+impl Sessions {
+    /// Asks the hosts to send what they have of the session. Returns those that have not done so, by name.
+    pub(super) async fn ask_hosts_to_resend(
+        &self,
+        session: &SessionRecord,
+        run: SessionRun,
+    ) -> Vec<UnconfirmedHost> {
+        let hosts = self.raft.read(|state| hosts_to_ask(state, session, run));
+        let ask = |host: HostRecord| async move {
+            let is_ready = host.state == HostState::Ready;
+            let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.has_resent(&host, run));
+            if is_ready && answer.await.unwrap_or(false) {
+                return None;
+            }
+            let might_return = host.is_runner_list_missing && self.started_at.elapsed() < RETURN_TIME;
+            Some(UnconfirmedHost { name: host.name.to_string(), is_worth_waiting: is_ready || might_return })
+        };
+        let answers = futures::stream::iter(hosts).map(ask).buffer_unordered(HOSTS_AT_ONCE);
+        let mut unconfirmed: Vec<_> = answers.filter_map(std::future::ready).collect().await;
+        unconfirmed.sort_by(|one, other| one.name.cmp(&other.name));
+        unconfirmed
+    }
+
+    async fn has_resent(&self, host: &HostRecord, run: SessionRun) -> bool {
+        let Some((route, _)) = HostRoute::for_host(host, self.node, &self.hub, &self.channels) else {
+            return false;
+        };
+        let request = stream_header::Request::Resend(v1::ResendStream { session: run.session.to_string() });
+        let Ok((_requests, mut replies)) = route.open(host.id, &Actor::Node(self.node), request).await else {
+            return false;
+        };
+        match replies.next().await {
+            Ok(reply) => reply.is_some(),
+            // An agent of release 0.2.0 does not know the request, and asking again would not help.
+            Err(RelayError::Refused { code, .. }) => code == "internal",
+            Err(_) => false,
+        }
+    }
+}
