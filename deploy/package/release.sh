@@ -13,7 +13,10 @@ check_linux() {
   newest=$(readelf -W --dyn-syms "$1" | grep -o 'GLIBC_[0-9.]*' | sort -V | tail -n 1)
   [ "$(printf '%s\n' "$newest" GLIBC_2.28 | sort -V | tail -n 1)" = GLIBC_2.28 ] || fail "$1 needs $newest"
   [[ $(readelf -d "$1") != *libstdc++* ]] || fail "$1 needs libstdc++"
-  if [ "$2" = "$(uname -m)" ]; then "$1" --version; else "qemu-$2" -L "/usr/$2-linux-gnu" "$1" --version; fi >&2 || fail "$1 does not run"
+  # The loader hangs if it finds another build of the C library first, as it does on a machine with packages of both architectures.
+  local emulator=("qemu-$2" -L "/usr/$2-linux-gnu" -E "LD_LIBRARY_PATH=/usr/$2-linux-gnu/lib")
+  [ "$2" != "$(uname -m)" ] || emulator=()
+  timeout 60 "${emulator[@]}" "$1" --version >&2 || fail "$1 does not run"
 }
 
 rm -f "$release"/stratavore[-_]*.{tar.gz,deb,rpm}
