@@ -38,7 +38,7 @@ fn might_have_lost_runs(state: &State, session: &SessionRecord, run: SessionRun)
     });
     // A session without a known run might have been queued in the backup, unless this is the runner of its launch.
     let is_resumed = session.owning_runner(state).is_some_and(|owner| owner.created_at != session.created_at);
-    previous.or(is_resumed.then_some(1)).is_some_and(|incarnation| incarnation < state.incarnation())
+    previous.or_else(|| is_resumed.then_some(1)).is_some_and(|incarnation| incarnation < state.incarnation())
 }
 
 /// The hosts that might have had such a run. The run's own host has sent its journals before it asked to open the run.
