@@ -141,7 +141,8 @@ impl Circumstances {
         let restored = (!self.unconfirmed_hosts.is_empty()).then(|| Loss {
             id: format!("restored-{}", self.epoch),
             about: format!(
-                "the cluster was restored from a backup, and {} did not answer: any work that the session did there after the backup might be missing",
+                "the cluster was restored from a backup, and {} {} did not answer: any work that the session did there after the backup might be missing",
+if self.unconfirmed_hosts.len() == 1 { "host" } else { "hosts" },
                 self.unconfirmed_hosts.join(", ")
             ),
             advice: "The user might refer to turns that you do not have.",

@@ -51,7 +51,9 @@ fn assert_resumes(farm: &SessionFarm, name: &str, host: &str, turns: usize) {
     assert_eq!(MESSAGES.map(|it| request.matches(it).count()), [1, usize::from(turns == 2)], "{request}");
     assert_eq!(farm.beside(name, "cat one two || true"), ["apricot\n", "banana\n"][..turns].concat());
     assert_eq!(farm.stub.requests().pop().unwrap().headers["x-api-key"], KEY);
-    farm.await_session(name, "answered", |session| session["last_sentence"] == format!("Heard: {message}"));
+    // The stub repeats what it hears. After a restore, a notice about the absent hosts stands before the message.
+    let answers = [format!("Heard: {message}"), message];
+    farm.await_session(name, "answered", |session| answers.iter().any(|it| session["last_sentence"] == *it));
     farm.rest(name);
 }
 
