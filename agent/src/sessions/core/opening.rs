@@ -142,7 +142,7 @@ impl Circumstances {
             id: format!("restored-{}", self.epoch),
             about: format!(
                 "the cluster was restored from a backup, and {} {} did not answer: any work that the session did there after the backup might be missing",
-if self.unconfirmed_hosts.len() == 1 { "host" } else { "hosts" },
+                if self.unconfirmed_hosts.len() == 1 { "host" } else { "hosts" },
                 self.unconfirmed_hosts.join(", ")
             ),
             advice: "The user might refer to turns that you do not have.",
