@@ -1,6 +1,6 @@
 #cloud-config
 # Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/packages.md explains them.
-packages: [curl, git]
+packages: [bubblewrap, curl, git]
 write_files:
   - path: /run/stratavore-token
     permissions: "0600"
@@ -19,6 +19,8 @@ write_files:
       sh install.sh "$release"
       cp /usr/local/share/stratavore/systemd/*.service /usr/local/share/stratavore/systemd/*.socket /etc/systemd/system/
       systemd-sysusers /usr/local/share/stratavore/systemd/stratavore-agent.sysusers.conf
+      # The host is of use without sandboxes too, and `stratavore doctor` says what it lacks.
+      /usr/local/bin/stratavore-setup-host || true
       # Machines from one image often share a host name, and a host's name must be unique.
       name=$(hostname -s | cut -c 1-40)-$(cut -c 1-6 /etc/machine-id)
       /usr/local/bin/stratavore-agent join --data-dir /var/lib/stratavore-agent --server "$nodes" --token-file /run/stratavore-token --name "$name"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# install.sh install|uninstall PREFIX PROGRAM...  -- programs into PREFIX/bin, manual pages into PREFIX/share/man; as root also the systemd units.
-# ISOLATION=user makes those give each person an account, ISOLATION=process undoes that.
+# install.sh install|uninstall PREFIX PROGRAM...  -- programs into PREFIX/bin, manual pages into PREFIX/share/man; as root also the systemd units,
+# and what sandboxes and containers need.
+# ISOLATION=user makes the units give each person an account, ISOLATION=process undoes that.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 verb=$1 prefix=$2
@@ -9,6 +10,7 @@ units=/etc/systemd/system
 manual=$prefix/share/man/man1
 users=/etc/sysusers.d
 buffers=/etc/sysctl.d/30-stratavore.conf
+setup=deploy/isolation/setup-host.sh
 say() { printf '%s\n' "$*" >&2; }
 
 has_systemd() { [ "$(id -u)" -eq 0 ] && [ -d "$units" ]; }
@@ -35,6 +37,7 @@ case "$verb" in
     done
     install -d "$prefix/bin"
     for program in "$@"; do install -m 0755 "target/release/$program" "$prefix/bin/$program"; done
+    install -m 0755 "$setup" "$prefix/bin/stratavore-setup-host"
     rm -f "$manual"/stratavore.1 "$manual"/stratavore-*.1
     (umask 022 && "$prefix/bin/stratavore" help --manual "$manual")
     say "installed: $* in $prefix/bin, manual pages in $manual"
@@ -51,9 +54,10 @@ case "$verb" in
       fi
       reload
       say "installed: $(cd deploy/systemd && echo *.service *.socket) in $units; each says at its top what to do before the first start"
+      "$setup" >&2 || say "next: for sandboxes and containers, remove the cause and run: sudo stratavore-setup-host"
     fi ;;
   uninstall)
-    for program in "$@"; do rm -f "$prefix/bin/$program"; done
+    for program in "$@" stratavore-setup-host; do rm -f "$prefix/bin/$program"; done
     rm -f "$manual"/stratavore.1 "$manual"/stratavore-*.1
     if has_systemd; then
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do
@@ -61,6 +65,7 @@ case "$verb" in
       done
       rm -f "$users/stratavore-agent.conf" "$buffers"
       isolate process
+      "$setup" --undo >&2 || true
       reload
     fi
     say "removed: $* from $prefix/bin; data directories and the user stratavore-agent are left alone"

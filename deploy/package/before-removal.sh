@@ -5,6 +5,7 @@ for unit in $units; do
   if [ -d /run/systemd/system ]; then systemctl stop "$unit" || true; fi
   rm -f /etc/systemd/system/*.wants/"$unit"
 done
+/usr/bin/stratavore-setup-host --undo || true
 for data in /var/lib/stratavore /var/lib/stratavore-agent; do
   if [ -e "$data" ]; then echo "the data in $data is kept"; fi
 done

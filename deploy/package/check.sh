@@ -18,7 +18,7 @@ until_so "the system is up" answers box
 cli='stratavore --context /var/lib/stratavore/admin.yaml'
 pid() { inside box "$cli describe kept -o json | grep '\"pid\"'"; }
 
-inside box 'dpkg -i /var/1.0.0/*.deb; id stratavore-agent; test -s /usr/share/man/man1/stratavore.1.gz'
+inside box 'dpkg -i /var/1.0.0/*.deb; id stratavore-agent; stratavore-setup-host | grep ^unchanged; test -s /usr/share/man/man1/stratavore.1.gz'
 inside box 'stratavored init --data-dir /var/lib/stratavore --advertise 10.77.0.1; systemctl enable --now stratavored'
 until_so "the node answers" inside box "$cli status"
 inside box "$cli token create --role host | head -n 1 |
@@ -33,7 +33,7 @@ until_so "the runner is taken over" inside box "$cli send kept still-here && $cl
 [ "$(pid)" = "$before" ] || fail "the runner did not outlive the upgrade"
 
 inside box 'dpkg --purge stratavore'
-left=$(inside box 'find /usr /etc -name "*stratavore*"; pgrep -a ^stratavore || pgrep -ax sleep || true')
+left=$(inside box 'find /usr /etc -name "*stratavore*"; grep -s stratavore /etc/subuid /etc/subgid || true; pgrep -a ^stratavore || pgrep -ax sleep || true')
 [ -z "$left" ] || fail "the removal has left: $left"
 inside box 'test -e /var/lib/stratavore/node.json -a -e /var/lib/stratavore-agent/agent.json' || fail "the removal has taken the data"
 echo "the .deb was installed, upgraded under a runner, and removed"

@@ -30,7 +30,8 @@ case $target in
   *-linux-*)
     system=linux
     install -D -m 0644 -t "$tree/share/stratavore/systemd" deploy/systemd/*
-    install -D -m 0644 -t "$tree/share/stratavore/isolation" deploy/isolation/*
+    install -D -m 0644 -t "$tree/share/stratavore/isolation" deploy/isolation/*.conf
+    install -m 0755 deploy/isolation/setup-host.sh "$tree/bin/stratavore-setup-host"
     install -m 0644 deploy/sysctl.conf "$tree/share/stratavore/" ;;
   *) system=macos ;;
 esac
@@ -64,7 +65,8 @@ Summary: $summary
 License: MIT
 AutoReqProv: no
 Requires: glibc >= 2.28, tzdata
-Recommends: git
+Recommends: git, bubblewrap
+Suggests: podman, shadow-utils
 %global __os_install_post %{nil}
 %global _build_id_links none
 %global _binary_payload w${COMPRESSION:-9}.gzdio
@@ -103,7 +105,8 @@ Architecture: $debian_arch
 Maintainer: ${MAINTAINER:-Stratavore <root@localhost>}
 Installed-Size: $(du -sk --apparent-size "$root/usr" | cut -f 1)
 Depends: libc6 (>= 2.28), tzdata
-Recommends: git
+Recommends: git, bubblewrap
+Suggests: podman, uidmap
 Section: devel
 Priority: optional
 Description: $summary

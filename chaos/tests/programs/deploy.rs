@@ -8,8 +8,8 @@ use stratavore_chaos::binaries::Binaries;
 
 /// Highest exposure score allowed from `systemd-analyze security`, in tenths. The node needs few privileges (1.2 when written).
 const NODE_EXPOSURE_MAX: u32 = 15;
-/// Any restriction on the agent applies to every runner, so the agent stays more open (5.3 when written).
-const AGENT_EXPOSURE_MAX: u32 = 55;
+/// The agent runs people's commands and starts sandboxes, so it stays more open (5.8 when written).
+const AGENT_EXPOSURE_MAX: u32 = 60;
 
 fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
@@ -72,6 +72,58 @@ fn stopping_the_agents_unit_spares_its_runners() {
         assert!(text.lines().any(|found| found == line), "{line} is missing");
     }
     assert!(!text.contains("PrivateTmp=yes"), "with a private /tmp, each restart would lose its contents");
+}
+
+#[test]
+fn the_agents_unit_has_nothing_that_breaks_bubblewrap() {
+    let text = unit("stratavore-agent.service");
+    for key in ["ProtectKernelTunables=", "ProtectKernelLogs=", "ProtectHostname=", "RestrictSUIDSGID="] {
+        assert!(!text.lines().any(|line| line.starts_with(key)), "{key} is set");
+    }
+}
+
+/// The files of a host with podman and Ubuntu's restriction of user namespaces. Another user has the first ids that the script tries.
+const RESTRICTED_HOST: &str = "mkdir -p etc/apparmor.d usr/bin proc/sys/kernel sys/kernel/security/apparmor
+    for program in bwrap podman newuidmap apparmor_parser; do install /bin/true usr/bin/$program; done
+    echo 1 >proc/sys/kernel/apparmor_restrict_unprivileged_userns
+    echo 'bwrap (enforce)' >sys/kernel/security/apparmor/profiles
+    echo stratavore-agent:x:990:990::/:/bin/sh >etc/passwd
+    echo other:2010000000:10 >etc/subuid";
+
+#[test]
+fn a_host_is_set_up_once_and_undoing_it_leaves_what_others_made() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let root = dir.path();
+    let shell = |line: &str| succeeds(Command::new("sh").args(["-ec", line]).current_dir(root));
+    let set_up = |options: &[&str]| {
+        let mut command = Command::new(deploy().join("isolation/setup-host.sh"));
+        command.env("PATH", format!("{}/usr/bin:/usr/bin:/bin", root.display()));
+        succeeds(command.arg("--root").arg(root).args(options))
+    };
+    shell(RESTRICTED_HOST);
+    assert_eq!(set_up(&[]).matches("installed: ").count(), 4);
+    assert_eq!(shell("cat etc/subuid"), "other:2010000000:10\nstratavore-agent:2010000010:65536\n");
+    assert!(set_up(&[]).starts_with("unchanged: "));
+
+    // Any other restriction of the unit would imply no_new_privs again.
+    let drop_in = shell("cat etc/systemd/system/stratavore-agent.service.d/podman.conf");
+    let text = unit("stratavore-agent.service");
+    for (key, _) in text.lines().filter_map(|line| line.split_once('=')) {
+        let restricts =
+            ["Protect", "Restrict", "SystemCall", "Private"].iter().any(|start| key.starts_with(start));
+        assert!(!restricts || key == "ProtectSystem" || drop_in.contains(&format!("\n{key}=")), "{key}");
+    }
+
+    assert_eq!(set_up(&["--undo"]).matches("removed: ").count(), 4);
+    assert_eq!(shell("find etc -name '*stratavore*'; cat etc/subuid etc/subgid"), "other:2010000000:10\n");
+
+    shell(
+        "echo 'profile theirs /usr/bin/bwrap {' >etc/apparmor.d/theirs; echo stratavore-agent:100000:65536 >etc/subuid",
+    );
+    set_up(&[]);
+    assert_eq!(shell("ls etc/apparmor.d"), "theirs\n");
+    set_up(&["--undo"]);
+    assert_eq!(shell("cat etc/subuid"), "stratavore-agent:100000:65536\n");
 }
 
 fn examples() -> Vec<PathBuf> {

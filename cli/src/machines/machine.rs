@@ -97,6 +97,7 @@ impl Machine {
         })?;
         known.remember(role, &member, &self.destination);
         let mut notes = plan::notes(&self.facts, role);
+        notes.extend(reply.all("note").into_iter().map(str::to_owned));
         if reply.has("no_linger") {
             let login = &self.facts.login;
             notes.push(format!(

@@ -8,6 +8,7 @@ use super::{Role, Scope, units};
 use crate::errors::{Exit, Failure, Result};
 
 const INSTALL: &str = include_str!("scripts/install.sh");
+const ISOLATION: &str = include_str!("scripts/isolation.sh");
 
 /// Room that has to remain beside the programs.
 const SPARE_KIB: u64 = 16 * 1024;
@@ -272,11 +273,13 @@ impl Plan {
             ("restarts", flag(self.restarts)),
             ("replaces_units", flag(self.restarts || self.entry != Entry::Stay)),
             ("journal", &scope.journal(role)),
+            ("setup", &units::setup_path(facts)),
         ]);
         let units: Vec<String> = units::files(facts, role)
-            .iter()
-            .map(|(path, text)| format!("put_unit {} {}\n", quote(path), quote(text)))
+            .into_iter()
+            .chain(units::setup_file(facts, role))
+            .map(|(path, text)| format!("put_unit {} {}\n", quote(&path), quote(&text)))
             .collect();
-        format!("{variables}write_units() {{\n:\n{}}}\n{INSTALL}", units.concat())
+        format!("{variables}write_units() {{\n:\n{}}}\n{ISOLATION}{INSTALL}", units.concat())
     }
 }

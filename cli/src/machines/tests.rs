@@ -117,6 +117,15 @@ fn a_users_units_need_nothing_of_root() {
 }
 
 #[test]
+fn a_host_gets_the_setup_script_unless_its_package_has_it() {
+    let path = |said: &str, role| units::setup_file(&facts(said), role).map(|(path, _)| path);
+    assert_eq!(path("", Role::Host).unwrap(), "/usr/local/bin/stratavore-setup-host");
+    assert_eq!(path("rights=user", Role::Host).unwrap(), "/home/me/.local/bin/stratavore-setup-host");
+    assert_eq!(path("package=deb;system.bin=/usr/bin", Role::Host), None);
+    assert_eq!(path("", Role::Node), None);
+}
+
+#[test]
 fn a_node_never_advertises_an_alias_or_loopback() {
     let here = ["10.0.0.1".parse().unwrap()];
     let chosen = |said: &str, host: &str| address::to_advertise(&facts(said), host, &here).ok();

@@ -15,6 +15,8 @@ const HOST: [(&str, &str); 4] = [
 
 const ACCOUNT: &str = include_str!("../../../deploy/systemd/stratavore-agent.sysusers.conf");
 
+const SETUP: &str = include_str!("../../../deploy/isolation/setup-host.sh");
+
 /// The settings that a user's systemd can apply. Accounts and sandboxes take root.
 const USER_KEYS: &str = "Description Wants After ConditionPathExists StartLimitIntervalSec CollectMode Type ExecStart ExecStop \
     RemainAfterExit StandardInput StandardError KillMode Delegate OOMPolicy TasksMax LimitNOFILE Restart RestartSec \
@@ -45,6 +47,16 @@ pub(super) fn files(facts: &Facts, role: Role) -> Vec<(String, String)> {
             units.iter().map(|(name, text)| (format!("{directory}/{name}"), for_user(text, bin))).collect()
         }
     }
+}
+
+/// Where a host has the script that prepares it for sandboxes and containers.
+pub(super) fn setup_path(facts: &Facts) -> String {
+    format!("{}/stratavore-setup-host", facts.installation(facts.scope(Role::Host)).bin)
+}
+
+/// The path and contents of that script, unless a package brings it.
+pub(super) fn setup_file(facts: &Facts, role: Role) -> Option<(String, String)> {
+    (role == Role::Host && facts.package_of(role).is_none()).then(|| (setup_path(facts), SETUP.to_owned()))
 }
 
 fn for_user(unit: &str, bin: &str) -> String {

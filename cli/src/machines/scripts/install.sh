@@ -1,7 +1,7 @@
 # shellcheck shell=sh disable=SC2154,SC2016
 # Installs, repairs or upgrades one service. Until `commit`, any failure puts back what was there.
 #
-# Given: the variables of `Plan::script`, and the function write_units.
+# Given: the variables of `Plan::script`, and the functions write_units and prepare_isolation.
 # Standard input: the contents of $files one after the other; then, for a join, a line of servers and a line with the token.
 
 stage='' placed='' made='' new_data='' restarted=''
@@ -201,6 +201,7 @@ write_units
 must "systemd does not read the units" control daemon-reload
 [ -z "$entry" ] || enter_cluster
 if [ "$scope.$program" = system.stratavore-agent ]; then make_account; fi
+if [ "$program" = stratavore-agent ]; then prepare_isolation; fi
 start
 # Written last, so that an upgrade that broke off before the restart is taken up again.
 [ -z "$record" ] || put_text "$records/$program.release" "$record$newline"
