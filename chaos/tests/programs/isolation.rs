@@ -243,7 +243,8 @@ fn a_host_without_roots_rights_says_so_and_gets_no_isolated_runner() {
     );
     farm.cli(&words("launch web --isolation user --no-queue -- true")).refused(6, &["no ready host"]);
     let doctor = farm.cli(&words("doctor -o json")).stdout;
-    assert!(doctor.contains("isolation: process only") && doctor.contains("keys of the host"), "{doctor}");
+    // What follows `process` depends on whether this machine has bubblewrap and podman.
+    assert!(doctor.contains("; isolation: process") && doctor.contains("keys of the host"), "{doctor}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod bundle;
 mod collect;
+mod isolation;
 mod mask;
 
 use std::path::PathBuf;
@@ -188,7 +189,7 @@ async fn check_cluster(app: &App) -> Vec<Check> {
         checks.push(Check::warn("hosts", "no host has joined", "run `stratavore token create --role host`"));
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
-    checks.extend(check_isolation(&status.hosts));
+    checks.extend(isolation::checks(&status.hosts));
     if status.quorum {
         checks.extend(check_prices(app).await);
     }
@@ -266,7 +267,7 @@ fn check_host(host: &Host) -> Vec<Check> {
             "ready, {} of {} slots used; isolation: {}",
             host.slots_used,
             host.slots,
-            isolation_support(host)
+            isolation::offered_levels(host)
         ),
     )];
     if host.memory_pressure {
@@ -285,39 +286,6 @@ fn check_host(host: &Host) -> Vec<Check> {
         missing_features(host).into_iter().map(|(consequence, next)| Check::warn(&name, consequence, next)),
     );
     checks
-}
-
-// The results of `isolation_support` that `check_isolation` looks for.
-const ONLY_USER: &str = "user (enforced for every runner)";
-const ONLY_PROCESS: &str = "process only";
-
-/// Describes the kinds of isolation that a host supports. With `process`, a runner runs as the host agent's Unix user. With
-/// `user`, it runs under a separate Unix account for the person who launched it.
-fn isolation_support(host: &Host) -> &'static str {
-    let has = |feature: &str| host.features.iter().any(|f| f == feature);
-    match (has("isolation:user"), has("isolation:always")) {
-        (false, _) => ONLY_PROCESS,
-        (true, false) => "user, or process (which runs as root)",
-        (true, true) => ONLY_USER,
-    }
-}
-
-/// Explains the risk of `--isolation process`, unless every ready host enforces `user` isolation.
-fn check_isolation(hosts: &[Host]) -> Option<Check> {
-    let offered: Vec<_> =
-        hosts.iter().filter(|host| host.state() == HostState::Ready).map(isolation_support).collect();
-    let next = if offered.contains(&ONLY_PROCESS) {
-        "to isolate users from each other, run `make install ISOLATION=user` on the hosts"
-    } else {
-        "to isolate users from each other, set agent.isolation to user on the hosts"
-    };
-    let risk = "with --isolation process, a runner runs as the host agent's Unix user: it can read the files and environment \
-                variables of all runners on its host. It can also read the keys of the host, including its \
-                API keys for model providers";
-    offered
-        .iter()
-        .any(|offer| *offer != ONLY_USER)
-        .then(|| Check { next: Some(next.into()), ..Check::ok("isolation", risk) })
 }
 
 /// Each entry has a feature that host agents report, the consequence of its absence, and how to get the feature.
