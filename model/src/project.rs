@@ -55,8 +55,10 @@ pub struct ProjectRecord {
     /// directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
-    /// The minimum isolation of the project's runners. It says whether runners that belong to different people must run under
-    /// different Unix accounts.
+    /// The minimum isolation of the project's runners.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub isolation: Isolation,
+    /// `None` until somebody changes them; see [`Self::sandbox_rules`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sandbox: Option<Box<crate::runner::sandbox::SandboxRules>>,
 }

@@ -7,6 +7,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod parent; // Which runner started a session.
 pub mod queue;
 pub mod restart;
+pub mod sandbox;
 pub mod schedule;
 mod state;
 
@@ -116,13 +117,19 @@ pub struct RunnerSpec {
     /// The content of the project's `.stratavore.yaml` at the launch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
-    /// Which Unix user it runs as.
+    /// How it is kept apart from its host.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub isolation: Isolation,
     /// The runner that requested this launch, if the request came from a runner. The node fills this in; the client cannot set
     /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<Box<crate::Parent>>,
+    /// The image of its container. If it is empty, the repository's `devcontainer.json` decides.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub image: String,
+    /// Whether its coding agent has its permission prompts off.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub unattended: bool,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

@@ -229,6 +229,9 @@ pub struct SessionRecord {
     /// Who has resumed it last, if that was not its creator.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub resumed_by: Option<Actor>,
+    /// What people have allowed its sandbox to reach, beside the project's list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed_hosts: Vec<String>,
 }
 
 impl SessionRecord {

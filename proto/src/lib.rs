@@ -48,3 +48,14 @@ pub const AGENT_PROTOCOL_MAX: u32 = 1;
 pub fn is_hidden_in_files(name: &str) -> bool {
     name != "GIT_USERNAME"
 }
+
+/// The variable with a session's token for git servers.
+pub const GIT_TOKEN: &str = "GIT_TOKEN";
+
+/// Whether a sandbox gets only a placeholder for this variable (rule X5). `NAME__MEMBER` is a member of a pool.
+#[must_use]
+pub fn is_placeholder_in_sandbox(name: &str) -> bool {
+    let logins =
+        "ANTHROPIC_API_KEY ANTHROPIC_AUTH_TOKEN CLAUDE_CODE_OAUTH_TOKEN CODEX_API_KEY OPENAI_API_KEY";
+    name == GIT_TOKEN || logins.split(' ').any(|login| name.split("__").next() == Some(login))
+}

@@ -58,6 +58,9 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
                 None => "update its stratavore-agent".into(),
             }
         }
+        Misfit::Isolation if need.isolation.is_sandboxed() => {
+            format!("set it up for --isolation {}, as `stratavore doctor` says", need.isolation.as_str())
+        }
         Misfit::Isolation => "let its agent run as root, so that it can give each person an account".into(),
         Misfit::Slots => {
             let [all, used, needed] = [host.slots, load.slots, need.slots].map(u64::from);

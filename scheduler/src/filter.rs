@@ -67,7 +67,9 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
                 _ => "has a stratavore-agent that is too old for sessions".into(),
             }
         }
-        Misfit::Isolation => "does not offer --isolation user (see stratavore doctor)".into(),
+        Misfit::Isolation => {
+            format!("does not offer --isolation {} (see stratavore doctor)", need.isolation.as_str())
+        }
         Misfit::Slots => {
             let free = host.slots.saturating_sub(load.slots);
             format!("has {free} of {} slots free, {} needed", host.slots, need.slots)

@@ -1,15 +1,47 @@
-//! The `--isolation` option, which chooses the Unix user under which a launched command runs. This module also converts the
-//! option's value to its protobuf form, and names the value in JSON output.
+//! The options that choose how a runner is kept apart from its host, and their names in the output.
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use stratavore_proto::v1;
 
-/// With `Process`, the command runs as the same Unix user as the host agent (the daemon that starts it). With `User`, it runs as
-/// a separate Unix user that is reserved for the person who launched it.
+use crate::command_line::help::heading;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Isolation {
     Process,
     User,
+    Sandbox,
+    Container,
+}
+
+// The options of every command that starts a runner.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct IsolationArgs {
+    /// `user`: under your own Unix account. `sandbox`: with files and a network of its own. `container`: the same, in an image.
+    /// The default is what the session had, or the project's setting.
+    #[arg(long, value_enum, ignore_case = true, help_heading = heading::SESSION)]
+    pub(crate) isolation: Option<Isolation>,
+    /// Run in a container of this image; by default the project's image, or the repository's devcontainer.json.
+    #[arg(long, value_name = "REF", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(help_heading = heading::SESSION)]
+    pub(crate) image: Option<String>,
+    /// Turn the coding agent's permission prompts off. It needs a sandbox or container.
+    #[arg(long, help_heading = heading::SESSION)]
+    pub(crate) unattended: bool,
+}
+
+impl IsolationArgs {
+    /// Changes the spec of a launch, or the one that a session had. Returns whether that has ended `--unattended`.
+    pub(crate) fn apply_to(&self, spec: &mut v1::RunnerSpec) -> bool {
+        let was_unattended = spec.unattended;
+        if let Some(level) = self.isolation.or_else(|| self.image.as_ref().map(|_| Isolation::Container)) {
+            spec.isolation = to_proto(Some(level));
+            spec.unattended &= is_sandboxed(spec.isolation());
+            spec.image.truncate(if level == Isolation::Container { usize::MAX } else { 0 });
+        }
+        self.image.iter().for_each(|image| spec.image.clone_from(image));
+        spec.unattended |= self.unattended;
+        was_unattended && !spec.unattended
+    }
 }
 
 /// Converts the option to the value of the protobuf enum.
@@ -18,12 +50,22 @@ pub(crate) fn to_proto(isolation: Option<Isolation>) -> i32 {
         None => v1::Isolation::Unspecified,
         Some(Isolation::Process) => v1::Isolation::Process,
         Some(Isolation::User) => v1::Isolation::User,
+        Some(Isolation::Sandbox) => v1::Isolation::Sandbox,
+        Some(Isolation::Container) => v1::Isolation::Container,
     }
     .into()
 }
 
-/// Returns the name of the isolation mode for JSON output. Returns `None` for the default mode, `Process`, which the output
-/// omits.
+pub(crate) fn is_sandboxed(isolation: v1::Isolation) -> bool {
+    isolation >= v1::Isolation::Sandbox
+}
+
+/// The level's name for JSON output, which leaves out the default, `process`.
 pub(crate) fn non_default_name(isolation: v1::Isolation) -> Option<&'static str> {
-    (isolation == v1::Isolation::User).then_some("user")
+    match isolation {
+        v1::Isolation::Unspecified | v1::Isolation::Process => None,
+        v1::Isolation::User => Some("user"),
+        v1::Isolation::Sandbox => Some("sandbox"),
+        v1::Isolation::Container => Some("container"),
+    }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use stratavore_adapter::Kind;
-use stratavore_proto::v1::{RemoveProjectRequest, UpdateProjectRequest};
+use stratavore_proto::v1::{RemoveProjectRequest, SandboxChange, UpdateProjectRequest};
 use uuid::Uuid;
 
 use super::new;
@@ -39,9 +39,9 @@ pub(crate) struct ProjectsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum ProjectsCommand {
-    /// Change a project's directory, command, isolation, weight or time zone. Existing runners keep their settings.
+    /// Change a project's settings. Existing runners keep theirs, but follow the network and its list.
     #[command(after_help = "Example:\n  stratavore projects set web --path /srv/web -- claude")]
-    Set(SetArgs),
+    Set(Box<SetArgs>),
     /// Remove a project, together with its ended runners, its secrets and its stored data. The project's directory and its event history are kept.
     #[command(after_help = "Example:\n  stratavore projects remove web")]
     Remove {
@@ -69,10 +69,11 @@ struct SetArgs {
     /// The time zone of the project's spending budgets and of schedules created from now on, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
-    /// `user`: each runner runs under the Unix account of the person who launched it. `process`: runners run under the host
-    /// agent's account, unless the launch or the host asks for `user`.
+    /// The least isolation of the project's runners. A launch or a host can ask for more.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
+    #[command(flatten)]
+    sandbox: SandboxArgs,
     /// The kind of coding agent. If COMMAND is omitted, this also sets the command to that coding agent's usual program. The
     /// literal value `command` means no coding agent; the program is then the host's $SHELL, unless COMMAND is given.
     #[arg(long, value_parser = value::coding_agent_parser())]
@@ -85,13 +86,41 @@ struct SetArgs {
     command: Vec<String>,
 }
 
+#[derive(Debug, Clone, Args)]
+struct SandboxArgs {
+    /// What sandboxes and containers reach: nothing, the list and what people allow when asked, or every public address.
+    #[arg(long, ignore_case = true, value_parser = ["none", "listed", "open"])]
+    network: Option<String>,
+    /// Add to the list: a host like example.com, *.example.com or example.com:8443, or a preset like @npm or @github.
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    allow: Vec<String>,
+    /// Add a git repository to the list. Git in a sandbox reaches it with the secret GIT_TOKEN.
+    #[arg(long, value_name = "URL")]
+    remote: Vec<String>,
+    /// Remove an entry from the list.
+    #[arg(long, value_name = "ENTRY", value_delimiter = ',')]
+    disallow: Vec<String>,
+    /// The image of containers whose launch names none; "" for the repository's devcontainer.json.
+    #[arg(long, value_name = "REF")]
+    image: Option<String>,
+}
+
+impl SandboxArgs {
+    fn to_proto(&self) -> Option<SandboxChange> {
+        let Self { network, allow, remote, disallow, image } = self.clone();
+        let allow = allow.into_iter().chain(remote.iter().map(|url| format!("git:{url}"))).collect();
+        Some(SandboxChange { network, allow, disallow, image })
+            .filter(|change| *change != SandboxChange::default())
+    }
+}
+
 /// Lists projects, or changes or removes one.
 ///
 /// # Errors
 /// Fails when the project is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     let name = match &args.command {
-        Some(ProjectsCommand::Set(change @ SetArgs { project: Some(project), .. })) => {
+        Some(ProjectsCommand::Set(change)) if let Some(project) = &change.project => {
             return update_project(app, project, change).await;
         }
         Some(ProjectsCommand::Remove { project: Some(project), yes, request_id }) => {
@@ -140,6 +169,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         weight: args.weight,
         time_zone: args.time_zone.clone(),
         isolation: isolation::to_proto(args.isolation),
+        sandbox: args.sandbox.to_proto(),
         project: project.into(),
         path: args.path.as_deref().map(|path| new::absolute_project_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),
@@ -154,10 +184,11 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         && request.weight.is_none()
         && request.time_zone.is_none()
         && args.isolation.is_none()
+        && request.sandbox.is_none()
         && !request.sets_command
     {
         return Err(Failure::usage("there is nothing to change")
-            .cause("neither --path, --weight, --time-zone, --isolation, --agent nor a command is given")
+            .cause("neither a setting, such as --path or --isolation, nor a command is given")
             .advise("stratavore projects set --help"));
     }
     let send_request = async |channel, request_id| {
@@ -165,8 +196,17 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
     };
     let response =
         app.client()?.mutate(&format!("change project {project}"), args.request_id, send_request).await?;
-    // These three settings appear only in the verbose table.
-    let verbose = args.weight.is_some() || args.time_zone.is_some() || args.isolation.is_some();
+    if request.sandbox.is_some() && response.project.as_ref().is_some_and(|project| project.sandbox.is_none())
+    {
+        return Err(Failure::new(Exit::Generic, "the settings for sandboxes were not stored")
+            .cause("the node runs a release that has no sandboxes")
+            .advise("update the nodes"));
+    }
+    // These settings appear only in the verbose table.
+    let verbose = request.sandbox.is_some()
+        || args.weight.is_some()
+        || args.time_zone.is_some()
+        || args.isolation.is_some();
     view::project::print(app.output(), response.project.as_slice(), verbose)?;
     OK
 }

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::{attach, launch, new};
 use crate::app::App;
-use crate::args::isolation::{self, Isolation};
+use crate::args::isolation::IsolationArgs;
 use crate::args::value;
 use crate::complete;
 use crate::errors::{Failure, Result};
@@ -40,10 +40,8 @@ pub(crate) struct ResumeOptions {
     /// Set an environment variable, in addition to those that the session already has.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var)]
     env: Vec<(String, String)>,
-    /// With `user`, the session runs under your own Unix account on the host. The default is the session's previous setting, or
-    /// the project's setting.
-    #[arg(long, value_enum, ignore_case = true)]
-    isolation: Option<Isolation>,
+    #[command(flatten)]
+    isolation: IsolationArgs,
     /// Do not attach to the session's terminal.
     #[arg(short = 'd', long)]
     detach: bool,
@@ -255,8 +253,8 @@ async fn build_request(
     // `--god REASON` lets an operator exceed quotas and spending limits. `spec.god` holds the reason, which is not inherited from
     // the session's previous run.
     spec.god = launch::god_reason(app)?;
-    if options.isolation.is_some() {
-        spec.isolation = isolation::to_proto(options.isolation);
+    if options.isolation.apply_to(&mut spec) {
+        view::print_message("outside a sandbox, the coding agent asks for permissions again");
     }
     spec.session = Some(session_spec);
     let (project, name) = (session.project.clone(), options.name.clone().unwrap_or_default());

@@ -79,7 +79,7 @@ impl From<Question> for QuestionJson {
 /// Describes the kind of question with a phrase such as "has a plan", to be printed after the session's name.
 pub(crate) fn describe_request(question: &Question) -> String {
     match question.kind.as_str() {
-        "tool" => one_line(&format!("wants to use {}", question.tool)),
+        "tool" | "network" => one_line(&format!("wants to use {}", question.tool)),
         "plan" => "has a plan".into(),
         "terminal" => "waits for an answer in its terminal".into(),
         _ => "asks".into(),

@@ -33,6 +33,15 @@ pub(crate) struct ProjectJson {
     /// The minimum level of isolation for the project's runners on their host. `None` stands for the default level, `process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sandbox: Option<SandboxJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct SandboxJson {
+    network: String,
+    allowed: Vec<String>,
+    image: String,
 }
 
 impl From<&v1::Project> for ProjectJson {
@@ -49,6 +58,10 @@ impl From<&v1::Project> for ProjectJson {
             description: project.description.clone(),
             quotas: project.quotas.iter().map(QuotaJson::from).collect(),
             isolation: isolation::non_default_name(project.isolation()),
+            sandbox: project
+                .sandbox
+                .clone()
+                .map(|v1::SandboxRules { network, allowed, image }| SandboxJson { network, allowed, image }),
         }
     }
 }
@@ -64,7 +77,7 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
     let mut headers = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
-        headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);
+        headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION", "NETWORK", "IMAGE"]);
     }
     headers.push("COMMAND");
     let mut table = Table::new(&headers).never_truncate(verbose);
@@ -82,6 +95,9 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
             let texts = [&project.time_zone, &project.description];
             row.extend(texts.map(|text| if text.is_empty() { "-" } else { text }.into()));
             row.push(isolation::non_default_name(project.isolation()).unwrap_or("process").into());
+            let v1::SandboxRules { network, allowed, image } = project.sandbox.clone().unwrap_or_default();
+            let network = format!("{network} {}", allowed.join(","));
+            row.extend([network.trim(), &image].map(|text| if text.is_empty() { "-" } else { text }.into()));
         }
         row.push(command.into());
         table.add_row(row);

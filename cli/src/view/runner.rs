@@ -57,9 +57,13 @@ pub(crate) struct RunnerJson {
     /// What the session's coding agent is doing.
     #[serde(skip_serializing_if = "Option::is_none")]
     activity: Option<String>,
-    /// "user" if the runner is isolated by running under a separate Unix account. Otherwise the field is omitted.
+    /// Left out for `process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    image: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unattended: bool,
 }
 
 impl From<&v1::Exit> for ExitJson {
@@ -112,6 +116,8 @@ impl From<&v1::Runner> for RunnerJson {
             restart_limit: (runner.restart_limit != 0).then_some(runner.restart_limit),
             not_before: time::format_rfc3339(runner.not_before_unix_ms),
             isolation: crate::args::isolation::non_default_name(spec.isolation()),
+            image: spec.image,
+            unattended: spec.unattended,
             command: spec.command,
             session: spec.session.map(|session| session.id),
             activity: non_empty(&runner.activity),

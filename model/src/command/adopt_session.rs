@@ -128,7 +128,7 @@ fn connect(
     }
     // A resume takes over the rest of the spec, so an older row still has it.
     let mut spec = (*session.spec).clone();
-    let RunnerSpec { command, mut env, tty, isolation, .. } = (*from_store.spec).clone();
+    let RunnerSpec { command, mut env, tty, isolation, image, unattended, .. } = (*from_store.spec).clone();
     if *session.resumed_by.as_ref().unwrap_or(&session.created_by) == from_store.created_by {
         // A journal has no keys.
         for (name, value) in env.iter_mut().filter(|(_, value)| value == crate::identity::secret::HIDDEN) {
@@ -140,6 +140,7 @@ fn connect(
             Some(from_store.created_by.clone()).filter(|person| *person != session.created_by);
     }
     (spec.command, spec.env, spec.tty, spec.isolation) = (command, env, tty, isolation);
+    (spec.image, spec.unattended) = (image, unattended);
     (spec.slots, spec.restart, spec.exemption) = (spec.slots.max(1), RestartPolicy::Never, String::new());
     if let Some((own, stored)) = spec.session.as_mut().zip(from_store.spec.session.as_ref()) {
         (own.chat, own.message) = (stored.chat, String::new());

@@ -9,7 +9,7 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6,
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::inbox::{
-    ALLOW, ALWAYS, Answer, DENY, EPOCH_OVER, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
+    ALLOW, ALWAYS, Answer, DENY, EPOCH_OVER, NETWORK, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
     question_not_found_error, truncate_to,
 };
 use crate::session::mailbox;
@@ -56,7 +56,7 @@ impl CommandHandler for AnswerQuestion {
             tx.state().question(&self.id).ok_or_else(|| question_not_found_error(&self.id))?.clone();
         let is_late = question.answer.is_none()
             && question.closed.as_ref().is_some_and(|closed| closed.because == EPOCH_OVER)
-            && mailbox::can_pass_on_answer(tx.state(), &question);
+            && (question.asked.kind == NETWORK || mailbox::can_pass_on_answer(tx.state(), &question));
         if !question.is_open() && !is_late {
             // The state "closed" means that the question ended without any answer taking effect.
             let code =
@@ -80,6 +80,9 @@ impl CommandHandler for AnswerQuestion {
             return Err(Rejected::bad_argument("through", "that is not a known answer source", advice));
         }
         let choice = self.resolve_choice(&question.asked)?;
+        if question.asked.kind == NETWORK {
+            crate::runner::sandbox::record_answer(tx, &question, &choice)?;
+        }
         tx.emit_question_event(EventKind::QuestionAnswered, &question, &format!("through {}", self.through));
         question.answer = Some(Answer {
             choice,

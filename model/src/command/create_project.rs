@@ -91,6 +91,7 @@ impl CommandHandler for CreateProject {
             weight: 0,
             // The weakest isolation: runners use the same Unix user as the host agent.
             isolation: crate::Isolation::Process,
+            sandbox: None,
             // When one of the project's runners was last assigned to a host; 0 means never.
             served_at: crate::Millis(0),
             max_cpu_milli: 0,

@@ -415,6 +415,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             time_zone: String::new(),
             file: None,
             isolation: crate::Isolation::Process,
+            sandbox: None,
         }));
     }
     let runner = RunnerRecord {

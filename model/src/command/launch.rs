@@ -177,6 +177,7 @@ impl Launch {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
             spec.isolation = crate::Isolation::Process;
         }
+        crate::runner::sandbox::complete(&mut spec, project)?;
         check_spec(tx.state(), &spec)?;
         if let Some(constraints) = &mut spec.constraints {
             *constraints = Arc::new(constraints.validated(tx.state(), &self.project)?);

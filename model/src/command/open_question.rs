@@ -10,8 +10,8 @@ use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::inbox::{
-    ALLOW, Answer, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX, QuestionContent,
-    QuestionRecord, matching_policy,
+    ALLOW, Answer, DENY, NETWORK, OPTIONS, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX,
+    QuestionContent, QuestionRecord, matching_policy,
 };
 use crate::session::require_session;
 
@@ -76,6 +76,10 @@ impl CommandHandler for OpenQuestion {
             answer: None,
             closed: None,
         };
+        // Only a sandbox has an egress proxy. Earlier releases treat the kind as unknown, too (rule P22).
+        if question.asked.kind == NETWORK && !runner.spec.isolation.is_sandboxed() {
+            question.asked.kind = OPTIONS.into();
+        }
         let is_subject_complete = self.subject.len() < QUESTION_BYTES_MAX;
         let policy = matching_policy(state, &question, &self.subject, is_subject_complete).cloned();
         tx.emit_question_event(EventKind::QuestionOpened, &question, &question.asked.kind);

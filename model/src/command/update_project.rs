@@ -35,8 +35,11 @@ pub struct UpdateProject {
     /// The default time zone of the project's spending budgets and scheduled launches. An empty string clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
-    /// Whether each of the project's runners runs as a Unix user that belongs to the person who launched it.
+    /// The minimum isolation of the project's runners.
     pub isolation: Option<crate::Isolation>,
+    /// The API refuses this, and the levels with a sandbox, before cluster version 7. Running sandboxes follow the list too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sandbox: Option<Box<crate::runner::sandbox::SandboxChange>>,
 }
 
 impl CommandHandler for UpdateProject {
@@ -61,6 +64,19 @@ impl CommandHandler for UpdateProject {
         self.weight.iter().for_each(|weight| audit.add("weight", weight));
         audit.add_quoted("time_zone", &self.time_zone);
         audit.add_quoted("isolation", self.isolation.map(crate::Isolation::as_str));
+        if let Some(change) = &self.sandbox {
+            audit.add_quoted("network", change.network.map(crate::runner::sandbox::Network::as_str));
+            // A repository's URL is not validated yet, and might hold a password.
+            audit.add_quoted(
+                "allow",
+                change.allow.iter().filter(|entry| !entry.trim_start_matches('@').contains('@')),
+            );
+            audit.add_quoted(
+                "disallow",
+                change.disallow.iter().filter(|entry| !entry.trim_start_matches('@').contains('@')),
+            );
+            audit.add_quoted("image", &change.image);
+        }
         audit.add_quoted("command", &self.command);
     }
 
@@ -79,6 +95,9 @@ impl CommandHandler for UpdateProject {
         }
         project.weight = self.weight.unwrap_or(project.weight);
         project.isolation = self.isolation.unwrap_or(project.isolation);
+        if let Some(change) = &self.sandbox {
+            project.sandbox = Some(Box::new(project.sandbox_rules().changed(change)?));
+        }
         if self.sets_command {
             check_command(tx.state(), "command", &self.command)?;
             (project.command, project.agent) = (self.command.clone(), truncate_text(&self.agent));

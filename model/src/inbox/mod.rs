@@ -51,6 +51,8 @@ pub const ALWAYS: &str = "always";
 pub const TOOL: &str = "tool";
 pub const OPTIONS: &str = "options";
 pub const PLAN: &str = "plan";
+/// The kind of a question that a sandbox's egress proxy asks: whether the session may reach a host (rule X4).
+pub const NETWORK: &str = "network";
 
 /// The kind of a question that can only be answered in the coding agent's terminal. It is also the value of [`Answer::through`]
 /// for an answer that was given there.
@@ -65,7 +67,7 @@ pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
 /// What a coding agent asks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct QuestionContent {
-    /// [`TOOL`], [`OPTIONS`], [`PLAN`] or [`TERMINAL`].
+    /// [`TOOL`], [`OPTIONS`], [`PLAN`], [`TERMINAL`] or [`NETWORK`].
     pub kind: String,
     /// The name of the tool that the coding agent wants to use, if any.
     pub tool: String,
@@ -120,7 +122,8 @@ impl QuestionContent {
     #[must_use]
     pub fn sanitized(&self) -> Self {
         let text = escape_invisible(&self.text);
-        let kind = [TOOL, PLAN, TERMINAL].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
+        let kind =
+            [TOOL, PLAN, TERMINAL, NETWORK].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
         let to_label =
             |text: &String| truncate_to(&escape_invisible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
         Self {

@@ -261,7 +261,9 @@ pub(crate) fn add_late_answer(tx: &mut Tx<'_>, question: &QuestionRecord) {
     else {
         return;
     };
+    // The egress proxy has asked such a question, not the model.
     if answer.through == POLICY
+        || question.asked.kind == crate::inbox::NETWORK
         || !tx.state().is_version_at_least(VERSION_7)
         || tx.state().session(question.session).is_none_or(|session| session.deleted)
     {

@@ -177,6 +177,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .session
         .as_ref()
         .is_some_and(|spec| spec.has_conversation() && (spec.chat || spec.agent == "acp"));
+    let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
     let (created_by, created_at, resume_point, mut summary) = match previous {
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
@@ -204,6 +205,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         deleted: false,
         loss_accepted_for: None,
         resumed_by,
+        allowed_hosts,
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());

@@ -99,6 +99,7 @@ fn projects(lab: &mut Lab) {
         weight: Some(3),
         time_zone: None,
         isolation: None,
+        sandbox: None,
     }))
     .unwrap();
     for project in [Some("brief".parse().unwrap()), None] {

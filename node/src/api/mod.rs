@@ -18,6 +18,7 @@ mod export;
 mod history;
 mod hosts;
 mod inbox;
+mod isolation;
 mod launch;
 mod leadership_transfer;
 mod messages;

@@ -95,6 +95,7 @@ impl Api {
             weight,
             time_zone,
             isolation,
+            sandbox,
         } = request;
         // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
         // is true.
@@ -107,7 +108,12 @@ impl Api {
             weight,
             time_zone: time_zone.as_deref().map(time_zone::canonical_name).transpose()?,
             isolation: crate::convert::isolation::from_proto("isolation", isolation)?,
+            sandbox: sandbox.map(crate::convert::sandbox::change_from_proto).transpose()?,
         };
+        if update.sandbox.is_some() || update.isolation.is_some_and(stratavore_model::Isolation::is_sandboxed)
+        {
+            self.check_cluster_version(VERSION_7, "a setting for sandboxes").await?;
+        }
         let respond = |state: &State, reply: &Reply| {
             Some(UpdateProjectResponse { project: project_from_reply(state, reply) })
         };

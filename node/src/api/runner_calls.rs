@@ -12,7 +12,8 @@ use stratavore_model::command::UseTerminal;
 use stratavore_model::runner::Want;
 use stratavore_model::state::query;
 use stratavore_model::{
-    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, State, session,
+    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, RunnerSpec, State,
+    session,
 };
 use stratavore_proto::v1::{self, store_request::Verb};
 
@@ -44,6 +45,19 @@ pub(crate) fn not_allowed_for_runner(action: &str) -> Rejected {
 }
 
 impl RunnerCaller {
+    /// A sandbox sees only the sessions that it has started (rule X1).
+    fn can_see(&self, state: &State, session: &str) -> bool {
+        let record = session.parse().ok().and_then(|id| state.session(id));
+        !self.runner.spec.isolation.is_sandboxed()
+            || record.is_some_and(|record| self.can_control(&record.spec))
+    }
+
+    /// A person might have resumed a session with less isolation, and a message to it would then leave the sandbox (rule X2).
+    fn can_control(&self, spec: &RunnerSpec) -> bool {
+        spec.descends_from(&self.runner)
+            && (spec.isolation.is_sandboxed() || !self.runner.spec.isolation.is_sandboxed())
+    }
+
     fn require_own_project(&self, project: &str) -> Result<(), Rejected> {
         let own_project = self.runner.project.as_str();
         if project == own_project {
@@ -59,7 +73,7 @@ impl RunnerCaller {
         self.require_own_project(child.project.as_str())?;
         // If another person has resumed the session, the session now has that person's secrets, so the caller must not control
         // it.
-        if child.spec.descends_from(&self.runner) && child.created_by == self.runner.created_by {
+        if self.can_control(&child.spec) && child.created_by == self.runner.created_by {
             return Ok(child.clone());
         }
         Err(not_allowed_for_runner(&format!("control {}, which it has not started", child.name)))
@@ -83,6 +97,9 @@ impl RunnerCaller {
         let host = self.runner.host.and_then(|host| state.host(host));
         // The session must be isolated from the rest of its host at least as strictly as the caller. A higher value is stricter.
         spec.isolation = spec.isolation.max(isolation::effective_to_proto(&self.runner.spec, host));
+        if spec.image.is_empty() && spec.isolation() == v1::Isolation::Container {
+            spec.image.clone_from(&self.runner.spec.image);
+        }
         spec.priority = spec.priority.min(self.runner.spec.priority).min(0);
         // Always launch a chat, since in a terminal any input could answer a question.
         (spec.tty, spec.no_stdin, spec.god) = (false, false, String::new());
@@ -133,6 +150,9 @@ impl RunnerCaller {
             command: requested.command,
             priority: requested.priority,
             isolation: requested.isolation,
+            // An image's name would say where the host connects to.
+            image: String::new(),
+            unattended: self.runner.spec.unattended,
             slots: requested.slots,
             cpu_milli: requested.cpu_milli,
             memory_bytes: requested.memory_bytes,
@@ -157,7 +177,7 @@ impl RunnerCaller {
     ) -> Result<v1::RunnerSpec, Rejected> {
         let record = session::resolve(state, &session_spec.id)?;
         self.require_own_project(record.project.as_str())?;
-        if !record.spec.descends_from(&self.runner) || !record.spec.has_coding_agent() {
+        if !self.can_control(&record.spec) || !record.spec.has_coding_agent() {
             return Err(not_allowed_for_runner(&format!(
                 "control {}, which it has not started",
                 record.name
@@ -185,7 +205,9 @@ impl RunnerCaller {
         let record = key.scope.parse().ok().and_then(|id| state.session(id));
         let is_read = matches!(request.verb, Some(Verb::Read(_) | Verb::List(_)));
         key.scope.starts_with(names::UPLOAD_PREFIX)
-            || (is_read && record.is_some_and(|record| record.project == self.runner.project))
+            || (is_read
+                && self.can_see(state, &key.scope)
+                && record.is_some_and(|record| record.project == self.runner.project))
     }
 }
 
@@ -298,7 +320,11 @@ impl Api {
             request.project = caller.runner.project.to_string();
         }
         caller.require_own_project(&request.project)?;
-        let mut page = self.list_sessions(caller.launcher, request).await?;
+        let mut page = self.list_sessions(caller.launcher.clone(), request).await?;
+        self.raft.read(|state| page.sessions.retain(|session| caller.can_see(state, &session.id)));
+        if caller.runner.spec.isolation.is_sandboxed() {
+            page.more_found = 0;
+        }
         page.sessions.iter_mut().for_each(remove_long_fields);
         let mut bytes = 0;
         let first_over_limit = page.sessions.iter().position(|session| {
@@ -320,6 +346,12 @@ impl Api {
         let mut found = self.get_session(caller.launcher.clone(), request).await?;
         let session = found.session.get_or_insert_default();
         caller.require_own_project(&session.project)?;
+        if !self.raft.read(|state| caller.can_see(state, &session.id)) {
+            return Err(not_allowed_for_runner(
+                "see a session that it has not started, while it is in a sandbox",
+            )
+            .into());
+        }
         remove_long_fields(session);
         Ok(found)
     }

@@ -12,7 +12,7 @@
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::state::query::RunnerFilter;
-use stratavore_model::{Command, Isolation, Rejected, Reply, RunnerId, State};
+use stratavore_model::{Command, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
     ExplainRunnerRequest, ExplainRunnerResponse, GetRunnerRequest, GetRunnerResponse, KillRunnersRequest,
@@ -39,7 +39,8 @@ fn runners_to_proto(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
 
 pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
     let Reply::Launched { runners, queued } = reply else { return None };
-    let notes = super::quotas::launch_notes(state, runners);
+    let mut notes = super::quotas::launch_notes(state, runners);
+    notes.extend(runners.first().and_then(|id| super::isolation::secrets_note(state, state.runner(*id)?)));
     Some(LaunchRunnersResponse {
         runners: runners_to_proto(state, runners),
         queued_reason: queued.clone(),
@@ -136,29 +137,10 @@ impl Api {
             self.check_finalized("a launch with --stdin, --priority, --together, --max-runtime or --god")
                 .await?;
         }
-        self.check_isolation(request).await?;
+        self.choose_isolation(request).await?;
         // Fetch the project's `.stratavore.yaml` from a host, and add it to the request.
         notes.extend(Box::pin(self.read_project_file(caller, request)).await?);
         Ok(notes)
-    }
-
-    /// Refuses a launch that explicitly asks for less isolation than its project requires. Without this check, the state machine
-    /// would silently override the caller's choice with the project's isolation. `Isolation::User` means that the runner runs as
-    /// a separate Unix user.
-    async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
-        let requested = request.spec.as_ref().map_or(0, |spec| spec.isolation);
-        let required = || {
-            let name = request.project.parse().ok()?;
-            self.raft.read(|state| state.project(&name).map(|project| project.isolation))
-        };
-        match crate::convert::isolation::from_proto("spec.isolation", requested)? {
-            Some(Isolation::User) => self.check_finalized("--isolation user").await,
-            Some(requested) if required() > Some(requested) => {
-                let message = format!("project {} requires --isolation user", request.project);
-                Err(Rejected::bad_argument("spec.isolation", message, "leave out --isolation").into())
-            }
-            _ => Ok(()),
-        }
     }
 
     pub(crate) async fn list_runners(

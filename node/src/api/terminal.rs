@@ -136,6 +136,7 @@ impl Api {
                 format!("run `stratavore resume {id}`"),
             )
         })?;
+        self.raft.read(|state| super::isolation::check_host_confines(state, id, host))?;
         let (route, connection) = self.route_to(host).ok_or_else(|| self.host_disconnected_error(host))?;
         let person = caller.actor().to_string();
         let header =

@@ -18,6 +18,8 @@ const SMALLEST_SIZE_LIMIT: u64 = 1 << 20;
 pub struct Sessions {
     /// How long a session keeps running on a host that has lost contact with the cluster; at most `lease.hold_max_ms`.
     pub hold: String,
+    /// The isolation of new runners whose launch names none. A project can require more.
+    pub isolation: String,
     /// Sessions that have been inactive this long are deleted. Empty means never.
     pub keep: String,
     /// Size limit of the store on this node.
@@ -36,6 +38,7 @@ impl Default for Sessions {
     fn default() -> Self {
         Self {
             hold: "10m".into(),
+            isolation: "process".into(),
             keep: String::new(),
             bytes_max: 100 << 30,
             archive: String::new(),
@@ -86,6 +89,12 @@ impl Sessions {
             (!self.keep.is_empty() && self.keep_ms().is_none())
                 .then(|| bad_duration("sessions.keep", &self.keep)),
             (self.bytes_max < SMALLEST_SIZE_LIMIT).then(too_small),
+            stratavore_model::Isolation::parse(&self.isolation).is_none().then(|| {
+                Problem::new(
+                    "sessions.isolation",
+                    format!("{:?} is not process, user, sandbox or container", self.isolation),
+                )
+            }),
             archive_error.map(|error| Problem::new("sessions.archive", error.to_string())),
         ];
         problems.into_iter().flatten().collect()

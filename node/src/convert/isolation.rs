@@ -1,5 +1,4 @@
-//! Converts a runner's isolation between API messages and the model. With `Process` isolation, the runner uses the Unix account
-//! of the host agent. With `User` isolation, it uses a Unix account that belongs to the person who launched it.
+//! Converts a runner's isolation between API messages and the model.
 
 use stratavore_model::runner::isolation::FORCED_ISOLATION_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};
@@ -11,6 +10,8 @@ pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     match isolation {
         Isolation::Process => v1::Isolation::Unspecified as i32,
         Isolation::User => v1::Isolation::User as i32,
+        Isolation::Sandbox => v1::Isolation::Sandbox as i32,
+        Isolation::Container => v1::Isolation::Container as i32,
     }
 }
 
@@ -29,6 +30,8 @@ pub(crate) fn from_proto(field: &str, number: i32) -> Result<Option<Isolation>, 
         Ok(v1::Isolation::Unspecified) => Ok(None),
         Ok(v1::Isolation::Process) => Ok(Some(Isolation::Process)),
         Ok(v1::Isolation::User) => Ok(Some(Isolation::User)),
+        Ok(v1::Isolation::Sandbox) => Ok(Some(Isolation::Sandbox)),
+        Ok(v1::Isolation::Container) => Ok(Some(Isolation::Container)),
         Err(_) => Err(super::runner::unknown_choice_error(field, number)),
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod inbox;
 pub(crate) mod isolation;
 pub(crate) mod project;
 pub(crate) mod runner;
+pub(crate) mod sandbox;
 pub(crate) mod session;
 pub(crate) mod spending;
 pub(crate) mod token;

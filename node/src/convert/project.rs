@@ -39,6 +39,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         // The project's share of a busy cluster, relative to other projects. A stored 0 counts as 1.
         weight: record.weight.max(1),
         isolation: super::isolation::to_proto(record.isolation),
+        sandbox: Some(super::sandbox::rules_to_proto(record.sandbox_rules())),
         runners: u32::try_from(state.live_runner_count_of(&record.name)).unwrap_or(u32::MAX),
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         time_zone: record.time_zone.clone(),

@@ -219,6 +219,8 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         // The content of the project's settings file, `.stratavore.yaml`.
         file: spec.file.as_deref().map(project::file_to_proto),
         isolation: isolation::to_proto(spec.isolation),
+        image: spec.image.clone(),
+        unattended: spec.unattended,
         max_runtime_ms: spec.max_runtime_ms,
         session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
@@ -290,6 +292,8 @@ pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rej
             .map(project::project_file_from_proto)
             .map(Box::new),
         isolation: isolation::from_proto("spec.isolation", message.isolation)?.unwrap_or_default(),
+        image: message.image,
+        unattended: message.unattended,
         max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_from_proto).transpose()?,
         slots: message.slots,
@@ -339,7 +343,7 @@ pub(crate) fn start_request(
     host_epoch: Epoch,
     kill_grace_ms: u64,
 ) -> v1::RunnerStart {
-    v1::RunnerStart {
+    let mut start = v1::RunnerStart {
         command: record.spec.command.clone(),
         env: environment(state, &record.created_by, &record.project, &record.spec),
         // The names of the variables in `env` that are secrets.
@@ -367,7 +371,10 @@ pub(crate) fn start_request(
         // Whether the runner's previous start was ended for lack of memory.
         after_lack_of_memory: stratavore_model::session::parking::follows_lack_of_memory(record),
         known_exits: session::known_exits(record),
-    }
+        sandbox: None,
+    };
+    super::sandbox::enclose(&mut start, record, state);
+    start
 }
 
 fn exit_to_proto(exit: &Exit) -> v1::Exit {
@@ -453,6 +460,8 @@ mod tests {
             together: false,
             god: "why".into(),
             isolation: v1::Isolation::User as i32,
+            image: "node:22".into(),
+            unattended: true,
             max_runtime_ms: 0,
         };
         assert_eq!(spec_to_proto(&spec_from_proto(message.clone()).unwrap()), message);

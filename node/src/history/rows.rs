@@ -201,6 +201,7 @@ mod tests {
             agent: String::new(),
             weight: 0,
             isolation: stratavore_model::Isolation::Process,
+            sandbox: None,
             served_at: Millis(0),
             max_cpu_milli: 0,
             max_memory_bytes: 0,

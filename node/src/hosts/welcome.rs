@@ -66,7 +66,8 @@ pub(crate) fn build_line(
             if let Some(start) =
                 line.start.as_mut().filter(|_| wanted.epoch.incarnation < state.incarnation())
             {
-                (start.command, start.env, start.session) = (Vec::new(), Vec::new(), None);
+                (start.command, start.env, start.session, start.sandbox) =
+                    (Vec::new(), Vec::new(), None, None);
             }
         }
         RequiredHostAction::Stop { force, reason } => {

@@ -150,6 +150,7 @@ impl Sessions {
                 let words = self.raft.read(|state| secret_values(state, session_run)).unwrap_or_default();
                 answer.value = Some(Value::Secrets(v1::Words { words }));
             }
+            Some(Call::EgressRules(_)) => answer.egress_rules = Some(self.egress_rules(session_run)?),
             Some(Call::Store(request)) => {
                 self.authorize_store_request(session_run, &request).await?;
                 answer.store = Some(self.call(request).await?);
@@ -209,6 +210,11 @@ impl Sessions {
             None => return Err(ApiError::UnknownMethod("this node does not know that call".into())),
         }
         Ok(answer)
+    }
+
+    fn egress_rules(&self, session_run: SessionRun) -> Result<v1::EgressRules, ApiError> {
+        let (session, _) = self.current_run(session_run)?;
+        Ok(self.raft.read(|state| crate::convert::sandbox::egress_rules(state, &session)))
     }
 
     async fn authorize_store_request(
@@ -312,7 +318,8 @@ impl StoreAccess {
         let is_object = |prefix: &str| key.epoch == 0 && key.file.starts_with(prefix);
         let is_current = self.ownership == Ownership::Current;
         let is_own_run = self.ownership != Ownership::Lender;
-        let is_memory = is_object(&names::memory_prefix(&self.person));
+        let is_memory = is_object(&names::memory_prefix(&self.person))
+            || is_object(&names::sandbox_memory_prefix(&self.person));
         if key.scope == session_run.session.to_string() {
             // After a restore, a host is also allowed to upload the earlier journals from which its own run continued, because
             // the restore might have lost them. An incarnation above 1 means that there has been a restore.

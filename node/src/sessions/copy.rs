@@ -60,6 +60,10 @@ impl Sessions {
                         matches!(record, Record::Turn(turn) if origin.turn.is_some_and(|last| turn >= last));
                     record.write(&mut buffer);
                 }
+                // An upload can come from a runner, which must not choose where tokens go.
+                Record::Pinned(_) if !origin.scope.starts_with(names::UPLOAD_PREFIX) => {
+                    record.write(&mut buffer)
+                }
                 Record::Checkpoint(checkpoint_record) if checkpoint_record.why == CheckpointReason::Work => {
                     mid_turn_checkpoint = Some(checkpoint_record.clone())
                 }
@@ -215,7 +219,7 @@ fn directory_sources(
         .filter(|host| host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE))
         // An isolated session runs under its user's own Unix account. For such a session, skip hosts that do not support
         // isolation: they would read the directory with their daemon's privileges instead of the user's.
-        .filter(|host| session.spec.isolation.is_offered_by(host))
+        .filter(|host| session.spec.isolation.is_sandboxed() || session.spec.isolation.is_offered_by(host))
         .map(|host| host.id)
         .collect();
     hosts.sort_by_key(|host| !likely_hosts.contains(host));

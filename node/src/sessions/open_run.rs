@@ -195,6 +195,9 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         tty: spec.tty,
         // Whether the user talks to the coding agent in plain lines of text instead of its full-screen interface.
         chat: session_spec.chat,
-        isolated: spec.isolation == stratavore_model::Isolation::User,
+        isolated: spec.isolation != stratavore_model::Isolation::Process,
+        isolation: if spec.isolation.is_sandboxed() { spec.isolation.as_str() } else { "" }.into(),
+        image: spec.image.clone(),
+        unattended: spec.unattended,
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Begin, CheckpointRecord, Pack, Point, Record, Totals, names};
 use stratavore_model::session::{JournalPosition, ResumePoint, Summary, Workspace};
-use stratavore_model::{Actor, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
+use stratavore_model::{Actor, Isolation, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
 use stratavore_store::Error;
 use uuid::Uuid;
 
@@ -133,7 +133,14 @@ fn build_row(
     } = totals;
     // The field `needs` names a feature that the session's host must have. The field `chat` is true if the user talks to the
     // coding agent in plain lines of text, instead of through its full-screen interface.
-    let Begin { agent, needs, chat, command, env, workdir, tty, isolated, .. } = begin_record;
+    let Begin {
+        agent, needs, chat, command, env, workdir, tty, isolated, isolation, image, unattended, ..
+    } = begin_record;
+    // A level of a later release is at least as strong as the strongest of this one.
+    let isolation = match isolation.as_str() {
+        "" => isolated.into(),
+        name => Isolation::parse(name).unwrap_or(Isolation::Container),
+    };
     // `agent` names the coding agent, or is "command" if the session runs a plain command instead. When the host loses contact
     // with the cluster, a plain command keeps running, but a coding agent is stopped.
     let on_disconnect = if agent == "command" { OnDisconnect::Keep } else { OnDisconnect::Stop };
@@ -161,7 +168,9 @@ fn build_row(
             tty,
             on_disconnect,
             session,
-            isolation: isolated.into(),
+            isolation,
+            image,
+            unattended,
             ..RunnerSpec::default()
         }),
         created_by: begin_record.person.parse().unwrap_or(Actor::System),
@@ -187,5 +196,6 @@ fn build_row(
         deleted: false,
         loss_accepted_for: None,
         resumed_by: None,
+        allowed_hosts: Vec::new(),
     })
 }

@@ -177,6 +177,7 @@ mod tests {
     #[test]
     fn every_recently_active_session_is_archived_however_many_there_are() {
         let session = |active_at: u64| SessionRecord {
+            allowed_hosts: Vec::new(),
             id: Uuid::new_v4(),
             name: "web-1".parse().unwrap(),
             project: "web".parse().unwrap(),

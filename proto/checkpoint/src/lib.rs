@@ -49,7 +49,7 @@ pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use settings::Settings;
 pub use vault::{Vault, would_leave_out};
-pub use worktree::{clone_work_tree, switch_to_new_branch};
+pub use worktree::{clone_for_sandbox, clone_work_tree, remote_urls, switch_to_new_branch};
 
 /// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.
 pub const FILE_BYTES_MAX: u64 = 50_000_000;

@@ -21,6 +21,36 @@ use crate::tree_writer::{TreeWriter, create_directory_atomically};
 /// includes only those that match the `carry` setting in `.stratavore.yaml`. If git is not installed or `source` is not in a
 /// repository, `dest` is a plain copy.
 pub fn clone_work_tree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
+    clone_as(source, dest, branch, Sharing::WithSource)
+}
+
+/// Like [`clone_work_tree`], but the clone has none of the source's credentials. It shares no file with the source either, since
+/// a write through a hard link would change both.
+pub fn clone_for_sandbox(source: &Path, dest: &Path, branch: &str) -> Result<()> {
+    clone_as(source, dest, branch, Sharing::Nothing)
+}
+
+/// The URLs of the remotes of the repository at `tree`, without credentials. There are none if it is no repository.
+pub fn remote_urls(tree: &Path) -> Result<Vec<String>> {
+    let repository = match Repository::open_work_tree(tree) {
+        Err(Error::NoGit) => None,
+        other => other?,
+    };
+    let entries =
+        repository.map(|repository| config::for_other_machine(&repository.config)).unwrap_or_default();
+    let is_url =
+        |key: &str| key.starts_with("remote.") && (key.ends_with(".url") || key.ends_with(".pushurl"));
+    Ok(entries.into_iter().filter(|(key, _)| is_url(key)).map(|(_, url)| url).collect())
+}
+
+/// What a clone has in common with its source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sharing {
+    WithSource,
+    Nothing,
+}
+
+fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing) -> Result<()> {
     let source = source.canonicalize().with_path(source)?;
     let enclosing = match Repository::find_enclosing(&source) {
         Err(Error::NoGit) => None,
@@ -42,7 +72,7 @@ pub fn clone_work_tree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
                 index: Index::default(),
                 ..RepositoryState::read(&repository, b"", &scratch_store)?.0
             };
-            let clone = clone_repository(&repository, state, dir, &branch_ref)?;
+            let clone = clone_repository(&repository, state, dir, &branch_ref, sharing)?;
             if config::get(&repository.config, "remote.origin.url").is_none() {
                 clone.git("remote add origin").args([&source]).run()?;
             }
@@ -67,7 +97,7 @@ pub fn clone_work_tree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
         }
         for (repository, state) in repositories {
             let root = writer.create_repository_root(&state.prefix.0)?;
-            clone_repository(&repository, state, &root, &branch_ref)?;
+            clone_repository(&repository, state, &root, &branch_ref, sharing)?;
         }
         // Set the directories' permissions last, because they might forbid writing.
         writer.finish(&TreeMetadata::from_entries(&[], &listing.directories))
@@ -81,6 +111,7 @@ fn clone_repository(
     mut state: RepositoryState,
     root: &Path,
     branch_ref: &str,
+    sharing: Sharing,
 ) -> Result<Repository> {
     // `state.files` holds files from `.git`, including those that record an unfinished operation. A merge is kept, since it can
     // be completed on any branch. A rebase is dropped, since completing it would switch back to the source's branch.
@@ -95,11 +126,15 @@ fn clone_repository(
         });
         state.set_branch(branch_ref.as_bytes());
     }
-    let clone = state.create_repository(root, &config::for_same_machine(&source.config))?;
+    let entries = match sharing {
+        Sharing::WithSource => config::for_same_machine(&source.config),
+        Sharing::Nothing => config::for_other_machine(&source.config),
+    };
+    let clone = state.create_repository(root, &entries)?;
     // Try three times: an attempt fails if a concurrent `git gc` moves objects into a new pack, and the next one finds that pack.
-    let link_all = || link_objects(&source.objects_dir(), &clone.objects_dir());
+    let link_all = || link_objects(&source.objects_dir(), &clone.objects_dir(), sharing);
     link_all().or_else(|_| link_all()).or_else(|_| link_all())?;
-    link_objects(&source.lfs_objects_dir(), &clone.lfs_objects_dir())?;
+    link_objects(&source.lfs_objects_dir(), &clone.lfs_objects_dir(), sharing)?;
     // `info/alternates` lists other directories from which git reads objects. Make its relative paths absolute, so that they work
     // from the clone. Empty lines, comments and quoted paths are copied unchanged.
     if let Some(alternates) = read_regular_file(&source.objects_dir().join("info/alternates")) {
@@ -112,11 +147,17 @@ fn clone_repository(
             .with_path(root)?;
     }
     state.index.write(&clone, state.head.as_deref())?;
+    // Those directories do not exist inside a sandbox.
+    let alternates = clone.objects_dir().join("info/alternates");
+    if sharing == Sharing::Nothing && alternates.exists() {
+        clone.git("repack -a -q").run()?;
+        fs::remove_file(&alternates).with_path(&alternates)?;
+    }
     Ok(clone)
 }
 
 /// Hard-links the object files, or copies them if that fails. Objects never change, so two repositories can share the files.
-fn link_objects(from: &Path, to: &Path) -> Result<()> {
+fn link_objects(from: &Path, to: &Path, sharing: Sharing) -> Result<()> {
     let listing = Listing::scan(from, [Path::new("")]);
     listing
         .directories
@@ -125,7 +166,13 @@ fn link_objects(from: &Path, to: &Path) -> Result<()> {
         .with_path(to)?;
     for file in listing.files.iter().filter(|file| !file.path.starts_with(b"info/")) {
         let (from, to) = (from.join(bytes_to_path(&file.path)), to.join(bytes_to_path(&file.path)));
-        if fs::hard_link(&from, &to).is_err_and(|error| error.kind() != ErrorKind::AlreadyExists) {
+        let must_copy = match sharing {
+            Sharing::WithSource => {
+                fs::hard_link(&from, &to).is_err_and(|error| error.kind() != ErrorKind::AlreadyExists)
+            }
+            Sharing::Nothing => !to.exists(),
+        };
+        if must_copy {
             fs::copy(&from, &to).inspect_err(|_| drop(fs::remove_file(&to))).with_path(&to)?;
         }
     }

@@ -12,8 +12,8 @@ pub mod remote;
 pub mod trees;
 
 pub use record::{
-    Begin, CheckpointReason, CheckpointRecord, Ending, MessageRecord, MessageSource, Point, Record, Totals,
-    searchable,
+    Begin, CheckpointReason, CheckpointRecord, Ending, MessageRecord, MessageSource, Pinned, Point, Record,
+    Totals, Traffic, searchable,
 };
 pub use remote::{Remote, RemoteError};
 pub use stratavore_checkpoint::{History, Pack};

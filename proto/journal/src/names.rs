@@ -62,6 +62,12 @@ pub fn memory_prefix(person: &str) -> String {
     with_content_hash("memory.", person.as_bytes()) + "."
 }
 
+/// Like [`memory_prefix`], for what sandboxes write. Only sandboxes read it (rule X1 in docs/protocol.md).
+#[must_use]
+pub fn sandbox_memory_prefix(person: &str) -> String {
+    with_content_hash("memory.sandbox.", person.as_bytes()) + "."
+}
+
 /// Returns `prefix` followed by a hash of `content`, so that two writers of one name always write the same bytes.
 #[must_use]
 pub fn with_content_hash(prefix: &str, content: &[u8]) -> String {

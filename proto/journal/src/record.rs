@@ -1,6 +1,8 @@
 //! The records of a journal, each one line of JSON. A journal stores what happened during one epoch of a session: the coding
 //! agent's transcript and the checkpoints.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::Checkpoint;
 
@@ -46,6 +48,49 @@ pub enum Record {
     /// A message for the program. It is delivered once a later `Line` holds its text, or a `Delivered` names it.
     Message(MessageRecord),
     Delivered(String),
+    Pinned(Box<Pinned>),
+    /// By `HOST:PORT`, the sums of this run so far. It has only the hosts whose sums have changed.
+    Traffic(BTreeMap<String, Traffic>),
+}
+
+/// What a session's files said about the world outside before they were first in a sandbox. Later changes of those files were made
+/// inside, and must not redirect a token or choose what the host pulls (rules X5 and X6 in docs/protocol.md).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pinned {
+    /// The id of the session that may push `branch`. A fork inherits the rest.
+    pub session: String,
+    pub branch: String,
+    /// The URLs of the repository's remotes.
+    pub remotes: Vec<String>,
+    /// By their paths in the tree, the texts of `devcontainer.json` and of its Dockerfile.
+    pub container_files: BTreeMap<String, String>,
+}
+
+/// What a sandbox has exchanged with one host.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traffic {
+    pub connections: u64,
+    /// In bytes, like `received`.
+    pub sent: u64,
+    pub received: u64,
+    pub refused: u64,
+    /// Why the last refused connection was refused.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+impl Traffic {
+    pub fn add(&mut self, later: Self) {
+        self.connections = self.connections.saturating_add(later.connections);
+        self.sent = self.sent.saturating_add(later.sent);
+        self.received = self.received.saturating_add(later.received);
+        self.refused = self.refused.saturating_add(later.refused);
+        if !later.reason.is_empty() {
+            self.reason = later.reason;
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -104,6 +149,13 @@ pub struct Begin {
     pub chat: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,
+    /// The name of a level above `user`, for which `isolated` is true as well.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub isolation: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub image: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unattended: bool,
 }
 
 /// A checkpoint. This record is written only after the checkpoint's git packs are stored (rule S6).

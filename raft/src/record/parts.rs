@@ -46,6 +46,8 @@ impl Widened for model::Isolation {
         let level = match self {
             Self::Process => pb::Isolation::Unspecified,
             Self::User => pb::Isolation::User,
+            Self::Sandbox => pb::Isolation::Sandbox,
+            Self::Container => pb::Isolation::Container,
         };
         (level.into(), *self != Self::Process)
     }
@@ -54,6 +56,8 @@ impl Widened for model::Isolation {
         match pb::Isolation::try_from(number).map_err(|_| RecordError::Unknown("isolation"))? {
             pb::Isolation::Unspecified => Ok(isolated.into()),
             pb::Isolation::User => Ok(Self::User),
+            pb::Isolation::Sandbox => Ok(Self::Sandbox),
+            pb::Isolation::Container => Ok(Self::Container),
         }
     }
 }
@@ -80,8 +84,11 @@ message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms,
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, exemption: god, token_limit, file,
-    constraints, isolation | isolated, parent
+    constraints, isolation | isolated, parent, image, unattended
 });
+numbered!(model::runner::sandbox::Network as Network, "network", [None, Listed, Open]);
+message!(model::runner::sandbox::SandboxRules as SandboxRules { network, allowed, image });
+message!(model::runner::sandbox::SandboxChange as SandboxChange { network, allow, disallow, image });
 message!(model::Parent as Parent { runner, sessions });
 message!(model::ProjectFile as ProjectFile {
     quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes },
@@ -177,6 +184,10 @@ mod tests {
         assert_eq!([Process, User].map(|level| level.put_both()), [(0, false), (1, true)]);
         let read = |number, isolated| Isolation::take_either(number, isolated).ok();
         assert_eq!([read(0, false), read(0, true), read(1, true)], [Some(Process), Some(User), Some(User)]);
-        assert_eq!(read(2, true), None);
+        for level in [Isolation::Sandbox, Isolation::Container] {
+            let (number, isolated) = level.put_both();
+            assert_eq!((read(number, isolated), isolated), (Some(level), true));
+        }
+        assert_eq!(read(4, true), None);
     }
 }

@@ -38,7 +38,7 @@ use super::launch::session_args::SessionArgs;
 use super::launch::tuning::TuningArgs;
 use super::shared::chat;
 use crate::app::App;
-use crate::args::isolation::Isolation;
+use crate::args::isolation::IsolationArgs;
 use crate::args::value;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::{complete, filter, session};
@@ -67,9 +67,8 @@ pub(crate) struct AcpArgs {
     /// Run sessions only on hosts with this label.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value)]
     labels: Vec<(String, String)>,
-    /// With `user`, sessions run under your own Unix account on the host. The default is what the project requires.
-    #[arg(long, value_enum, ignore_case = true)]
-    isolation: Option<Isolation>,
+    #[command(flatten)]
+    isolation: IsolationArgs,
     /// The command that starts the coding agent; by default the project's command.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,

@@ -15,7 +15,7 @@ const KEY_BYTES_MIN: usize = 20;
 const SECRET_WORDS: [&str; 7] = ["password", "passwd", "passphrase", "secret", "token", "key", "credential"];
 
 /// The last parts of configuration keys whose values are shown.
-const SETTINGS: &str = "accounts_dir alarm_after archive archive_endpoint archive_region enabled every format heartbeats hold \
+const SETTINGS: &str = "accounts_dir alarm_after archive archive_endpoint archive_region container_runtime enabled every format heartbeats hold \
     host idle_renewals_per_second isolation keep keep_events kept_log_entries level listen max_cpu max_memory max_runners \
     max_tokens_per_day model_proxy port programs publisher_confirms retain_runners runners_socket tls to udp_gso uid_min url";
 const SETTING_UNITS: [&str; 7] = ["_port", "_ms", "_seconds", "_days", "_bytes", "_max", "_percent"];

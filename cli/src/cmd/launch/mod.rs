@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::{attach, constraints, explain, new, schedules};
 use crate::app::App;
-use crate::args::isolation::{self, Isolation};
+use crate::args::isolation::IsolationArgs;
 use crate::args::{Output, value};
 use crate::client;
 use crate::command_line::help::heading;
@@ -96,9 +96,8 @@ pub(crate) struct LaunchArgs {
     pub(crate) memory: Option<u64>,
     #[command(flatten)]
     pub(crate) constraints: constraints::ConstraintArgs,
-    /// `user`: run under your own Unix account on the host, isolated from other users. The default is the project's setting.
-    #[arg(long, value_enum, ignore_case = true, help_heading = heading::SESSION)]
-    pub(crate) isolation: Option<Isolation>,
+    #[command(flatten)]
+    pub(crate) isolation: IsolationArgs,
     /// Use pipes instead of a terminal; stdout and stderr stay separate.
     #[arg(long, help_heading = heading::PROCESS)]
     pub(crate) no_tty: bool,
@@ -275,11 +274,11 @@ pub(crate) async fn send(
     // Detect that by comparing the request with the runners that the node returned.
     let ignored_option = |runner: &v1::Runner| {
         let (asked, got) = (request.spec.as_ref()?, runner.spec.as_ref()?);
-        let lacks_isolation =
-            asked.isolation() == v1::Isolation::User && got.isolation() != v1::Isolation::User;
+        let lacks_isolation = asked.isolation() >= v1::Isolation::User && got.isolation < asked.isolation;
         let lacks_constraints = asked.constraints.is_some() && got.constraints.is_none();
         [
             (lacks_isolation, "isolation"),
+            (asked.unattended && !got.unattended, "--unattended"),
             (lacks_constraints, "the requested resources and placement conditions"),
         ]
         .into_iter()
@@ -347,7 +346,7 @@ pub(super) fn build_spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<Ru
         Some(OnDisconnect::Stop) => v1::OnDisconnect::Stop,
         None => v1::OnDisconnect::Unspecified,
     };
-    Ok(RunnerSpec {
+    let mut spec = RunnerSpec {
         command: args.command.clone(),
         env: args
             .env
@@ -373,13 +372,17 @@ pub(super) fn build_spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<Ru
         token_limit: args.tuning.token_limit.unwrap_or_default(),
         // This is the project file (`.stratavore.yaml`), not the `--file` option.
         file: None,
-        isolation: isolation::to_proto(args.isolation),
+        isolation: 0,
+        image: String::new(),
+        unattended: false,
         max_runtime_ms: args
             .max_runtime
             .map_or(0, |limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)),
         session: None,
         constraints: args.constraints.to_proto(),
-    })
+    };
+    args.isolation.apply_to(&mut spec);
+    Ok(spec)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod diff;
 mod export;
 mod import;
 mod messages;
+mod network;
 
 use std::process::ExitCode;
 
@@ -67,6 +68,9 @@ enum Action {
         stratavore sessions messages web-1\n  \
         stratavore sessions messages web-1 --withdraw 3f2a")]
     Messages(messages::MessagesArgs),
+    /// List the hosts that a session's sandbox has reached, or was refused.
+    #[command(after_help = "Example:\n  stratavore sessions network web-1")]
+    Network(network::NetworkArgs),
     /// Show how a session has changed its files.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
@@ -95,6 +99,7 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::List(filter) => list(app, filter).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
         Action::Messages(args) => messages::run(app, args).await?,
+        Action::Network(args) => network::run(app, args).await?,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,

@@ -281,8 +281,8 @@ impl Row {
 pub(super) fn question_topic(question: &Question) -> &str {
     if question.kind == "tool" {
         &question.tool
-    } else if question.kind == "plan" {
-        "plan"
+    } else if ["plan", "network"].contains(&question.kind.as_str()) {
+        &question.kind
     } else {
         "question"
     }

@@ -2,7 +2,7 @@
 //!
 //! - "fence" names the mechanism, such as a cgroup, with which the host can kill the runner's whole process tree.
 //! - "god" is set if an operator exempted the runner from quotas and budgets. It gives the operator's reason.
-//! - "isolation" is `user` if the runner runs under a separate Unix account, and `process` otherwise.
+//! - "isolation" is the level that the runner has on its host.
 //! - "leftovers" lists the runner's processes that could not be killed.
 
 use std::time::Duration;
@@ -88,6 +88,8 @@ pub(super) fn format_details(runner: &v1::Runner) -> String {
         ("restart", restart_text(runner, json.restart).into()),
         ("last start", last_start_text(runner).into()),
         ("isolation", json.isolation.unwrap_or("process").into()),
+        ("image", spec.image.as_str().into()),
+        ("unattended", if spec.unattended { "yes" } else { "" }.into()),
         ("fence", runner.fence.as_str().into()),
         ("created", format!("{} by {}", format_time(runner.created_at_unix_ms), runner.created_by).into()),
         ("started", format_time(runner.started_at_unix_ms).into()),

@@ -47,6 +47,7 @@ pub(super) fn project_row() -> Row {
         agent: String::new(),
         weight: 4,
         isolation: stratavore_model::Isolation::User,
+        sandbox: Some(Box::default()),
         served_at: Millis(5),
         max_cpu_milli: 6,
         max_memory_bytes: 7,

@@ -33,6 +33,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
 
 fn session_record() -> SessionRecord {
     SessionRecord {
+        allowed_hosts: vec!["example.com:443".into()],
         id: SESSION_ID,
         name: "n".parse().unwrap(),
         project: "p".parse().unwrap(),

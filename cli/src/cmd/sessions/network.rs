@@ -1,0 +1,77 @@
+//! `stratavore sessions network`: lists the hosts that a session's sandbox has reached, or was refused.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use serde::Serialize;
+use stratavore_journal::conversation::{self, Records};
+use stratavore_journal::{Record, Traffic};
+
+use crate::app::App;
+use crate::args::{Output, isolation};
+use crate::errors::Result;
+use crate::session::store::Store;
+use crate::view::table::Table;
+use crate::{complete, session, view};
+
+#[derive(Debug, Clone, Args)]
+pub(super) struct NetworkArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+}
+
+#[derive(Debug, Serialize)]
+struct HostJson<'a> {
+    host: &'a str,
+    connections: u64,
+    sent_bytes: u64,
+    received_bytes: u64,
+    refused: u64,
+    /// Of the last refusal.
+    reason: &'a str,
+}
+
+pub(super) async fn run(app: &App, args: NetworkArgs) -> Result<()> {
+    let session = session::get(app, &args.session).await?;
+    let store = Store::new(app, "read the session");
+    // Whole journals, because what a cut-off host has reached counts too.
+    let mut records =
+        Records::from_parts(&session.id, conversation::journal_ends(&store, &session.id).await?);
+    let mut by_run = BTreeMap::new();
+    while let Some(record) = records.next(&store).await? {
+        if let Record::Traffic(hosts) = record {
+            let run = records.position().epoch;
+            by_run.extend(hosts.into_iter().map(|(host, traffic)| ((host, run), traffic)));
+        }
+    }
+    let mut hosts = BTreeMap::<String, Traffic>::new();
+    by_run.into_iter().for_each(|((host, _), traffic)| hosts.entry(host).or_default().add(traffic));
+    let items = hosts.iter().map(|(host, traffic)| HostJson {
+        host,
+        connections: traffic.connections,
+        sent_bytes: traffic.sent,
+        received_bytes: traffic.received,
+        refused: traffic.refused,
+        reason: &traffic.reason,
+    });
+    view::print_list(app.output(), "NetworkHostList", items.collect(), || table(&hosts))?;
+    if app.output() == Output::Table
+        && !session.spec.is_some_and(|spec| isolation::is_sandboxed(spec.isolation()))
+    {
+        view::print_message("the session is not in a sandbox, so its connections are not recorded");
+    }
+    Ok(())
+}
+
+fn table(hosts: &BTreeMap<String, Traffic>) -> Table {
+    let mut table = Table::new(&["HOST", "CONNECTIONS", "SENT", "RECEIVED", "REFUSED", "REASON"]);
+    for (host, traffic) in hosts {
+        let [sent, received] =
+            [traffic.sent, traffic.received].map(stratavore_journal::progress::format_size);
+        let [connections, refused] = [traffic.connections, traffic.refused].map(|count| count.to_string());
+        let reason = if traffic.reason.is_empty() { "-" } else { &traffic.reason }.to_owned();
+        table.add_row([host.clone(), connections, sent, received, refused, reason].map(Into::into).into());
+    }
+    table
+}

@@ -1,0 +1,91 @@
+//! Decides how isolated a launch is, as far as that depends on more than its project (rule X2 in docs/protocol.md).
+
+use stratavore_model::identity::secret;
+use stratavore_model::{Code, HostId, Isolation, Rejected, RunnerRecord, RunnerSpec, State, VERSION_7};
+use stratavore_proto::v1;
+use uuid::Uuid;
+
+use crate::api::Api;
+use crate::convert::isolation;
+use crate::error::ApiError;
+
+impl Api {
+    /// Fills in the level of a launch that names none. Refuses one that asks for less than its project requires, because apply
+    /// would override that choice without a word.
+    pub(super) async fn choose_isolation(
+        &self,
+        request: &mut v1::LaunchRunnersRequest,
+    ) -> Result<(), ApiError> {
+        let (project, Some(spec)) = (&request.project, &mut request.spec) else { return Ok(()) };
+        let named = isolation::from_proto("spec.isolation", spec.isolation)?;
+        let required = self.raft.read(|state| Some(state.project(&project.parse().ok()?)?.isolation));
+        if let Some(required) = required.filter(|required| named.is_some_and(|named| named < *required)) {
+            let message = format!("project {project} requires --isolation {}", required.as_str());
+            // A session's earlier level is sent along, too.
+            let next = if required.is_sandboxed() {
+                format!("use --isolation {}", required.as_str())
+            } else {
+                "leave out --isolation".into()
+            };
+            return Err(Rejected::bad_argument("spec.isolation", message, next).into());
+        }
+        let source = self
+            .raft
+            .read(|state| source_of(state, spec).map(|source| (source.isolation, source.image.clone())));
+        let level = named.unwrap_or_else(|| match &source {
+            _ if !spec.image.is_empty() => Isolation::Container,
+            Some((level, _)) => Some(*level).filter(|level| level.is_sandboxed()).unwrap_or_default(),
+            None => Isolation::parse(&self.sessions.config.isolation).unwrap_or_default(),
+        });
+        if named.is_none() {
+            spec.isolation = isolation::to_proto(level);
+        }
+        // A client of an earlier release sends a session's spec back without its image.
+        if let Some((_, image)) = source.filter(|_| level == Isolation::Container && spec.image.is_empty()) {
+            spec.image = image;
+        }
+        if level.is_sandboxed() || spec.unattended || !spec.image.is_empty() {
+            self.check_cluster_version(VERSION_7, "a launch in a sandbox or container").await
+        } else if level == Isolation::User {
+            self.check_finalized("--isolation user").await
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The spec of the session that a launch resumes or forks.
+fn source_of<'a>(state: &'a State, spec: &v1::RunnerSpec) -> Option<&'a RunnerSpec> {
+    let session = spec.session.as_ref()?;
+    let id =
+        session.origin.as_ref().filter(|_| session.id.is_empty()).map_or(&session.id, |origin| &origin.scope);
+    Some(&state.session(id.parse().ok()?)?.spec)
+}
+
+/// Names the secrets that a sandbox gets as they are (rule X5).
+pub(super) fn secrets_note(state: &State, runner: &RunnerRecord) -> Option<String> {
+    let secrets = runner
+        .spec
+        .isolation
+        .is_sandboxed()
+        .then(|| secret::variables_for_runner(state, &runner.created_by, &runner.project));
+    let is_readable = |name: &String| {
+        stratavore_proto::is_hidden_in_files(name)
+            && !stratavore_proto::is_placeholder_in_sandbox(name)
+            && !["_BASE_URL", "_PROXY"].iter().any(|replaced| name.to_uppercase().ends_with(replaced))
+    };
+    let names = Vec::from_iter(secrets?.into_keys().filter(is_readable)).join(", ");
+    (!names.is_empty()).then(|| format!("these secrets can be read inside the sandbox: {names}"))
+}
+
+/// Refuses a tunnel to a sandboxed session on a host that would serve it outside, such as one that was downgraded.
+pub(super) fn check_host_confines(state: &State, session: Uuid, host: HostId) -> Result<(), Rejected> {
+    match state.session(session).zip(state.host(host)) {
+        Some((row, host)) if row.spec.isolation.is_sandboxed() && !Isolation::Sandbox.is_offered_by(host) => {
+            let message =
+                format!("host {} has the session's files, but offers no sandbox any more", host.name);
+            Err(Rejected::new(Code::NoSuitableHost, message, "`stratavore doctor` says why"))
+        }
+        _ => Ok(()),
+    }
+}

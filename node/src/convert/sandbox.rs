@@ -1,0 +1,56 @@
+//! Converts the settings of sandboxes, and tells a host what a sandbox may reach.
+
+use stratavore_model::runner::sandbox::{HOST_LOGIN, Network, SandboxChange, SandboxRules, WEB_TOOLS};
+use stratavore_model::{Isolation, Rejected, RunnerRecord, SessionRecord, State};
+use stratavore_proto::v1;
+
+/// What a host agent runs that knows no sandboxes, for example after a downgrade.
+const REFUSAL_SCRIPT: &str =
+    "echo 'error: this host agent is too old for sandboxes; next: update it' >&2; exit 125";
+
+pub(crate) fn rules_to_proto(rules: SandboxRules) -> v1::SandboxRules {
+    v1::SandboxRules { network: rules.network.as_str().into(), allowed: rules.allowed, image: rules.image }
+}
+
+pub(crate) fn change_from_proto(change: v1::SandboxChange) -> Result<Box<SandboxChange>, Rejected> {
+    let v1::SandboxChange { network, allow, disallow, image } = change;
+    let parse = |word: String| {
+        let known = Network::ALL.into_iter().find(|network| network.as_str().eq_ignore_ascii_case(&word));
+        known.ok_or_else(|| {
+            Rejected::bad_argument("network", "the network is unknown", "use none, listed or open")
+        })
+    };
+    Ok(Box::new(SandboxChange { network: network.map(parse).transpose()?, allow, disallow, image }))
+}
+
+/// The list of the session's project, and what people have allowed for the session alone.
+pub(crate) fn egress_rules(state: &State, session: &SessionRecord) -> v1::EgressRules {
+    let rules = state.project(&session.project).map(|project| project.sandbox_rules()).unwrap_or_default();
+    v1::EgressRules {
+        network: rules.network.as_str().into(),
+        hosts: rules.hosts().map(Into::into).chain(session.allowed_hosts.iter().cloned()).collect(),
+        remotes: rules.remotes().map(Into::into).collect(),
+        allows_web_tools: rules.allows(WEB_TOOLS),
+        allows_host_login: rules.allows(HOST_LOGIN),
+    }
+}
+
+/// Moves all that a sandboxed runner needs to where only a host agent with sandboxes finds it (rule X2).
+pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state: &State) {
+    let spec = &runner.spec;
+    let Some(session) = spec.session.as_deref().filter(|_| spec.isolation.is_sandboxed()) else { return };
+    start.sandbox = Some(v1::SandboxStart {
+        is_container: spec.isolation == Isolation::Container,
+        image: spec.image.clone(),
+        unattended: spec.unattended,
+        has_files_of_runner: spec.parent.is_some() && session.origin.is_some(),
+        rules: state.session(session.id).map(|row| egress_rules(state, row)),
+        command: std::mem::replace(
+            &mut start.command,
+            ["/bin/sh", "-c", REFUSAL_SCRIPT].map(Into::into).into(),
+        ),
+        env: std::mem::take(&mut start.env),
+        session: start.session.take(),
+        workdir: std::mem::replace(&mut start.workdir, "/".into()),
+    });
+}
