@@ -11,6 +11,7 @@
 //! network.
 
 mod data_dir;
+mod egress;
 pub mod epoch;
 mod event_loop;
 pub mod isolation;

@@ -7,7 +7,8 @@
 //!   which runs a user's command in a session's working directory.
 //! - The *hook* is run by a coding agent that has a question for a person. It passes the question on to the cluster.
 //! - The *proxy* forwards the runners' requests to the provider of an AI model.
-//! - A *worker* reads and writes a runner's files for the host agent, if that runner runs under a separate Unix account.
+//! - A *worker* reads and writes a runner's files for the host agent, if that runner is isolated.
+//! - The *init* is the first process of a sandbox. The entry point that has started it stays outside, as its *warden*.
 
 use std::process::ExitCode;
 
@@ -37,6 +38,15 @@ fn main() -> ExitCode {
     // *Isolated* means that the user's command runs under a different Unix account than the host agent.
     if command == isolation::EXEC || command == isolation::EXEC_ISOLATED {
         return entrypoint::exec_user_command(command == isolation::EXEC_ISOLATED);
+    }
+    if command == isolation::EXEC_SANDBOXED {
+        return stratavore_agent::sessions::sandboxes::exec_user_command();
+    }
+    if command == isolation::INIT {
+        return isolation::init::main();
+    }
+    if command == isolation::EXEC_INSIDE {
+        return entrypoint::exec_in_new_session();
     }
     if command == isolation::WORKER {
         return worker::main();

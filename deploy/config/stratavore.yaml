@@ -72,6 +72,7 @@ history:
 # stratavored: conversations and checkpoints. The same on every node.
 sessions:
   hold: 10m                 # how long a session lives on a silent host; at most lease.hold_max_ms
+  isolation: process        # of launches that name none: process, user, sandbox or container
   keep: ""                  # for example, 90d deletes sessions that have not run for that long
   bytes_max: 107374182400   # of the store on this node
   archive: ""               # s3://bucket/prefix, gs://, az:// or file://
@@ -126,6 +127,10 @@ agent:
   accounts_dir: /var/lib/stratavore-accounts
   uid_min: 2100000000       # user and group ids of those accounts
   uid_max: 2100999999
+  sandbox_paths: ""         # further directories that sandboxes can read, such as /home/ci/.rustup
+  egress_private: ""        # private addresses that sandboxes may reach, such as 10.1.0.0/16, 10.2.0.5:4873
+  container_runtime: ""     # podman, docker or a path; empty: podman, or Docker where only that exists
+  images_max: 10            # how many unused images that were pulled or built for sessions are kept
 
 # stratavored and stratavore-agent
 log:

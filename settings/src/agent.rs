@@ -47,6 +47,14 @@ pub struct AgentSection {
     /// The user and group ids of those accounts, which nothing else may use.
     pub uid_min: u32,
     pub uid_max: u32,
+    /// Comma-separated directories that sandboxes can read beside the system's, such as toolchains below a home directory.
+    pub sandbox_paths: String,
+    /// Comma-separated `ADDRESS[/BITS][:PORT]` that the egress proxy connects to although they are not public.
+    pub egress_private: String,
+    /// The program that runs containers. Empty means podman, or Docker where only that exists.
+    pub container_runtime: String,
+    /// Keep at most this many of the images that were pulled or built for sessions, and none for longer than `retain_days`.
+    pub images_max: u32,
 }
 
 impl Default for AgentSection {
@@ -67,6 +75,10 @@ impl Default for AgentSection {
             // Above the ids that sssd and systemd assign, and below 2^31, which old programs read as negative.
             uid_min: 2_100_000_000,
             uid_max: 2_100_999_999,
+            sandbox_paths: String::new(),
+            egress_private: String::new(),
+            container_runtime: String::new(),
+            images_max: 10,
         }
     }
 }

@@ -57,6 +57,15 @@ pub struct Start {
     pub new_conversation: bool,
     /// The names of the environment variables whose values are hidden in the output of a task or chat.
     pub secrets: Vec<String>,
+    /// Whether the program asks for no permissions. That is only for a sandbox.
+    #[serde(default)]
+    pub unattended: bool,
+    /// Whether the model proxy refuses the provider's tools for the web.
+    #[serde(default)]
+    pub lacks_web_tools: bool,
+    /// Whether connections to other hosts need a person's consent, so that the program should make none on its own account.
+    #[serde(default)]
+    pub has_egress_list: bool,
     /// The executable that the program runs as a hook to ask the user a question (see [`crate::questions::HOOK_SUBCOMMAND`]). If
     /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]

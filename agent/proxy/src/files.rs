@@ -62,6 +62,11 @@ impl Dir {
             .is_some_and(|route| !route.is_metered() || is_dormant(&route, &self.runner_dir(runner)))
     }
 
+    /// The port on which the proxy listens, or last did.
+    pub fn port(&self) -> io::Result<u16> {
+        Ok(u16::try_from(read::<u32>(&self.0.join("port"))?).unwrap_or(0))
+    }
+
     pub fn prices(&self) -> PriceList {
         read(&self.0.join("prices")).unwrap_or_default()
     }

@@ -19,6 +19,7 @@
 //! ```
 
 mod admit;
+mod confine;
 mod files;
 mod ledger;
 mod limits;
@@ -36,11 +37,12 @@ pub mod watchdog;
 
 use stratavore_settings::clock::unix_ms;
 
+pub use confine::Confinement;
 pub use files::{Dir, Waiting};
 pub use report::{Reporter, record_estimated_usage};
 pub use route::{
     Provider, Route, Variables, choose_pool_logins, drop_overridden_logins, is_credential_variable,
-    take_explicit_logins,
+    selects_cloud, take_explicit_logins,
 };
 
 /// A function that tells whether the named runner has ended. [`Dir`] is the directory with the files listed above. The proxy

@@ -118,6 +118,12 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
         Failure::Final(message) => refusal(final_status, &message),
         Failure::Retryable(message) => refusal(StatusCode::BAD_GATEWAY, &message),
     };
+    let confinement = runner.route.confinement;
+    if let Some(objection) =
+        confinement.and_then(|confinement| confinement.objection(path, &head.headers, &body))
+    {
+        return refusal(StatusCode::BAD_REQUEST, objection);
+    }
     // The runner's `route` holds its proxy settings, with one endpoint (URL, account and network settings) per provider.
     let (endpoint, mut headers) =
         (&runner.route.endpoints[provider], upstream::without_hop_by_hop_headers(head.headers));
@@ -137,7 +143,7 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
     // `item` names the model and the provider account that the cost is charged to.
     let item = UsageItem {
         model: crate::sanitize_name(&fields.model),
-        ..upstream::payment(&headers, endpoint, inserted_api_key)
+        ..upstream::payment(&headers, endpoint, inserted_api_key, confinement.is_some())
     };
     let url = provider_url(endpoint, path, head.uri.query());
     let last_segment = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();

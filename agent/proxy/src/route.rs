@@ -109,6 +109,13 @@ pub fn is_credential_variable(name: &str) -> bool {
     Provider::ALL.iter().any(|provider| provider.is_login_variable(name))
 }
 
+/// Whether these variables make Claude Code use a cloud's own API, with a login that the proxy cannot add.
+pub fn selects_cloud<'a>(mut env: impl Iterator<Item = (&'a String, &'a String)>) -> bool {
+    env.any(|(name, value)| {
+        CLOUD_VARIABLES.contains(&name.as_str()) && !matches!(value.trim(), "" | "0" | "false")
+    })
+}
+
 /// Removes the stored logins of each provider for which the user gave one on the command line. Claude Code would prefer a stored
 /// API key to a subscription's token.
 pub fn drop_overridden_logins(env: &mut Variables, explicit: &Variables) {
@@ -202,6 +209,9 @@ pub struct Route {
     /// Whether that coding agent uses Bedrock, Foundry or Vertex, so that only its tools can use the proxy.
     #[prost(bool, tag = "11")]
     pub(crate) uses_cloud: bool,
+    /// Set for a sandbox.
+    #[prost(message, optional, tag = "12")]
+    pub confinement: Option<crate::Confinement>,
 }
 
 /// Where the proxy sends the requests for one provider.
@@ -275,17 +285,16 @@ impl Route {
                 },
             );
             if runner_provider == Some(provider) {
-                let is_on = |name: &&str| {
-                    non_empty_value(env, name).is_some_and(|value| !matches!(value, "0" | "false"))
-                };
-                self.uses_cloud = provider == Provider::ANTHROPIC && CLOUD_VARIABLES.iter().any(is_on);
+                self.uses_cloud = provider == Provider::ANTHROPIC && selects_cloud(env.iter());
                 self.provider = provider.name.into();
                 (self.account, self.subscription) =
                     (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION_VARIABLE));
             }
             let should_proxy = match login {
                 // An API key always goes through the proxy. A subscription's token does so only for a known coding agent.
-                Some((name, _)) => name != SUBSCRIPTION_VARIABLE || runner_provider.is_some(),
+                Some((name, _)) => {
+                    name != SUBSCRIPTION_VARIABLE || runner_provider.is_some() || self.confinement.is_some()
+                }
                 // The coding agent uses its stored login, which can be a subscription. Claude Code can be proxied, because it
                 // uses the same server for subscriptions and API keys. Codex, OpenAI's coding agent, uses another server for
                 // subscriptions, so it cannot be proxied.
@@ -342,7 +351,9 @@ impl Route {
     ) -> io::Result<()> {
         for provider in Provider::ALL {
             let Some(endpoint) = self.endpoints.get(provider.name) else { continue };
-            for name in provider.api_key_variables() {
+            let subscription = (provider == Provider::ANTHROPIC && self.confinement.is_some())
+                .then_some(SUBSCRIPTION_VARIABLE);
+            for name in provider.api_key_variables().chain(subscription) {
                 if let Some(key) = non_empty_value(if endpoint.uses_host_key { host_keys } else { env }, name)
                 {
                     env.insert(name.into(), self.encrypt_api_key(endpoint, key)?);

@@ -59,10 +59,16 @@ pub(crate) fn insert_real_api_keys(
 }
 
 /// The account that pays for a request. `has_routes_key` is what [`insert_real_api_keys`] has returned.
-pub(crate) fn payment(headers: &HeaderMap, endpoint: &Endpoint, has_routes_key: bool) -> UsageItem {
+pub(crate) fn payment(
+    headers: &HeaderMap,
+    endpoint: &Endpoint,
+    has_routes_key: bool,
+    is_confined: bool,
+) -> UsageItem {
     let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let (api_key, bearer) = (text_of("x-api-key"), text_of(AUTHORIZATION.as_str()));
-    let subscription = !has_routes_key
+    // In a sandbox, a subscription's token has a placeholder too.
+    let subscription = (!has_routes_key || is_confined)
         && !endpoint.has_no_subscription
         && api_key.is_none()
         && bearer.is_some_and(|token| token.starts_with("Bearer sk-ant-oat"));

@@ -56,7 +56,7 @@ pub fn ensure_running(dir: &Dir, allow_new_port: bool) -> io::Result<u16> {
     if !files::read::<String>(&path)?.starts_with(&identity) {
         files::write(&path, &format!("{identity}{}", std::env::current_exe()?.display()))?;
     }
-    let previous_port = u16::try_from(files::read::<u32>(&dir.0.join("port"))?).unwrap_or(0);
+    let previous_port = dir.port()?;
     let lock = File::create(dir.0.join("lock"))?;
     match lock.try_lock() {
         // A proxy is already running.

@@ -110,6 +110,11 @@ impl Accounts {
         features.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| name.into()).collect()
     }
 
+    /// Whether this host agent can run processes as other users.
+    pub(crate) fn are_available(&self) -> bool {
+        self.unavailable_reason.is_none()
+    }
+
     /// Whether a runner must run under its person's account. `is_requested` says whether the runner was launched with
     /// `--isolation user`.
     pub(crate) fn should_isolate(&self, is_requested: bool) -> bool {

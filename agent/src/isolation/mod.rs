@@ -1,13 +1,35 @@
-//! Decides as whom the processes of a session run.
+//! Decides as whom the processes of a session run, and what they see.
 //!
 //! The host agent starts three kinds of process for a session, and all three are composed here: its runner, a command of
 //! `stratavore exec`, and a worker for its files. Each begins as this program. Whatever they start in turn, such as the setup command
 //! and the coding agent, inherits their isolation.
 
+//!
+//! ```text
+//!  outside                                   inside a sandbox or container
+//!  shim - warden - bubblewrap or podman ---- init - the session's entry point - the coding agent
+//!           |  the egress proxy and bridges <-- its listening sockets
+//!           door <- exec, forward
+//! ```
+
 pub(crate) mod account;
+mod bridges;
+mod bubblewrap;
+mod build;
+pub(crate) mod devcontainer;
+pub(crate) mod door;
+pub(crate) mod environment;
+mod furnish;
+pub(crate) mod images;
+pub mod init;
+pub(crate) mod offer;
+pub(crate) mod runtime;
+pub(crate) mod sandbox;
+pub(crate) mod warden;
+mod wire;
 
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use stratavore_settings::dirs::CURRENT_EXE;
@@ -21,6 +43,12 @@ pub const SESSION: &str = "session";
 pub const EXEC: &str = "session-exec";
 /// Like [`EXEC`], for a command that runs under a different Unix account than the host agent.
 pub const EXEC_ISOLATED: &str = "session-exec-isolated";
+/// Like [`EXEC`], for a command that must run in a session's sandbox.
+pub const EXEC_SANDBOXED: &str = "session-exec-sandboxed";
+/// Like [`EXEC`], for every program that a sandbox's first process starts.
+pub const EXEC_INSIDE: &str = "sandbox-exec";
+/// As the first argument, this selects the first process of a sandbox.
+pub const INIT: &str = "sandbox-init";
 /// As the first argument, this selects a worker.
 pub const WORKER: &str = "session-files";
 /// It differs from the agent's, so that a user who searches for the agent's process does not find workers.
@@ -41,6 +69,35 @@ pub(crate) fn exec_command(account: Option<&Account>, command_line: Vec<String>)
     };
     command.args(command_line).env_clear();
     command
+}
+
+/// Like [`exec_command`], in the sandbox of the run with this plan.
+pub(crate) fn sandboxed_exec_command(plan: &Path, command_line: Vec<String>) -> Command {
+    let mut command = Command::new(CURRENT_EXE);
+    command.arg(EXEC_SANDBOXED).arg(plan).args(command_line).env_clear().current_dir("/");
+    command
+}
+
+/// This program's file, or the one that has replaced it. A file without a name cannot be mounted.
+fn own_executable() -> PathBuf {
+    std::fs::read_link(CURRENT_EXE)
+        .unwrap_or_default()
+        .to_string_lossy()
+        .trim_end_matches(" (deleted)")
+        .into()
+}
+
+/// Searches the runners' `PATH`, unless `name` is an absolute path.
+fn find_program(name: &str) -> Option<PathBuf> {
+    let is_executable =
+        |path: &PathBuf| path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok();
+    std::env::split_paths(&search_path()).map(|dir| dir.join(name)).find(is_executable)
+}
+
+/// Tells the person at the runner's terminal.
+fn say(text: &str) {
+    use std::io::Write;
+    writeln!(std::io::stderr(), "stratavore: {}", text.replace(char::is_control, " ")).ok();
 }
 
 /// The process of a worker, which changes to the account itself.

@@ -57,11 +57,16 @@ impl HttpProxy {
         Ok(Self { address, credentials })
     }
 
-    pub(super) fn address(&self) -> &str {
+    /// The value of the header `Proxy-Authorization`.
+    pub(crate) fn authorization(&self) -> Option<String> {
+        self.credentials.as_ref().map(|login| format!("Basic {login}"))
+    }
+
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    pub(super) fn unreachable(&self, error: &io::Error) -> io::Error {
+    pub(crate) fn unreachable(&self, error: &io::Error) -> io::Error {
         self.failure(&format!("cannot be reached ({error}); check agent.http_proxy or HTTPS_PROXY"))
     }
 
@@ -71,7 +76,7 @@ impl HttpProxy {
 
     /// Asks the proxy at the other end of `stream` to connect it to `target`. The proxy resolves the name, which this host might
     /// be unable to do.
-    pub(super) async fn open_tunnel<S>(&self, mut stream: S, target: &str) -> io::Result<S>
+    pub(crate) async fn open_tunnel<S>(&self, mut stream: S, target: &str) -> io::Result<S>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -79,8 +84,7 @@ impl HttpProxy {
         if !target.bytes().all(|byte| is_name_byte(byte) || b":[]".contains(&byte)) {
             return Err(io::Error::other(format!("{target:?} is not HOST:PORT")));
         }
-        let authorization =
-            self.credentials.as_ref().map(|login| format!("Proxy-Authorization: Basic {login}\r\n"));
+        let authorization = self.authorization().map(|value| format!("Proxy-Authorization: {value}\r\n"));
         let request = format!(
             "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{}\r\n",
             authorization.unwrap_or_default()
@@ -116,7 +120,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, request: &s
 }
 
 /// Splits `HOST`, `HOST:PORT`, `IPV6`, `[IPV6]` or `[IPV6]:PORT` into the host, without brackets, and the port.
-pub(super) fn split_port(address: &str) -> (&str, Option<&str>) {
+pub(crate) fn split_port(address: &str) -> (&str, Option<&str>) {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
         _ => (address, None),

@@ -12,7 +12,7 @@ mod choose;
 mod dial;
 mod failover;
 pub(crate) mod followed;
-mod http_proxy;
+pub(crate) mod http_proxy;
 mod live;
 mod liveness;
 mod reach;

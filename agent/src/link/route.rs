@@ -65,7 +65,7 @@ impl Routes {
         }
     }
 
-    fn proxy_for(&self, address: &str) -> Option<&HttpProxy> {
+    pub(crate) fn proxy_for(&self, address: &str) -> Option<&HttpProxy> {
         match self {
             Self::Direct => None,
             Self::Configured(proxy) => Some(proxy),
@@ -109,8 +109,12 @@ pub(super) async fn stagger(place: usize) {
 }
 
 async fn connect_directly(address: &str) -> io::Result<TcpStream> {
+    connect_to_any(tokio::net::lookup_host(address).await?.collect()).await
+}
+
+pub(crate) async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
-    for (place, remote) in tokio::net::lookup_host(address).await?.enumerate() {
+    for (place, remote) in addresses.into_iter().enumerate() {
         attempts.push(connect_in_turn(remote, place));
     }
     let mut last_error = io::Error::other("the name resolves to no address");
@@ -154,7 +158,7 @@ fn is_in_domain(host: &str, domain: &str) -> bool {
 }
 
 /// `network` is an address, or `ADDRESS/BITS`.
-fn is_in_network(ip: IpAddr, network: &str) -> bool {
+pub(crate) fn is_in_network(ip: IpAddr, network: &str) -> bool {
     let (base, bits) = network.split_once('/').unwrap_or((network, "128"));
     let Ok(bits) = bits.parse::<u32>() else { return false };
     match (ip, base.parse::<IpAddr>()) {

@@ -169,6 +169,8 @@ async fn build_event_loop_parts(
         )
     };
     let unix_accounts = Accounts::new(&config.agent, membership, dir.root())?;
+    let offer =
+        crate::isolation::offer::Offer::probe(&config.agent, dir.root(), unix_accounts.are_available());
     // The authenticator checks the identity of runners that call the agent through a local socket.
     let authenticator =
         sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(data_dir_failure)?;
@@ -192,7 +194,8 @@ async fn build_event_loop_parts(
     let facts = facts::collect_facts(
         membership.slots,
         gauge.total(),
-        [containment.features(), unix_accounts.host_features(), session_features.clone()].concat(),
+        [containment.features(), unix_accounts.host_features(), offer.features(), session_features.clone()]
+            .concat(),
         containment.default_kill_mechanism(),
     );
     // The registry holds the agent's connections to the running runners.
@@ -218,7 +221,7 @@ async fn build_event_loop_parts(
         sessions: Sessions::start(
             Arc::clone(&registry),
             config.agent.clone(),
-            unix_accounts,
+            (unix_accounts, offer),
             session_features,
             gauge,
             authenticator,

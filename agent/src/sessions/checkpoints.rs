@@ -40,7 +40,7 @@ impl SessionDir {
     /// Moves new packs from the account's vault, if there is one, to the host agent's vault. Returns the host agent's vault.
     fn export_packs(&self, packs: &[Pack]) -> Result<Vault, Error> {
         let host_vault = self.open_host_vault()?;
-        if self.owner.account().is_some() {
+        if self.owner.is_confined() {
             let copied = packs.iter().try_for_each(|pack| {
                 let from =
                     self.owner.open(&self.owner.pack_path(self.vault_dir(), pack.clone())?, Access::Read)?;
@@ -56,7 +56,7 @@ impl SessionDir {
 
     /// Moves downloaded packs from the host agent's vault to the account's vault, if there is one.
     fn import_packs(&self, host_vault: &Vault, packs: &[Pack]) -> Result<(), Error> {
-        for pack in packs.iter().filter(|_| self.owner.account().is_some()) {
+        for pack in packs.iter().filter(|_| self.owner.is_confined()) {
             let mut to =
                 self.owner.open(&self.owner.pack_path(self.vault_dir(), pack.clone())?, Access::Replace)?;
             io::copy(&mut File::open(host_vault.pack_path(pack))?, &mut to)?;

@@ -37,17 +37,22 @@ const NOT_FOUND: u8 = 127;
 pub fn run_session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
     let plan = match std::env::args_os().nth(3) {
-        None => wait_until_ready(&path).and_then(|plan| bypass_proxy_if_needed(plan, &path)),
+        None => wait_until_ready(&path).and_then(|plan| {
+            if plan.sandbox.is_some() { Ok(plan) } else { bypass_proxy_if_needed(plan, &path) }
+        }),
         Some(_) => session_dir::read_plan(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
     };
-    // A reason can end in advice to the user, after "; next: ". The advice is printed on a line of its own.
-    plan.and_then(run_plan).unwrap_or_else(|reason| {
-        print_to_stderr(&format!(
-            "error: the session cannot start\ncause: {}\n",
-            reason.replace("; next: ", "\nnext: ")
-        ));
-        NOT_STARTED.into()
-    })
+    let run = |mut plan: RunPlan| match plan.sandbox.take().filter(|_| plan.finished_with.is_none()) {
+        Some(sandbox) => super::sandboxes::run_session(&plan, sandbox, &path),
+        None => run_plan(plan),
+    };
+    plan.and_then(run).unwrap_or_else(|reason| report_failure("the session cannot start", &reason))
+}
+
+/// A reason can end in advice to the user, after "; next: ". The advice is printed on a line of its own.
+pub(super) fn report_failure(what: &str, reason: &str) -> ExitCode {
+    print_to_stderr(&format!("error: {what}\ncause: {}\n", reason.replace("; next: ", "\nnext: ")));
+    NOT_STARTED.into()
 }
 
 /// The coding agent's model requests normally go through a proxy on the host, which adds the API key and counts the usage. If the
@@ -91,7 +96,9 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 }
 
 /// Runs the setup command, if there is one, and then the coding agent.
-fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<ExitCode, String> {
+fn run_plan(
+    RunPlan { mut start, setup, container_commands, finished_with, .. }: RunPlan,
+) -> Result<ExitCode, String> {
     if let Some(code) = finished_with {
         return Ok(u8::try_from(code).unwrap_or(1).into());
     }
@@ -102,7 +109,10 @@ fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<
             name.display()
         ));
     }
-    if let Some(setup) = setup {
+    let commands = container_commands.into_iter().map(|command| (command, "a command in devcontainer.json"));
+    for (setup, source) in
+        commands.chain(setup.map(|setup| (setup, "the `workspace.setup` command in .stratavore.yaml")))
+    {
         print_to_stderr(&format!("stratavore: setting up: {setup}\n"));
         let status = Command::new("/bin/sh")
             .args(["-c", &setup])
@@ -110,9 +120,7 @@ fn run_plan(RunPlan { mut start, setup, finished_with, .. }: RunPlan) -> Result<
             .stdout(std::io::stderr())
             .status();
         if !status.is_ok_and(|status| status.success()) {
-            print_to_stderr(
-                "stratavore: the `workspace.setup` command in .stratavore.yaml has failed; the session starts anyway\n",
-            );
+            print_to_stderr(&format!("stratavore: {source} has failed; the session starts anyway\n"));
         }
     }
     fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
@@ -149,6 +157,12 @@ pub fn exec_user_command(is_isolated: bool) -> ExitCode {
     }
     // This process has inherited the host agent's protection from the OOM killer, which a user's command must not have.
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
+    exec_in_new_session()
+}
+
+/// The part of [`exec_user_command`] that every program in a sandbox needs too.
+#[must_use]
+pub fn exec_in_new_session() -> ExitCode {
     rustix::process::setsid().ok();
     rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).ok();
     let mut arguments = std::env::args_os().skip(2);

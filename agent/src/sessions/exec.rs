@@ -5,13 +5,16 @@
 //! environment then holds substitute keys. The proxy's settings for that process are called its *route*.
 
 use std::fs::File;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use stratavore_proto::v1;
+use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use super::journal::SECRET_BYTES_MIN;
 use super::proxy::Client;
-use super::{Error, SessionRun, session_env_vars};
+use super::{Error, SessionRun, run_blocking, session_env_vars};
+use crate::isolation;
 use crate::runner::base_environment;
 
 /// A command that is ready to be spawned.
@@ -34,9 +37,12 @@ impl SessionRun {
         let v1::TunnelStream { mut env, secrets: mut secret_names, person: caller, .. } = request;
         // `plan` holds what was chosen for the session when it started, such as its Unix account and its network port.
         let account = self.plan.account.clone();
-        // If the session runs under another person's Unix account, the caller's secrets are left out, because that person's
+        // If the session runs under another person's account or in their sandbox, the caller's secrets are left out, because that person's
         // processes could read them. The secrets are the first entries of `env`.
-        if account.as_ref().is_some_and(|account| account.person != caller) {
+        let sandbox = self.plan.sandbox.as_ref();
+        if account.as_ref().is_some_and(|account| account.person != caller)
+            || (sandbox.is_some() && self.plan.person != caller)
+        {
             env.drain(..std::mem::take(&mut secret_names).len().min(env.len()));
         }
         let values = env
@@ -51,13 +57,14 @@ impl SessionRun {
             .extend(values.filter(|value| value.len() >= SECRET_BYTES_MIN));
 
         let uid = account.as_ref().map(|account| account.uid);
-        let mut command = Command::from(crate::isolation::exec_command(account.as_ref(), command_line));
+        let mut command = Command::from(match sandbox {
+            Some(_) => {
+                isolation::sandboxed_exec_command(&self.session_dir.plan_path(self.plan.epoch), command_line)
+            }
+            None => isolation::exec_command(account.as_ref(), command_line),
+        });
         let account_variables = account.iter().flat_map(|account| account.env_vars());
-        let base_env: Vec<_> = base_environment()
-            .into_iter()
-            .chain(account_variables)
-            .chain(session_env_vars(&self.session_dir.session, self.plan.port))
-            .collect();
+        let base_env: Vec<_> = base_environment().into_iter().chain(account_variables).collect();
         let proxy_client = Client {
             session: self.session_dir.session.clone(),
             epoch: self.plan.epoch,
@@ -68,13 +75,36 @@ impl SessionRun {
                 runner: String::new(),
             }),
             account,
+            confinement: sandbox.map(super::proxy::confinement),
             env,
             secrets: secret_names,
             ..Client::default()
         };
         let (env, proxy_route_lock) = self.sessions.point_exec_at_proxy(proxy_client).await;
-        command.current_dir(self.plan.start.working_dir());
+        let mut env: Vec<_> =
+            session_env_vars(&self.session_dir.session, self.plan.port).into_iter().chain(env).collect();
+        if sandbox.is_some() {
+            env = isolation::environment::for_outside(env, &self.sessions.config);
+        } else {
+            command.current_dir(self.plan.start.working_dir());
+        }
         command.envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value)));
         Ok(Exec { command, uid, proxy_route_lock })
+    }
+
+    /// Connects to a port on the loopback interface that the session's programs have.
+    pub(crate) async fn connect(&self, port: u16) -> Result<TcpStream, Error> {
+        let refused =
+            move |place| Error::Failed(format!("nothing listens on port {port} of the session's {place}"));
+        let Some(run) = self.run_dir() else {
+            let loopback: [SocketAddr; 2] =
+                [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+            return TcpStream::connect(&loopback[..]).await.map_err(|_| refused("host"));
+        };
+        let stream =
+            run_blocking(move || isolation::door::connect(&run, port).map_err(|_| refused("sandbox")))
+                .await?;
+        stream.set_nonblocking(true)?;
+        Ok(TcpStream::from_std(stream)?)
     }
 }

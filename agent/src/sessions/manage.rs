@@ -54,7 +54,7 @@ async fn prepare_and_run(
     session_dir: &SessionDir,
     mut plan: RunPlan,
 ) -> Result<(), Error> {
-    let session_dir = &session_dir.for_account(plan.account.as_ref()); // The runner can have its own Unix account.
+    let session_dir = &session_dir.for_plan(&plan);
     if !plan.ready && plan.failed.is_none() {
         let mut gateway = sessions.gateway(&session_dir.session, plan.epoch);
         // While the runner waits for the preparation, it prints the progress messages from this writer.
@@ -87,7 +87,12 @@ async fn prepare_and_run(
             ended.cancelled().await;
             sessions.active_runs.lock().remove(&session_dir.session);
         };
-        (plan.stored, ()) = tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions);
+        let serve_egress = Box::pin(super::egress::serve(&run, &ended));
+        (plan.stored, (), ()) =
+            tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions, serve_egress);
+        if let Some(run_dir) = run.run_dir() {
+            sessions.run_tree_job(move || Ok(run_dir.clear()?)).await.ok();
+        }
         let SessionSummary { activity, detail, .. } = run.summary();
         plan.last_state = (activity, detail);
     } else {

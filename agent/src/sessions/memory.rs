@@ -31,6 +31,12 @@ pub(super) fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
     (session_dir.coding_agent_home().join(MEMORY_FOLDER), session_dir.writable_dir().join("memory.json"))
 }
 
+/// The parts of the store that a run reads. It writes to the last, so what a sandbox notes never reaches a session outside (rule X1).
+fn prefixes(plan: &RunPlan) -> Vec<String> {
+    let own = plan.sandbox.as_ref().map(|_| names::sandbox_memory_prefix(&plan.person));
+    [names::memory_prefix(&plan.person)].into_iter().chain(own).collect()
+}
+
 /// Fills the session's memory folder with the store's memory, plus the changes that this host has not uploaded yet. `plan`
 /// holds what the session needs to start, including its project and its person.
 pub(super) async fn install(
@@ -38,9 +44,10 @@ pub(super) async fn install(
     session_dir: &SessionDir,
     plan: &RunPlan,
 ) -> Result<(), Error> {
-    let objects =
-        remote::get_all(gateway, &names::project_object(&plan.project, &names::memory_prefix(&plan.person)))
-            .await?;
+    let mut objects = Vec::new();
+    for prefix in prefixes(plan) {
+        objects.extend(remote::get_all(gateway, &names::project_object(&plan.project, &prefix)).await?);
+    }
     let ((dir, record_path), owner) = (paths(session_dir), session_dir.owner.clone());
     run_blocking(move || owner.install_memory(memory::changes(&objects), dir, record_path)).await
 }
@@ -93,7 +100,7 @@ pub(super) async fn publish(
         return Ok(());
     }
     let content = serde_json::to_vec(&change)?;
-    let name = names::with_content_hash(&names::memory_prefix(&plan.person), &content);
+    let name = names::with_content_hash(&prefixes(plan).pop().unwrap_or_default(), &content);
     remote::put(gateway, &names::project_object(&plan.project, &name), &content).await?;
     let (record_path, owner) = (paths(session_dir).1, session_dir.owner.clone());
     run_blocking(move || {

@@ -11,6 +11,7 @@
 
 mod checkpoints;
 pub mod core;
+mod egress;
 pub mod entrypoint;
 mod exec;
 mod gateway;
@@ -27,6 +28,7 @@ mod programs;
 pub mod proxy;
 mod questions;
 mod runner_calls;
+pub mod sandboxes;
 mod session_dir;
 mod session_run;
 mod upkeep;
@@ -53,13 +55,16 @@ use notes::NoteQueue;
 use owner::Owner;
 pub(crate) use programs::basic_features;
 pub(crate) use runner_calls::RunnerAuthenticator;
+pub(crate) use session_dir::force_remove_dir;
 use session_dir::{RunPlan, SessionDir};
-use session_run::SessionRun;
+pub(crate) use session_run::SessionRun;
 
 use crate::config::AgentSection;
 use crate::epoch::RunnerKey;
 use crate::event_loop::registry::Registry;
 use crate::isolation::account::{Account, Accounts};
+use crate::isolation::offer::Offer;
+use crate::isolation::sandbox::Sandbox;
 use crate::machine::memory::MemoryGauge;
 
 /// Each session gets a block of ten TCP ports for its own use. All blocks lie below the kernel's range of ephemeral ports.
@@ -81,6 +86,8 @@ pub(crate) struct Sessions {
     config: AgentSection,
     /// The Unix accounts for isolated runners.
     accounts: Accounts,
+    /// Whether and how this host makes sandboxes and containers.
+    offer: Offer,
     /// The current connection to a node.
     node_connection: watch::Sender<Option<quinn::Connection>>,
     /// Set while the host is idle. The host agent then makes fewer of its periodic queries for deleted sessions.
@@ -123,7 +130,7 @@ impl Sessions {
     pub(crate) fn start(
         registry: Arc<Registry>,
         config: AgentSection,
-        accounts: Accounts,
+        (accounts, offer): (Accounts, Offer),
         features: Vec<String>,
         memory_gauge: MemoryGauge,
         authenticator: RunnerAuthenticator,
@@ -133,6 +140,7 @@ impl Sessions {
             registry,
             config,
             accounts,
+            offer,
             authenticator,
             node_connection: watch::Sender::new(None),
             should_reduce_traffic: AtomicBool::new(false),
@@ -195,22 +203,30 @@ impl Sessions {
     }
 
     /// Prepares the start request of a runner: sets up its Unix account, its API keys and, if the runner has a session, the
-    /// session run. Returns the uid of the Unix account, or `None` if the runner is not isolated. The call is idempotent.
+    /// session run. Returns the uid of the Unix account, or `None` if the runner has none. A start can be prepared again.
     pub(crate) async fn prepare_start(
         self: &Arc<Self>,
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
     ) -> Result<Option<u32>, Error> {
-        let account = self.unix_account_for(&start.person, start.isolated).await?;
+        let sandbox = self.take_sandbox(start)?;
+        let is_sandboxed = sandbox.is_some();
+        // A sandbox keeps people apart by itself.
+        let account =
+            if is_sandboxed { None } else { self.unix_account_for(&start.person, start.isolated).await? };
         // Both arms call `point_at_proxy`, the first through `begin_run`. If the runner uses this host's model proxy, that call
         // replaces the real API keys with encrypted ones, so that model requests must go through the proxy.
         match start.session.clone() {
-            Some(spec) => self.begin_run(key, start, &spec, account.as_ref()).await?,
-            None => drop(self.point_at_proxy(key, start, account.as_ref()).await?),
+            Some(spec) => self.begin_run(key, start, &spec, account.as_ref(), sandbox).await?,
+            None => drop(self.point_at_proxy(key, start, account.as_ref(), None).await?),
         }
         let uid = account.as_ref().map(|account| account.uid);
         // This variable holds the proof of identity that the runner presents when it calls the cluster.
         start.env.push(self.authenticator.proof_env_var(key, &start.project, uid));
+        if is_sandboxed {
+            start.env =
+                crate::isolation::environment::for_outside(std::mem::take(&mut start.env), &self.config);
+        }
         let Some(account) = account else { return Ok(None) };
         start.env.splice(0..0, account.env_vars());
         if start.workdir.is_empty() {
@@ -227,6 +243,7 @@ impl Sessions {
         start: &mut v1::RunnerStart,
         spec: &v1::SessionSpec,
         account: Option<&Account>,
+        sandbox: Option<(Sandbox, bool)>,
     ) -> Result<(), Error> {
         let session_dir = SessionDir::new(self.registry.data_dir(), &spec.id)?.for_account(account);
         // An epoch has two parts: a Raft log index, and the cluster's incarnation. The store needs both parts packed into one
@@ -234,14 +251,22 @@ impl Sessions {
         let epoch = names::pack_epoch(key.epoch().into());
         let (port, is_new_run) = self.reserve_ports(key, &spec.id)?;
         let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
+        if let Some((sandbox, unattended)) = sandbox {
+            let start = &mut plan.start;
+            (start.unattended, start.lacks_web_tools, start.has_egress_list) =
+                (unattended, !sandbox.allows_web_tools, !sandbox.is_network_open);
+            plan.sandbox = Some(sandbox);
+        }
         let release_new_ports = |_: &Error| {
             if is_new_run {
                 self.ports.lock().remove(&key.to_string());
             }
         };
         // The names of the environment variables that now hold credentials for a model provider. They are treated as secrets.
-        let credential_variables =
-            self.point_at_proxy(key, start, account).await.inspect_err(release_new_ports)?;
+        let credential_variables = self
+            .point_at_proxy(key, start, account, plan.sandbox.as_ref())
+            .await
+            .inspect_err(release_new_ports)?;
         plan.start.secrets.extend(credential_variables);
         if is_new_run {
             let _no_removal = self.removal_lock.read().await;

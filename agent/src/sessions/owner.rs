@@ -27,9 +27,11 @@ use stratavore_checkpoint::{Checkpoint, CheckpointRequest, History, NewCheckpoin
 
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
-use super::worker::{Outcome, Workers};
+use super::worker::{Confinement, Outcome, Workers};
 use super::{Error, session_dir};
 use crate::isolation::account::Account;
+use crate::isolation::devcontainer;
+use crate::isolation::sandbox::Walls;
 
 /// The timeout for a job on a few files.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(1);
@@ -87,6 +89,8 @@ jobs! {
     SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record_file: PathBuf) -> ();
     SHORT_TIMEOUT changed_memory(dir: PathBuf, record_file: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
     SHORT_TIMEOUT settings(tree: PathBuf) -> Settings;
+    SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
+    SHORT_TIMEOUT container_files(tree: PathBuf) -> devcontainer::Files;
     SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
     SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();
     SHORT_TIMEOUT pack_path(vault: PathBuf, pack: Pack) -> PathBuf;
@@ -103,11 +107,30 @@ jobs! {
 
 impl Owner {
     pub(super) fn for_account(account: Option<&Account>) -> Self {
-        Self(account.map(|account| Arc::new(Workers::new(account.clone()))))
+        Self(account.map(|account| Arc::new(Workers::new(Confinement::Account(account.clone())))))
+    }
+
+    pub(super) fn for_sandbox(walls: Walls, files: PathBuf, project: String) -> Self {
+        Self(Some(Arc::new(Workers::new(Confinement::Sandbox { walls, files, project }))))
+    }
+
+    /// Whether the jobs run in a worker, which cannot reach the host agent's own files.
+    pub(super) fn is_confined(&self) -> bool {
+        self.0.is_some()
     }
 
     pub(super) fn account(&self) -> Option<&Account> {
-        self.0.as_ref().map(|workers| &workers.account)
+        match &self.0.as_ref()?.confinement {
+            Confinement::Account(account) => Some(account),
+            Confinement::Sandbox { .. } => None,
+        }
+    }
+
+    pub(super) fn sandbox_dir(&self) -> Option<&PathBuf> {
+        match &self.0.as_ref()?.confinement {
+            Confinement::Account(_) => None,
+            Confinement::Sandbox { files, .. } => Some(files),
+        }
     }
 
     /// Opens a regular file with the owner's permissions.
@@ -237,6 +260,16 @@ fn remove_home(dir: PathBuf, memory_record: PathBuf) -> Result<(), Error> {
 /// Reads the section `workspace` of the project's configuration file in `tree`.
 fn settings(tree: PathBuf) -> Result<Settings, Error> {
     Ok(Settings::read(&tree)?)
+}
+
+fn remote_urls(tree: PathBuf) -> Result<Vec<String>, Error> {
+    Ok(stratavore_checkpoint::remote_urls(&tree)?)
+}
+
+fn container_files(tree: PathBuf) -> Result<devcontainer::Files, Error> {
+    devcontainer::read_files(&tree).map_err(|error| {
+        Error::Failed(format!("{error}; next: correct that and launch again, or add --image REF"))
+    })
 }
 
 fn create_dir(dir: PathBuf) -> Result<(), Error> {

@@ -57,6 +57,11 @@ pub(super) async fn prepare(
             .status_writer
             .write_line(&format!("the session's last run on this host is not completely stored: {error}"));
     }
+    if let Some((sandbox, run_dir)) = plan.sandbox.clone().zip(session_dir.run_dir(&plan)) {
+        let files = session_dir.writable_dir();
+        run_blocking(move || Ok(sandbox.create_files_dir(&files)?)).await?;
+        super::egress::refresh_rules(gateway, &run_dir, Default::default()).await?;
+    }
     let mut preparation = Preparation {
         sessions,
         session_dir,
@@ -73,6 +78,7 @@ pub(super) async fn prepare(
         );
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
+    Box::pin(preparation.pin(&journal)).await?;
     preparation.install_user_files().await?;
     Box::pin(preparation.open(&mut journal, is_same_tree)).await?;
     let Preparation { plan, records, .. } = preparation;
@@ -179,15 +185,16 @@ impl Preparation<'_> {
         let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
         // `workspace` says where the tree comes from. `Path` means that the session works directly in the project's directory.
         // `Unspecified` counts as `Path`, unless the session runs under a separate Unix account (`plan.account`).
-        let uses_project_dir = workspace == Workspace::Path
-            || (workspace == Workspace::Unspecified && self.plan.account.is_none());
+        let uses_project_dir = self.plan.sandbox.is_none()
+            && (workspace == Workspace::Path
+                || (workspace == Workspace::Unspecified && self.plan.account.is_none()));
         let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
         let previous_plan = self
             .session_dir
             .read_plans()
             .into_iter()
             .find(|plan| Some(plan.epoch) == previous_epoch && plan.has_tree());
-        let previous_plan = previous_plan.filter(|previous_plan| previous_plan.account == self.plan.account);
+        let previous_plan = previous_plan.filter(|previous_plan| previous_plan.shares_files_with(&self.plan));
         if let Some(previous_plan) = previous_plan
             .filter(|previous_plan| uses_project_dir || self.session_dir.owns_tree(&previous_plan.start.tree))
         {
@@ -233,6 +240,14 @@ impl Preparation<'_> {
                     at_ms: now_ms(),
                     checkpoint,
                 })));
+            }
+            None if let Some(sandbox) = self.plan.sandbox.clone() => {
+                self.sessions.check_may_copy_into_sandbox(&project_dir)?;
+                let clone = move || {
+                    stratavore_checkpoint::clone_for_sandbox(&project_dir, &session_tree, &branch)?;
+                    Ok(sandbox.hand_over(&session_tree)?)
+                };
+                self.sessions.run_tree_job(clone).await?;
             }
             // Work directly in the project's directory if `workspace` says so, or if a copy of the directory would contain credentials.
             None if uses_project_dir || self.sessions.check_excludes_credentials(&project_dir).is_err() => {
@@ -299,7 +314,12 @@ impl Preparation<'_> {
             plan.start.tree.clone_from(&renamed_tree);
             self.session_dir.save(&plan).await?;
         }
-        let owner = self.session_dir.owner.clone();
+        // A container can leave files that only the host agent can remove. Removing follows no link.
+        let owner = if self.plan.sandbox.is_some() {
+            super::Owner::default()
+        } else {
+            self.session_dir.owner.clone()
+        };
         self.sessions.run_tree_job(move || owner.remove_tree(session_tree)).await
     }
 
@@ -326,13 +346,32 @@ impl Preparation<'_> {
             .await
     }
 
+    /// Gives a sandbox what the session's files said before they were first in one.
+    async fn pin(&mut self, journal: &Journal) -> Result<(), Error> {
+        let Some(sandbox) = self.plan.sandbox.clone() else { return Ok(()) };
+        let (owner, tree, earlier) =
+            (self.session_dir.owner.clone(), self.plan.start.tree.clone(), journal.pinned.clone());
+        let (session, branch) =
+            (self.session_dir.session.clone(), format!("stratavore/{}", self.plan.start.name));
+        let pin = move || super::sandboxes::pin(&sandbox, (&owner, tree), earlier, (session, branch));
+        let (pinned, is_outdated) = run_blocking(pin).await?;
+        if is_outdated {
+            self.show_and_record_note("the container is the one that the session began with; a changed devcontainer.json or Dockerfile needs a new session".into());
+        }
+        if journal.pinned.as_ref() != Some(&pinned) {
+            self.records.push(Record::Pinned(Box::new(pinned.clone())));
+        }
+        self.plan.sandbox.iter_mut().for_each(|sandbox| sandbox.pinned.clone_from(&pinned));
+        Ok(())
+    }
+
     /// Installs the user's settings for the coding agent, and its memory files (the notes that it keeps across conversations).
     async fn install_user_files(&mut self) -> Result<(), Error> {
         let last_here = self
             .session_dir
             .read_plans()
             .into_iter()
-            .rfind(|plan| plan.ready && plan.account == self.plan.account);
+            .rfind(|plan| plan.ready && plan.shares_files_with(&self.plan));
         if let Some(former) = last_here.filter(|plan| plan.person != self.plan.person) {
             let (owner, dir, (notes, record)) = (
                 self.session_dir.owner.clone(),
@@ -359,7 +398,12 @@ impl Preparation<'_> {
                 remote::get_all(self.gateway, &names::project_object(&self.plan.project, &self.plan.home))
                     .await?
                     .pop();
-            let (dir, owner) = (self.session_dir.coding_agent_home(), self.session_dir.owner.clone());
+            // The settings name their own files, so they get the path that the coding agent sees.
+            let dir = self.plan.sandbox.as_ref().map_or_else(
+                || self.session_dir.coding_agent_home(),
+                |_| crate::isolation::sandbox::AGENT_HOME.into(),
+            );
+            let owner = self.session_dir.owner.clone();
             let install = move || {
                 let lacking = "the store does not have them, as after a restore without an archive; stop and resume the session to send them again";
                 owner.install_home(content.ok_or_else(|| Error::Failed(lacking.into()))?, dir)

@@ -19,8 +19,8 @@ use stratavore_journal::names;
 use stratavore_proto::v1;
 pub use stratavore_proxy::watchdog::SUBCOMMAND;
 use stratavore_proxy::{
-    Dir, Provider, Route, Variables, choose_pool_logins, drop_overridden_logins, is_credential_variable,
-    take_explicit_logins, watchdog,
+    Confinement, Dir, Provider, Route, Variables, choose_pool_logins, drop_overridden_logins,
+    is_credential_variable, take_explicit_logins, watchdog,
 };
 
 use super::owner::Access;
@@ -29,11 +29,12 @@ use crate::config::ModelProxy;
 use crate::data_dir::membership::Membership;
 use crate::epoch::RunnerKey;
 use crate::isolation::account::Account;
+use crate::isolation::sandbox::Sandbox;
 use crate::runner::shim_writes_elsewhere;
 use crate::shim::{deadline, exit};
 
 /// The proxy's directory within the host agent's data directory.
-pub(super) const DIRECTORY: &str = "proxy";
+pub(crate) const DIRECTORY: &str = "proxy";
 /// A directory within the host agent's data directory. It holds the host's own API keys, in one file for each environment
 /// variable.
 const KEYS_DIRECTORY: &str = "keys";
@@ -58,12 +59,24 @@ fn must_refuse(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC_ROUTE_PREFIX) {
         return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
     }
-    let runner_dir = dir.0.join("../runners").join(runner);
+    is_over(&dir.0.join("../runners").join(runner))
+}
+
+/// Whether the runner with this directory has ended, or is past its deadline.
+pub(crate) fn is_over(runner_dir: &Path) -> bool {
     // If the host agent's data directory was replaced by a copy, the shim keeps writing to the original directory. The deadline
     // in the copy is then out of date, so it is ignored.
     !runner_dir.exists()
-        || matches!(exit::read(&runner_dir), Ok(Some(_)))
-        || (deadline::has_passed(&runner_dir) && !shim_writes_elsewhere(&runner_dir))
+        || matches!(exit::read(runner_dir), Ok(Some(_)))
+        || (deadline::has_passed(runner_dir) && !shim_writes_elsewhere(runner_dir))
+}
+
+/// What the model proxy lets a sandbox do.
+pub(super) fn confinement(sandbox: &Sandbox) -> Confinement {
+    Confinement {
+        allows_other_keys: sandbox.is_network_open || sandbox.allows_host_login,
+        allows_web_tools: sandbox.allows_web_tools,
+    }
 }
 
 /// Ensures that the proxy is running and uses the same binary as this host agent. Does nothing if no runner needs the proxy.
@@ -114,6 +127,8 @@ pub(super) struct Client {
     pub(super) payer: Option<v1::Payer>,
     /// The separate Unix account under which the client runs, if it is isolated from other users.
     pub(super) account: Option<Account>,
+    /// Set if the client runs in a sandbox.
+    pub(super) confinement: Option<Confinement>,
     /// The environment: first the secrets that the cluster stores, then the variables that the user gave with `-e`.
     pub(super) env: Vec<v1::EnvVar>,
     /// The names of the secrets in `env`.
@@ -121,6 +136,10 @@ pub(super) struct Client {
 }
 
 impl Client {
+    fn is_isolated(&self) -> bool {
+        self.account.is_some() || self.confinement.is_some()
+    }
+
     /// The logins that the user gave with `-e`.
     fn explicit_logins(&self) -> Variables {
         // Secrets come first in `env`, so a later variable with a secret's name is one that the user gave.
@@ -148,6 +167,7 @@ impl Sessions {
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
         account: Option<&Account>,
+        sandbox: Option<&Sandbox>,
     ) -> Result<Vec<String>, Error> {
         let session = start.session.as_ref();
         let client = Client {
@@ -160,6 +180,7 @@ impl Sessions {
                 .is_none()
                 .then(|| v1::Payer { person: start.person.clone(), runner: key.runner_id().into() }),
             account: account.cloned(),
+            confinement: sandbox.map(confinement),
             env: std::mem::take(&mut start.env),
             secrets: start.secrets.clone(),
         };
@@ -205,10 +226,10 @@ impl Sessions {
         })
     }
 
-    /// Whether the proxy is enabled for this client. A client that is isolated under a Unix account must never get a real key, so
+    /// Whether the proxy is enabled for this client. An isolated client must never get a real key, so
     /// it uses the proxy even if the host has the proxy switched off.
     fn uses_proxy(&self, client: &Client) -> bool {
-        self.config.model_proxy == ModelProxy::On || client.account.is_some()
+        self.config.model_proxy == ModelProxy::On || client.is_isolated()
     }
 
     /// A coding agent always needs a route. A plain command needs one only if it uses the proxy and has a login.
@@ -225,8 +246,8 @@ impl Sessions {
         // A program without a known provider might ignore the proxy's URL, and would then need real keys. So the logins that the
         // user gave with `-e` are taken out of `env` here, and put back unchanged at the end. This is not done for an isolated
         // program, which must never get a real key.
-        let explicit_logins = match (known_provider, &client.account) {
-            (None, None) => take_explicit_logins(&mut env, client.explicit_logins()),
+        let explicit_logins = match (known_provider, client.is_isolated()) {
+            (None, false) => take_explicit_logins(&mut env, client.explicit_logins()),
             _ => Variables::new(),
         };
         // This replaces each pool in `env` by one of its logins. "Accounts" here means provider accounts, not Unix accounts.
@@ -247,6 +268,7 @@ impl Sessions {
                 let mut route =
                     Route::new(&session, names::unpack_epoch(client.epoch), &client.project, &host)?;
                 route.payer.clone_from(&client.payer);
+                route.confinement = client.confinement;
                 route.choose_endpoints(
                     known_provider,
                     &env,

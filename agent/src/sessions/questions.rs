@@ -66,6 +66,20 @@ struct OpenQuestion {
 }
 
 impl Inbox {
+    /// Waits for the answer to a question that the cluster has. `wake` is notified when [`Self::update`] has it.
+    pub(super) fn add(&self, id: String, full_text: QuestionReply, wake: Arc<Notify>) {
+        self.open.lock().insert(id, OpenQuestion { full_text, update: None, wake });
+        self.question_added.notify_one();
+    }
+
+    pub(super) fn update(&self, id: &str) -> Option<QuestionNews> {
+        self.open.lock().get(id)?.update.clone()
+    }
+
+    pub(super) fn forget(&self, id: &str) {
+        self.open.lock().remove(id);
+    }
+
     pub(crate) fn full_text(&self, id: &str) -> Option<QuestionReply> {
         self.open.lock().get(id).map(|question| question.full_text.clone())
     }
@@ -195,6 +209,7 @@ impl Forwarder<'_> {
                     Answer { choice: update.choice.map(|index| index as usize), text: update.text },
                 );
                 self.run_as_file_owner(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
+                self.session_run.wake_sandbox();
             }
             self.sent.entry(key).and_modify(|sent| sent.is_delivered = true);
         }
@@ -264,7 +279,12 @@ impl Forwarder<'_> {
     async fn send_question(&mut self, key: String, question: Question) -> Result<(), Error> {
         let host_question = HostQuestion {
             key: key.clone(),
-            kind: self.redact_and_truncate(&question.kind),
+            // A question from the session's files must not pass for one of the egress proxy, whose answer changes the list.
+            kind: self.redact_and_truncate(if question.kind == super::egress::KIND {
+                ""
+            } else {
+                &question.kind
+            }),
             tool: self.redact_and_truncate(&question.tool),
             text: self.redact_and_truncate(&question.text),
             subject: self.redact_and_truncate(&question.subject),
@@ -282,14 +302,11 @@ impl Forwarder<'_> {
             .into_question_id();
         let [text, input_json] =
             [question.text, question.input].map(|text| redact(&self.session_run.secrets(), text));
-        let open_question = OpenQuestion {
-            full_text: QuestionReply { text, input_json },
-            update: None,
-            wake: Arc::clone(&self.wake),
-        };
-        let inbox = &self.session_run.sessions.inbox;
-        inbox.open.lock().insert(id.clone(), open_question);
-        inbox.question_added.notify_one();
+        self.session_run.sessions.inbox.add(
+            id.clone(),
+            QuestionReply { text, input_json },
+            Arc::clone(&self.wake),
+        );
         self.sent.insert(key, SentQuestion { id, is_delivered: false });
         Ok(())
     }
@@ -305,7 +322,9 @@ impl Forwarder<'_> {
         let receipt = QuestionReceipt { key: key.clone(), outcome: outcome.into(), choice, text };
         Box::pin(self.session_run.gateway.call_with_retry(Call::Receipt(receipt))).await?;
         self.remove_sent(&key);
-        self.run_as_file_owner(move |owner, dir| owner.forget_question(dir, key)).await
+        self.run_as_file_owner(move |owner, dir| owner.forget_question(dir, key))
+            .await
+            .inspect(|()| self.session_run.wake_sandbox())
     }
 
     fn remove_sent(&mut self, key: &str) {

@@ -18,6 +18,8 @@
 //! `agent/`, `tree/` and `vault/` are kept among that account's files, and the host agent accesses them only through an
 //! [`Owner`], which acts as that account. The `.said` file and a copy of the plan are *published*: put in a directory that the
 //! account can read.
+//!
+//! A sandbox has those three in a directory of their own, which [`crate::isolation::sandbox`] describes.
 
 use std::fs;
 use std::io::Write;
@@ -33,6 +35,7 @@ use super::{Error, Owner, run_blocking};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::isolation::account::{self, Account};
+use crate::isolation::sandbox::{RunDir, Sandbox};
 
 /// A session's paths, and the Unix user who owns its working files.
 #[derive(Debug, Clone)]
@@ -68,6 +71,12 @@ pub(super) struct RunPlan {
     /// The Unix account of the runner, if it is isolated. Different runs of a session can have different accounts.
     #[serde(default)]
     pub(super) account: Option<Account>,
+    /// Set if the runner is in a sandbox or container. `start` has the paths outside.
+    #[serde(default)]
+    pub(super) sandbox: Option<Sandbox>,
+    /// Only in the plan inside a container: the commands of its `devcontainer.json`, which run before `setup`.
+    #[serde(default)]
+    pub(super) container_commands: Vec<String>,
     /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
     /// the conversation (rule S2 in docs/protocol.md).
     pub(super) parts: Vec<Point>,
@@ -124,6 +133,9 @@ impl RunPlan {
             new_conversation: false,
             secrets: request.secrets.clone(),
             hook: None,
+            unattended: false,
+            lacks_web_tools: false,
+            has_egress_list: false,
             dir: PathBuf::new(),
             tree: PathBuf::new(),
             subdirectory: String::new(),
@@ -141,6 +153,8 @@ impl RunPlan {
             start,
             person: String::new(),
             account: None,
+            sandbox: None,
+            container_commands: Vec::new(),
             parts: Vec::new(),
             setup: None,
             ready: false,
@@ -157,6 +171,13 @@ impl RunPlan {
             finished_with: None,
             last_state: Default::default(),
         }
+    }
+
+    /// Whether both runs keep the session's files in the same place, for the same user.
+    pub(super) fn shares_files_with(&self, other: &Self) -> bool {
+        let place =
+            |plan: &Self| plan.sandbox.as_ref().map(|sandbox| (sandbox.dir_name(), sandbox.walls.uid));
+        self.account == other.account && place(self) == place(other)
     }
 
     /// Whether the run was prepared and its work tree still exists.
@@ -179,16 +200,33 @@ impl SessionDir {
     /// Returns a copy with the paths and the owner for a run under the Unix account `account`. `None` means a runner that is
     /// not isolated.
     pub(super) fn for_account(&self, account: Option<&Account>) -> Self {
-        if self.owner.account() == account {
+        if self.owner.account() == account && self.owner.sandbox_dir().is_none() {
             self.clone()
         } else {
             Self { owner: Owner::for_account(account), ..self.clone() }
         }
     }
 
+    /// Returns a copy with the paths and the owner for this run.
+    pub(super) fn for_plan(&self, plan: &RunPlan) -> Self {
+        let Some(sandbox) = &plan.sandbox else { return self.for_account(plan.account.as_ref()) };
+        let files = self.root.join(sandbox.dir_name());
+        if self.owner.sandbox_dir() == Some(&files) {
+            return self.clone();
+        }
+        Self { owner: Owner::for_sandbox(sandbox.walls.clone(), files, plan.project.clone()), ..self.clone() }
+    }
+
+    pub(super) fn run_dir(&self, plan: &RunPlan) -> Option<RunDir> {
+        plan.sandbox.as_ref().map(|_| RunDir::of_plan(&self.plan_path(plan.epoch)))
+    }
+
     /// The directory that holds everything the runner can change: `agent/`, `tree/` and `vault/`.
     pub(super) fn writable_dir(&self) -> PathBuf {
-        self.owner.account().map_or_else(|| self.root.clone(), |account| account.session_dir(&self.session))
+        match self.owner.account() {
+            Some(account) => account.session_dir(&self.session),
+            None => self.owner.sandbox_dir().unwrap_or(&self.root).clone(),
+        }
     }
 
     /// The path at which the runner reads the plan.
@@ -268,11 +306,14 @@ impl SessionDir {
             .collect();
         // The host agent's data directory might have been moved since a plan was written. If the plan's work tree is directly
         // inside some `sessions/ID/`, point it to the current location of that directory.
-        for RunPlan { start, .. } in plans.iter_mut().filter(|plan: &&mut RunPlan| plan.account.is_none()) {
+        for RunPlan { start, sandbox, .. } in
+            plans.iter_mut().filter(|plan: &&mut RunPlan| plan.account.is_none())
+        {
+            let below = sandbox.as_ref().map_or("", Sandbox::dir_name);
             if let Some(tree_name) = start.tree.file_name().filter(|_| {
-                start.tree.with_file_name("").ends_with(Path::new("sessions").join(&self.session))
+                start.tree.with_file_name("").ends_with(Path::new("sessions").join(&self.session).join(below))
             }) {
-                start.tree = self.root.join(tree_name);
+                start.tree = self.root.join(below).join(tree_name);
             }
         }
         plans.sort_by_key(|plan| plan.epoch);
@@ -325,12 +366,15 @@ pub(super) fn join_inside(dir: &Path, relative: &str) -> Option<PathBuf> {
 }
 
 /// Removes a directory tree, even if it contains write-protected directories, such as those of Go's module cache.
-pub(super) fn force_remove_dir(dir: &Path) -> std::io::Result<()> {
+pub(crate) fn force_remove_dir(dir: &Path) -> std::io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
             std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(dir).output()?;
-            fs::remove_dir_all(dir)
+            fs::remove_dir_all(dir).or_else(|error| {
+                crate::isolation::runtime::remove_as_container_root(dir);
+                if dir.exists() { Err(error) } else { Ok(()) }
+            })
         }
         other => other,
     }

@@ -19,9 +19,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::core::{Action, Collected, Event, Look, Process, Run, Settings};
+use super::egress::RecordedTraffic;
 use super::journal::{Journal, SECRET_BYTES_MIN, redact, redact_record};
 use super::manage::runner_state;
 use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, memory, pressure, run_blocking};
+use crate::isolation::door;
+use crate::isolation::sandbox::{self, RunDir};
 use crate::runner::Client;
 use crate::shim::exit;
 
@@ -48,6 +51,7 @@ pub(crate) struct SessionRun {
     report_lock: tokio::sync::Mutex<()>,
     /// The sum of the transcripts' turns and tokens when they were last recorded for budgets.
     metered: AtomicU64,
+    traffic: Mutex<RecordedTraffic>,
 }
 
 pub(super) fn outcome_of<T>(result: &Result<T, Error>) -> Result<(), String> {
@@ -72,7 +76,7 @@ impl SessionRun {
         // The call needs no argument, but a protobuf `oneof` case must have a value.
         let mut secrets = gateway.call_with_retry(Call::Secrets(true)).await?.into_secrets();
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
-        let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_account(plan.account.as_ref()));
+        let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_plan(&plan));
         run_blocking(move || {
             let (journal, start) = (Journal::open(&session_dir, &plan)?, &plan.start);
             let settings = Settings {
@@ -82,7 +86,12 @@ impl SessionRun {
                 takes_messages: start.mail.is_on,
                 first_ids: start.mail.ids.clone(),
                 summary: SessionSummary {
-                    tree: start.tree.to_string_lossy().into(),
+                    tree: plan
+                        .sandbox
+                        .as_ref()
+                        .map_or_else(|| start.tree.clone(), |_| sandbox::workspace(&plan.project))
+                        .to_string_lossy()
+                        .into(),
                     port: plan.port.into(),
                     closed: plan.ended_ms != 0,
                     task: start.mode == Mode::Task,
@@ -103,6 +112,7 @@ impl SessionRun {
                 checkpoint_lock: ().into(),
                 report_lock: ().into(),
                 metered: 0.into(),
+                traffic: Mutex::default(),
                 sessions,
                 session_dir,
                 plan,
@@ -125,6 +135,16 @@ impl SessionRun {
 
     pub(super) fn work_tree(&self) -> &Path {
         &self.plan.start.tree
+    }
+
+    /// `None` unless the run is in a sandbox.
+    pub(super) fn run_dir(&self) -> Option<RunDir> {
+        self.session_dir.run_dir(&self.plan)
+    }
+
+    /// Tells a sandbox that files in the coding agent's home have changed. The usual wakeups do not reach its network.
+    pub(super) fn wake_sandbox(&self) {
+        self.run_dir().iter().for_each(door::wake);
     }
 
     /// Whether the coding agent runs and is not being stopped.
@@ -244,6 +264,7 @@ impl SessionRun {
             let (Self { sessions, session_dir, plan, .. }, secrets) = (run, &run.secrets());
             let has_ended = runner_state(sessions, plan).is_none();
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
+            journal.queue(run.run_dir().and_then(|dir| run.traffic.lock().next_record(&dir, has_ended)));
             let caught_up = journal.catch_up(session_dir, plan, secrets);
             let shown = match journal.reader.activity(&status) {
                 Activity::Unknown => (SessionState::Running, String::new(), 0),
@@ -317,6 +338,7 @@ impl SessionRun {
                 run.session_dir
                     .owner
                     .hand_messages(run.session_dir.coding_agent_home(), Handed { ticket, messages })?;
+                run.wake_sandbox();
             }
             Ok(is_answer)
         };

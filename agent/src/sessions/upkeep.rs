@@ -101,6 +101,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             || last_eviction_at.elapsed() > if is_disk_full { FULL_DISK_EVICTION_INTERVAL } else { interval }
         {
             let has_failed = Box::pin(sessions.evict_or_upload_resting(session_dirs)).await;
+            let shared_sessions = Arc::clone(&sessions);
+            tokio::task::spawn_blocking(move || shared_sessions.clean_up_containers());
             interval = if has_failed {
                 (interval + RETRY_INTERVAL).min(RETRY_INTERVAL_MAX)
             } else {
@@ -285,7 +287,7 @@ impl Sessions {
         for plan in plans {
             // A work tree that the session owns will be removed, so it needs a checkpoint first. A user's own directory stays.
             if last_epoch_per_tree.contains(&plan.epoch)
-                && session_dir.for_account(plan.account.as_ref()).owns_tree(&plan.start.tree)
+                && session_dir.for_plan(&plan).owns_tree(&plan.start.tree)
             {
                 let checkpoint = self.ensure_stored_checkpoint(session_dir, plan).await?;
                 // `unsaved` counts the files that the checkpoint lacks although git does not ignore them.

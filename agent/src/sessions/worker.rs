@@ -1,5 +1,5 @@
 //! A *worker* is a process through which the host agent accesses the files of an isolated runner. The worker runs under the
-//! runner's account. A runner therefore gains no access by planting symlinks, git configuration or hooks for the worker to
+//! runner's account, or in a sandbox like the runner's. A runner therefore gains no access by planting symlinks, git configuration or hooks for the worker to
 //! follow.
 //!
 //! The agent sends the worker a *job* (the name of a file operation, and its arguments) as one line of JSON on a socket. The
@@ -10,6 +10,7 @@ use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::process::{Child, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use serde_json::Value;
 
 use super::{Error, owner};
 use crate::isolation::account::{self, Account};
+use crate::isolation::sandbox::Walls;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 /// The size limit for one outcome. It is needed because a runner controls the content of its files, and could make an outcome
@@ -33,28 +35,44 @@ const OUTCOME_BYTES_MAX: u64 = 256 << 20;
 /// The result of a job, and the open file that came with it.
 pub(super) type Outcome = (Value, Option<File>);
 
-/// The workers of one Unix account. Each concurrent job gets its own worker. At most one idle worker is kept for the next job.
+/// What keeps a worker from the rest of the host.
+#[derive(Debug)]
+pub(super) enum Confinement {
+    Account(Account),
+    /// A sandbox that can write only to the directory `files`.
+    Sandbox {
+        walls: Walls,
+        files: PathBuf,
+        project: String,
+    },
+}
+
+/// The workers of one account or sandbox. Each concurrent job gets its own worker. At most one idle worker is kept for the next job.
 #[derive(Debug)]
 pub(super) struct Workers {
-    pub(super) account: Account,
+    pub(super) confinement: Confinement,
     idle: Mutex<Option<Worker>>,
 }
 
 impl Workers {
-    pub(super) fn new(account: Account) -> Self {
-        Self { account, idle: Mutex::default() }
+    pub(super) fn new(confinement: Confinement) -> Self {
+        Self { confinement, idle: Mutex::default() }
     }
 
     /// Runs a job and blocks until it is done. A runner has the same Unix account as the worker, so it could suspend the worker
     /// with a signal. `timeout` limits the wait in that case.
     pub(super) fn call(&self, job: &str, arguments: Value, timeout: Duration) -> Result<Outcome, Error> {
         let to_error = |error| {
-            Error::Failed(format!("the files of account {} cannot be reached: {error}", self.account.name()))
+            let whose = match &self.confinement {
+                Confinement::Account(account) => format!("account {}", account.name()),
+                Confinement::Sandbox { .. } => "the sandbox".into(),
+            };
+            Error::Failed(format!("the files of {whose} cannot be reached: {error}"))
         };
         let mut idle = self.idle.lock().take();
         // Discard the idle worker if its process has ended.
         idle.take_if(|worker| !matches!(worker.process.try_wait(), Ok(None)));
-        let mut worker = idle.map_or_else(|| Worker::start(&self.account), Ok).map_err(to_error)?;
+        let mut worker = idle.map_or_else(|| Worker::start(&self.confinement), Ok).map_err(to_error)?;
         let outcome = worker.call(job, arguments, timeout).map_err(to_error)?;
         // If another job has left an idle worker meanwhile, that worker is dropped on return, after the lock is released.
         let _replaced_worker = self.idle.lock().replace(worker);
@@ -69,9 +87,12 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(account: &Account) -> io::Result<Self> {
+    fn start(confinement: &Confinement) -> io::Result<Self> {
         let (stream, worker_end) = UnixStream::pair()?;
-        let mut command = crate::isolation::worker_command(account);
+        let mut command = match confinement {
+            Confinement::Account(account) => crate::isolation::worker_command(account),
+            Confinement::Sandbox { walls, files, project } => walls.worker_command(files, project),
+        };
         let process =
             command.stdin(OwnedFd::from(worker_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { process, socket: BufReader::new(Socket { stream, file: None }) })
@@ -136,18 +157,22 @@ fn json_line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// The entry point of `stratavore-agent session-files UID`.
+/// The entry point of `stratavore-agent session-files [UID]`.
 #[must_use]
 pub fn main() -> ExitCode {
     ExitCode::from(u8::from(serve().is_err()))
 }
 
 fn serve() -> io::Result<()> {
-    let uid = std::env::args().nth(2).and_then(|uid| uid.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
+    let uid = std::env::args()
+        .nth(2)
+        .map(|uid| uid.parse())
+        .transpose()
+        .map_err(|_| io::ErrorKind::InvalidInput)?;
     // A runner could create huge files to make this worker use a lot of memory. So the worker gives up the protection from the
     // OOM killer that it has inherited from the agent, and takes the OOM score of an ordinary runner.
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
-    account::switch_user(uid)?;
+    uid.map_or(Ok(()), account::switch_user)?;
     // Some jobs carry the values of secrets, so that the worker can leave those values out when it saves a copy of a runner's
     // files. Other processes of the account must therefore not be able to read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;

@@ -39,6 +39,8 @@ mod wait;
 pub mod wire;
 pub mod zygote;
 
+pub(crate) use fork::{die_by_signal, release_terminal, terminate_namespace};
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;

@@ -21,7 +21,7 @@ use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{self, AttachRequest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{StreamFailure, Writer};
 use crate::isolation::account;
-use crate::sessions::{self, Exec, Sessions};
+use crate::sessions::{self, Exec, SessionRun, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// How long to wait for more output after a command has exited. Its background processes may hold the output open forever.
@@ -86,7 +86,7 @@ pub(super) async fn serve(
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
             drop(dir_guard);
-            forward_port(port, writer, reader).await?;
+            forward_port(&session_run, port, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {
             drop(dir_guard);
@@ -112,15 +112,14 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Connects the tunnel to a TCP port on this host's loopback interface, until either side closes.
-async fn forward_port(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>) -> ServeResult {
-    let number = u16::try_from(port).unwrap_or(0);
-    let loopback =
-        [(std::net::Ipv4Addr::LOCALHOST, number).into(), (std::net::Ipv6Addr::LOCALHOST, number).into()];
-    let refused = |_| {
-        StreamFailure::refused("session", &format!("nothing listens on port {port} of the session's host"))
-    };
-    let stream = TcpStream::connect::<&[std::net::SocketAddr]>(&loopback).await.map_err(refused)?;
+/// Connects the tunnel to a TCP port on the session's loopback interface, until either side closes.
+async fn forward_port(
+    session_run: &SessionRun,
+    port: u32,
+    writer: &mut Writer,
+    reader: FrameReader<RecvStream>,
+) -> ServeResult {
+    let stream = session_run.connect(u16::try_from(port).unwrap_or(0)).await?;
     stream.set_nodelay(true).ok();
     let (from_port, to_port) = stream.into_split();
     let (writer, never_cancelled) = (Mutex::new(writer), CancellationToken::new());

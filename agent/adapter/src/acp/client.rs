@@ -39,6 +39,8 @@ pub(super) struct Client {
     /// Whether the conversation has been created or loaded. Until then, the agent's updates are ignored, because they only
     /// replay what the transcript already has.
     pub(super) is_conversation_open: bool,
+    /// Whether requests for permission are granted without asking. The protocol has no option that turns them off.
+    pub(super) allows_everything: bool,
     /// Text from the agent that is neither shown nor recorded yet.
     buffered_text: String,
     /// The descriptions of tool calls that the agent has announced but not started, by call id. They are not shown yet, because
@@ -234,6 +236,9 @@ impl Dialogue for Client {
             (None, _) => self.on_response(line),
             (Some("session/update"), _) if self.is_conversation_open => {
                 self.on_update(&line["params"]["update"])
+            }
+            (Some("session/request_permission"), Some(_)) if self.allows_everything => {
+                self.answer(line, &["allow".into()])
             }
             (Some("session/request_permission"), Some(id)) => {
                 let call = &line["params"]["toolCall"];

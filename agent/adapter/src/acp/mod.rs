@@ -65,6 +65,7 @@ impl Adapter for Acp {
         // The first of the directories that the user trusts is the working directory.
         let cwd = host.trusted_dirs.first().cloned().unwrap_or_default();
         let mut client = Client::new(start.session.clone(), cwd, last_session_line["id"].as_identifier());
+        client.allows_everything = start.unattended;
         // `launch.dialogue` is the object that talks to the coding agent once it has started.
         if start.command.first().is_some_and(|program| files::base_name(program) == "opencode") {
             launch.dialogue = Some(Box::new(opencode::prepare(start, host, launch, client)?));

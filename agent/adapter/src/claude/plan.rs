@@ -49,6 +49,10 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     let hook = hook::settings_entry(start).filter(|_| !uses_pipes);
     configure(start, host, user_args.remove_option_value("--settings"), hook, &mut launch)?;
     user_args.remove_options("-p --print");
+    if start.unattended {
+        user_args.remove_options("--permission-mode --dangerously-skip-permissions");
+        launch.add_arguments(["--dangerously-skip-permissions"]);
+    }
     launch.add_arguments(["--settings", &files::join_to_string(&start.dir, SETTINGS_FILE)]);
     // `host.resume` is the id of the session's existing conversation, if there is one to continue.
     match &host.resume {
@@ -128,6 +132,10 @@ fn configure(
     settings["crossSessionInbound"] = "refuse".into();
     settings["cleanupPeriodDays"] = 3650.into();
     settings["skipDangerousModePermissionPrompt"] = true.into();
+    if start.has_egress_list {
+        // Before it fetches a page, Claude Code would ask its maker about the domain.
+        settings["skipWebFetchPreflight"] = true.into();
+    }
     settings["autoMemoryDirectory"] = files::join_to_string(&start.dir, MEMORY_FOLDER).into();
     if let Some(hook) = hook {
         json::append_nested(&mut settings, &["hooks", "PermissionRequest"], [json!({"hooks": [hook]})]);

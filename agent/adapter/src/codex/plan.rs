@@ -18,12 +18,18 @@ use crate::questions::{hook, sha256_hex};
 use crate::{Mode, Start, files};
 
 const EXEC_ONLY_OPTIONS: &str = "--skip-git-repo-check --trust --color --json --experimental-json -o --output-last-message --output-schema";
+const NO_APPROVALS: &str = "--dangerously-bypass-approvals-and-sandbox";
 const TERMINAL_ONLY_OPTIONS: &str = "--no-alt-screen --no-daemon";
 
 /// Decides how to start Codex. `start` is what the user asked for. `host` describes this machine and any earlier conversation:
 /// `host.resume` is the id of the conversation to resume, if there is one.
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Launch {
     let mut user_args = GRAMMAR.parse(&start.command);
+    if start.unattended {
+        user_args.remove_options("-a --ask-for-approval -s --sandbox --full-auto --approve-for-me --yolo");
+        user_args.remove_options(NO_APPROVALS);
+        user_args.options.extend(GRAMMAR.parse(&["codex".into(), NO_APPROVALS.into()]).options);
+    }
     // The prompt is the first positional argument, not counting the subcommand `exec`. A `-` stands for stdin and is not a
     // prompt.
     let typed_prompt = user_args
@@ -138,6 +144,14 @@ fn add_settings(start: &Start, host: &Host, user_args: &Arguments, launch: &mut 
         "tui.resume_cwd=current".to_owned(),
         format!("projects={{{}}}", trusted_directories.join(",")),
     ];
+    // Codex would offer the tool in every request, and fetch its plugins and send statistics at every start.
+    settings.extend(start.lacks_web_tools.then(|| "web_search=\"disabled\"".to_owned()));
+    settings.extend(
+        ["features.plugins=false", "analytics.enabled=false"]
+            .into_iter()
+            .filter(|_| start.has_egress_list)
+            .map(String::from),
+    );
     settings.extend(start.model.as_ref().map(|model| format!("model={}", toml_string(model))));
     let user_args_mention = |key| user_args.option_words().any(|word| word.contains(key));
     // In a terminal, Stratavore reads Codex's log file to learn whether Codex waits for a person or for a retry.

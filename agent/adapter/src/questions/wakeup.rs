@@ -12,8 +12,19 @@ pub fn bind_host_agent_socket(dir: &Path) -> Option<UnixDatagram> {
     listen(&socket_name(dir))
 }
 
-pub(super) fn wake_host_agent(dir: &Path) {
+pub fn wake_host_agent(dir: &Path) {
     wake(&socket_name(dir));
+}
+
+/// Wakes every process of this network namespace that waits, except the host agent of `dir`. In a sandbox, that stands in for the
+/// wakeups from outside.
+pub fn wake_all(dir: &Path) -> io::Result<()> {
+    let sockets = std::fs::read("/proc/net/unix")?;
+    let own = socket_name(dir);
+    let sockets = String::from_utf8_lossy(&sockets);
+    let names = sockets.lines().filter_map(|line| Some(line.split_once(" @stratavore-question-")?.1));
+    names.filter(|name| *name != own).for_each(wake);
+    Ok(())
 }
 
 pub(crate) fn socket_name(dir: &Path) -> String {

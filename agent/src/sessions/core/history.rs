@@ -1,7 +1,7 @@
 //! What a session's journals say, folded from their records.
 
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
-use stratavore_journal::{CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Totals};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Ending, MessageSource, Pinned, Record, Totals};
 use stratavore_proto::v1::SessionSummary;
 
 use super::Messages;
@@ -20,6 +20,8 @@ pub struct History {
     /// The most recent earlier run that was prepared completely.
     pub previous_run: Option<PreviousRun>,
     pub messages: Messages,
+    /// Set from the session's first run in a sandbox on.
+    pub pinned: Option<Pinned>,
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
@@ -83,6 +85,7 @@ impl History {
             permanent_checkpoint: None,
             previous_run: None,
             messages: Messages::default(),
+            pinned: None,
             run: PreviousRun::default(),
             is_run_prepared: false,
         }
@@ -126,7 +129,8 @@ impl History {
                 self.run.records_messages = true;
                 self.messages.unrecorded.clear();
             }
-            Record::Said { .. } => {}
+            Record::Pinned(pinned) => self.pinned = Some(*pinned),
+            Record::Said { .. } | Record::Traffic(_) => {}
         }
     }
 

@@ -134,6 +134,30 @@ fn ignore(signals: &[i32]) {
     }
 }
 
+/// Gives up the controlling terminal, if there is one, so that a program in a sandbox can take it. That sends SIGHUP to this process.
+pub(crate) fn release_terminal() {
+    // SAFETY: this request takes no argument.
+    unsafe { libc::ioctl(libc::STDIN_FILENO, libc::TIOCNOTTY) };
+}
+
+/// Ends this process by a signal, whatever handler it has for it, and without a core dump of its own.
+pub(crate) fn die_by_signal(signal: i32) {
+    // SAFETY: these calls take only integers, and install no handler.
+    unsafe {
+        libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0);
+        libc::signal(signal, libc::SIG_DFL);
+        libc::raise(signal);
+    }
+}
+
+/// Sends SIGTERM to all other processes of a PID namespace. It does nothing unless this is the namespace's first process.
+pub(crate) fn terminate_namespace() {
+    if rustix::process::getpid().is_init() {
+        // SAFETY: `kill` takes only integers.
+        unsafe { libc::kill(-1, libc::SIGTERM) };
+    }
+}
+
 /// Blocks SIGCHLD and SIGTERM, and returns a file descriptor from which those signals can be read.
 pub(super) fn signal_fd() -> io::Result<OwnedFd> {
     // SAFETY: `sigemptyset` initialises the set, and nothing else owns the new descriptor.

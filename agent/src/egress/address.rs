@@ -1,0 +1,120 @@
+//! Decides which addresses the egress proxy connects to, whatever name has led to them.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+
+use crate::link::http_proxy::split_port;
+use crate::link::route::is_in_network;
+
+/// The networks of companies and homes.
+const LAN: [&str; 5] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
+/// The host itself, its link, the services that clouds give their machines, and what is no single machine.
+const SPECIAL: [&str; 13] = [
+    "0.0.0.0/8",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "168.63.129.16",
+    "100.100.100.200",
+    "192.0.0.0/24",
+    "198.18.0.0/15",
+    "224.0.0.0/3",
+    "fd00:ec2::/32",
+    "fd20:ce::254",
+    // Teredo and 6to4, which lead to IPv4 addresses.
+    "2001::/32",
+    "2002::/16",
+    "64:ff9b:1::/48",
+];
+
+#[derive(Debug, PartialEq, Eq)]
+enum Scope {
+    Public,
+    Lan,
+    Special,
+}
+
+fn canonical(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        // NAT64.
+        IpAddr::V6(v6) if is_in_network(ip, "64:ff9b::/96") => {
+            Ipv4Addr::from_bits(v6.to_bits() as u32).into()
+        }
+        ip => ip,
+    }
+}
+
+fn scope(ip: IpAddr) -> Scope {
+    let ip = canonical(ip);
+    let is_in = |networks: &[&str]| networks.iter().any(|network| is_in_network(ip, network));
+    if is_in(&SPECIAL) {
+        Scope::Special
+    } else if is_in(&LAN) {
+        Scope::Lan
+    } else if ip.is_ipv4() || is_in(&["2000::/3"]) {
+        Scope::Public
+    } else {
+        Scope::Special
+    }
+}
+
+/// `listed` is the setting `egress_private`.
+fn is_listed(address: SocketAddr, listed: &str) -> bool {
+    listed.split([',', ' ']).map(split_port).any(|(network, port)| {
+        is_in_network(canonical(address.ip()), network)
+            && port.is_none_or(|port| port.parse() == Ok(address.port()))
+    })
+}
+
+pub(super) fn may_reach(address: SocketAddr, listed: &str, allows_lan: bool) -> bool {
+    // A public address of this host leads past its firewall.
+    let is_own = || UdpSocket::bind((canonical(address.ip()), 0)).is_ok();
+    is_listed(address, listed)
+        || match scope(address.ip()) {
+            Scope::Public => !is_own(),
+            Scope::Lan => allows_lan,
+            Scope::Special => false,
+        }
+}
+
+/// Whether another resolver might read the name as an address, as with `0x7f.1`.
+pub(super) fn looks_numeric(host: &str) -> bool {
+    host.rsplit('.').next().is_some_and(|last| last.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x3_only_public_addresses_count_as_public() {
+        let check = |addresses: &str, expected: Scope| {
+            addresses
+                .split_whitespace()
+                .for_each(|ip| assert_eq!(scope(ip.parse().unwrap()), expected, "{ip}"));
+        };
+        check(
+            "1.1.1.1 172.15.255.255 172.32.0.1 100.63.0.1 223.1.1.1 2606:4700::1 ::ffff:1.1.1.1 64:ff9b::101:101",
+            Scope::Public,
+        );
+        check(
+            "10.0.0.1 172.16.0.1 172.31.255.255 192.168.1.1 100.64.0.1 fd12::1 ::ffff:10.0.0.1 64:ff9b::a00:1",
+            Scope::Lan,
+        );
+        check(
+            "0.0.0.0 127.0.0.1 127.9.9.9 169.254.169.254 168.63.129.16 100.100.100.200 224.0.0.1 255.255.255.255 :: ::1 ::7f00:1
+             fe80::1 ff02::1 fd00:ec2::254 ::ffff:127.0.0.1 ::ffff:169.254.169.254 64:ff9b::7f00:1 2002:7f00:1:: 2001:0:1::1",
+            Scope::Special,
+        );
+    }
+
+    #[test]
+    fn the_operator_lists_networks_and_single_ports() {
+        let listed = |address: &str| {
+            is_listed(address.parse().unwrap(), "10.1.0.0/16, 127.0.0.1:4873,[::1]:80 fd12::/16")
+        };
+        assert!(
+            listed("10.1.2.3:22") && listed("127.0.0.1:4873") && listed("[::1]:80") && listed("[fd12::5]:1")
+        );
+        assert!(!listed("10.2.0.1:22") && !listed("127.0.0.1:5432") && !listed("[::1]:81"));
+        assert!(!is_listed("127.0.0.1:1".parse().unwrap(), ""));
+    }
+}

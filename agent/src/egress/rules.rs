@@ -1,0 +1,137 @@
+//! Decides which hosts a sandbox may reach.
+
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
+use std::{fmt, fs, io};
+
+use http::Uri;
+use serde::{Deserialize, Serialize};
+
+use crate::isolation::sandbox::RunDir;
+use crate::link::http_proxy::split_port;
+
+const FILE: &str = "rules.json";
+/// Longer names are not in use, and would not fit into a question.
+const NAME_BYTES_MAX: usize = 180;
+/// The ports of a pattern that names none.
+const WEB_PORTS: [u16; 2] = [80, 443];
+
+/// A host and a port, in one spelling.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Target {
+    /// An IPv6 address has no brackets here.
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl Target {
+    pub(crate) fn of(uri: &Uri) -> Option<Self> {
+        let host = uri.host()?.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
+        let is_valid = host.parse::<Ipv6Addr>().is_ok()
+            || (host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label));
+        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 });
+        (is_valid && port > 0).then_some(Self { host, port })
+    }
+
+    fn matches(&self, pattern: &str) -> bool {
+        let (name, port) = split_port(pattern);
+        let has_name = name.strip_prefix('*').map_or(self.host == name, |domain| self.host.ends_with(domain));
+        has_name && port.map_or_else(|| WEB_PORTS.contains(&self.port), |port| port.parse() == Ok(self.port))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+    }
+}
+
+/// What the host agent has last learnt from the cluster. The default allows nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Rules {
+    /// `listed` or `open`. Anything else counts as `none`.
+    pub(crate) network: String,
+    pub(crate) hosts: Vec<String>,
+    /// By target, why a person has denied it for this run.
+    pub(crate) denied: BTreeMap<String, String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict<'a> {
+    Allow,
+    Ask,
+    Denied(&'a str),
+    NoNetwork,
+}
+
+impl Rules {
+    pub(crate) fn load(run: &RunDir) -> Self {
+        fs::read(run.0.join(FILE))
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn save(&self, run: &RunDir) -> io::Result<()> {
+        stratavore_settings::write::replace_private(&run.0.join(FILE), &serde_json::to_vec(self)?)
+    }
+
+    pub(crate) fn judge(&self, target: &Target) -> Verdict<'_> {
+        match self.network.as_str() {
+            "open" => Verdict::Allow,
+            "listed" if self.hosts.iter().any(|pattern| target.matches(pattern)) => Verdict::Allow,
+            "listed" => self.denied.get(&target.to_string()).map_or(Verdict::Ask, |why| Verdict::Denied(why)),
+            _ => Verdict::NoNetwork,
+        }
+    }
+
+    /// Whether only a person can decide about `target`, which is `HOST:PORT`.
+    pub(crate) fn needs_answer(&self, target: &str) -> bool {
+        target
+            .parse()
+            .ok()
+            .and_then(|uri| Target::of(&uri))
+            .is_some_and(|target| self.judge(&target) == Verdict::Ask)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x3_a_pattern_covers_its_own_name_and_ports_only() {
+        let hosts = ["a.test", "*.b.test", "c.test:8443", "[2001:db8::1]"].map(String::from).into();
+        let rules =
+            Rules { network: "listed".into(), hosts, denied: [("d.test:443".into(), "no".into())].into() };
+        let target = |text: &str| Target::of(&text.parse().unwrap()).unwrap();
+        for allowed in ["a.test:443", "http://A.Test./x", "x.y.b.test:80", "c.test:8443", "[2001:db8::1]:443"]
+        {
+            assert_eq!(rules.judge(&target(allowed)), Verdict::Allow, "{allowed}");
+        }
+        for other in [
+            "a.test:22",
+            "xa.test:443",
+            "a.test.evil:443",
+            "b.test:443",
+            "xb.test:443",
+            "c.test:443",
+            "http://a.test@e.test/",
+        ] {
+            assert_eq!(rules.judge(&target(other)), Verdict::Ask, "{other}");
+        }
+        assert_eq!(rules.judge(&target("d.test:443")), Verdict::Denied("no"));
+        assert_eq!(
+            Rules { network: "none".into(), ..rules }.judge(&target("a.test:443")),
+            Verdict::NoNetwork
+        );
+        assert_eq!(Rules::default().judge(&target("a.test:443")), Verdict::NoNetwork);
+        assert_eq!(Target::of(&"a..test:1".parse().unwrap()), None);
+    }
+}

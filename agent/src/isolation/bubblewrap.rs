@@ -1,0 +1,157 @@
+//! Composes the command lines of bubblewrap (rule X1 in docs/protocol.md).
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::sandbox::{AGENT_HOME, OWN_PROGRAM, Walls, workspace};
+use super::{WORKER, own_executable};
+use crate::runner::search_path;
+
+pub(super) const PROGRAM: &str = "bwrap";
+/// The user inside a user namespace. Some programs refuse to run as root.
+const MAPPED_UID: u32 = 1000;
+const SYSTEM_DIRS: [&str; 12] = [
+    "/usr",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/libx32",
+    "/etc",
+    "/opt",
+    "/nix/store",
+    "/var/lib/dpkg",
+    "/sys/devices/system/cpu",
+];
+
+/// A file or directory of the host that appears inside.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Mount {
+    pub(super) from: PathBuf,
+    pub(super) to: PathBuf,
+    pub(super) is_writable: bool,
+}
+
+impl Mount {
+    pub(super) fn read_only(from: impl Into<PathBuf>, to: impl Into<PathBuf>) -> Self {
+        Self { from: from.into(), to: to.into(), is_writable: false }
+    }
+
+    pub(super) fn writable(from: impl Into<PathBuf>, to: impl Into<PathBuf>) -> Self {
+        Self { is_writable: true, ..Self::read_only(from, to) }
+    }
+}
+
+impl Walls {
+    pub(super) fn uid_inside(&self) -> u32 {
+        self.uid.unwrap_or(MAPPED_UID)
+    }
+
+    fn shown_dirs(&self) -> impl Iterator<Item = &Path> {
+        SYSTEM_DIRS.iter().map(Path::new).chain(self.listed.iter().map(PathBuf::as_path))
+    }
+
+    /// Whether a path of the host exists inside too.
+    pub(super) fn shows(&self, path: &Path) -> bool {
+        self.shown_dirs().any(|dir| path.starts_with(dir)) && !self.covered().any(|dir| path.starts_with(dir))
+    }
+
+    fn covered(&self) -> impl Iterator<Item = &PathBuf> {
+        self.hidden.iter().filter(|hidden| self.shown_dirs().any(|dir| hidden.starts_with(dir)))
+    }
+
+    /// bubblewrap with new namespaces, the system's directories and `mounts`. Without `--die-with-parent`: the signal that asks a
+    /// runner to stop reaches bubblewrap too, and would kill the program at once.
+    fn command(&self, mounts: &[Mount]) -> Command {
+        let mut command = Command::new(PROGRAM);
+        command.env_clear().env("PATH", search_path()).current_dir("/").process_group(0);
+        command.args([
+            "--unshare-pid",
+            "--unshare-net",
+            "--unshare-ipc",
+            "--unshare-uts",
+            "--unshare-cgroup-try",
+        ]);
+        command.args(["--cap-drop", "ALL"]);
+        let mapped = MAPPED_UID.to_string();
+        match self.uid {
+            // This program gives them up before anything else runs.
+            Some(_) => command.args(["--cap-add", "CAP_SETUID", "--cap-add", "CAP_SETGID"]),
+            None => command.args(["--unshare-user", "--uid", &mapped, "--gid", &mapped]),
+        };
+        command.args(["--dev", "/dev"]);
+        for dir in ["/dev/shm", "/tmp", "/var/tmp"] {
+            command.args(["--perms", "1777", "--tmpfs", dir]);
+        }
+        // A listed directory can lie below `/tmp`, so it is mounted after that.
+        let (system, listed) = (SYSTEM_DIRS.iter().map(Path::new), self.listed.iter().map(PathBuf::as_path));
+        let (tmp, others): (Vec<_>, Vec<_>) = mounts.iter().partition(|mount| mount.to == Path::new("/tmp"));
+        for dir in system {
+            match dir.read_link() {
+                Ok(target) if dir.parent() == Some(Path::new("/")) && target.starts_with("usr") => {
+                    command.arg("--symlink").arg(target).arg(dir)
+                }
+                _ => bind(&mut command, "--ro-bind-try", dir, dir),
+            };
+        }
+        tmp.into_iter().for_each(|mount| add_mount(&mut command, mount));
+        for dir in listed {
+            bind(&mut command, "--ro-bind-try", dir, dir);
+        }
+        for dir in self.covered().filter(|dir| dir.is_dir()) {
+            command.arg("--tmpfs").arg(dir);
+        }
+        others.into_iter().for_each(|mount| add_mount(&mut command, mount));
+        command
+    }
+
+    /// Runs this program with `arguments` as the first process of a sandbox.
+    pub(super) fn sandbox_command(&self, mounts: &[Mount], arguments: &[&str]) -> Command {
+        let mut command = self.command(mounts);
+        command.args(["--proc", "/proc", "--remount-ro", "/", "--as-pid-1", OWN_PROGRAM]).args(arguments);
+        command
+    }
+
+    /// A worker for the directory `files`, which has the same path inside. No link, hook or setting in it leads to anything that
+    /// the session's own sandbox lacks (rule X6).
+    pub(crate) fn worker_command(&self, files: &Path, project: &str) -> Command {
+        let mut command =
+            self.command(&[Mount::read_only(own_executable(), OWN_PROGRAM), Mount::writable(files, files)]);
+        // Files such as git's name each other by the paths that the session sees.
+        command.args(["--dir", "/workspace"]);
+        command.arg("--symlink").arg(files.join("tree")).arg(workspace(project));
+        command.arg("--symlink").arg(files.join("agent")).arg(AGENT_HOME);
+        command.args([OWN_PROGRAM, WORKER]).args(self.uid.map(|uid| uid.to_string()));
+        command
+    }
+}
+
+fn add_mount(command: &mut Command, mount: &Mount) {
+    bind(command, if mount.is_writable { "--bind" } else { "--ro-bind" }, &mount.from, &mount.to);
+}
+
+/// By itself, bubblewrap would make the directories above `to` for its own user only.
+fn bind<'a>(command: &'a mut Command, option: &str, from: &Path, to: &Path) -> &'a mut Command {
+    command.arg("--dir").arg(to.parent().unwrap_or(to)).arg(option).args([from, to])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_system_and_listed_directories_are_shown_and_never_the_hosts_own() {
+        let hidden = ["/opt/stratavore/data", "/home/ci"].map(PathBuf::from).into();
+        let walls = Walls { uid: None, listed: vec!["/home/ci/.rustup".into()], hidden };
+        let shows = |path: &str| walls.shows(Path::new(path));
+        assert!(shows("/usr/bin/git") && shows("/opt/tool") && shows("/home/ci/.rustup/settings.toml"));
+        assert!(
+            !shows("/home/ci/.ssh")
+                && !shows("/opt/stratavore/data/keys")
+                && !shows("/var/lib/x")
+                && !shows("/run")
+        );
+    }
+}

@@ -1,0 +1,154 @@
+//! Builds the image that a `devcontainer.json` describes. The steps of a build have no network but the session's egress proxy.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::bubblewrap;
+use super::devcontainer::{Build, DevContainer};
+use super::environment::{proxy_variables, remove_given};
+use super::images::{Images, run_with_progress};
+use super::warden::{SOCKET, Site};
+use super::{INIT, find_program, own_executable, say};
+
+/// The official command line, which installs features.
+const FEATURES_PROGRAM: &str = "devcontainer";
+
+/// Whether the image has to be built, and not only pulled.
+pub(super) fn is_needed(file: &DevContainer) -> bool {
+    if !file.features.is_empty() && find_program(FEATURES_PROGRAM).is_none() {
+        say(
+            "the features of devcontainer.json are left out; next: run `npm install -g @devcontainers/cli` on the host",
+        );
+        return file.build.is_some();
+    }
+    file.build.is_some() || !file.features.is_empty()
+}
+
+/// A process that only holds a network namespace for the build. It must belong to the user namespace in which podman works.
+pub(super) fn network_holder(site: &Site, images: &Images) -> Command {
+    let mut command = match images.runtime.is_rootless() {
+        true => images.runtime.command(&["unshare", bubblewrap::PROGRAM]),
+        false => Command::new(bubblewrap::PROGRAM),
+    };
+    remove_given(&mut command);
+    command.args(["--dev-bind", "/", "/", "--unshare-net", "--chdir"]).arg(site.run.shown());
+    command.arg(own_executable()).args([INIT, SOCKET]).process_group(0);
+    command
+}
+
+/// Returns the image's name. `holder` is the pid of the [`network_holder`]; Docker cannot use one.
+pub(super) fn build(
+    site: &Site,
+    images: &Images,
+    file: &DevContainer,
+    holder: Option<i32>,
+) -> Result<String, String> {
+    let network: Vec<_> = match holder {
+        Some(pid) => {
+            let proxies = proxy_variables().map(|(name, value)| format!("--build-arg={name}={value}"));
+            [format!("--network=ns:/proc/{pid}/ns/net"), "--http-proxy=false".into()]
+                .into_iter()
+                .chain(proxies)
+                .collect()
+        }
+        None => {
+            say(
+                "with Docker, the steps of a build have no network; next: install podman on the host, or use --image",
+            );
+            vec!["--network=none".into()]
+        }
+    };
+    // A name of its own, because the same Dockerfile gives another image with another session's files.
+    let name = format!("localhost/stratavore/{}", site.session);
+    let base = match &file.build {
+        Some(build) => build_dockerfile(site, images, build, &network, format!("{name}:base"))?,
+        None => images.ensure(&file.image)?,
+    };
+    match find_program(FEATURES_PROGRAM).filter(|_| !file.features.is_empty()) {
+        Some(program) => {
+            let mut config = file.features.clone();
+            config.insert("image".into(), base.into());
+            add_features(
+                site,
+                images,
+                (Command::new(program), config.into()),
+                &network,
+                format!("{name}:features"),
+            )
+        }
+        None => Ok(base),
+    }
+}
+
+fn build_dockerfile(
+    site: &Site,
+    images: &Images,
+    build: &Build,
+    network: &[String],
+    name: String,
+) -> Result<String, String> {
+    let tree = site.files.join("tree").canonicalize().map_err(|error| error.to_string())?;
+    let context =
+        tree.join(&build.context).canonicalize().ok().filter(|dir| dir.starts_with(&tree) && dir.is_dir());
+    let context = context.ok_or_else(|| {
+        format!(
+            "the build's context {:?} is not a directory of the repository; next: add --image REF",
+            build.context
+        )
+    })?;
+    let (dockerfile, text) =
+        (site.run.0.join("Dockerfile"), site.sandbox.pinned.container_files.get(&build.dockerfile));
+    fs::write(&dockerfile, text.map_or("", String::as_str)).map_err(|error| error.to_string())?;
+    say(&format!("building the image of {}", build.dockerfile));
+    let mut command = images.runtime.command(&["build", "--force-rm", "--tag", &name, "--file"]);
+    command.arg(dockerfile).args(&build.options).args(network).arg(context);
+    images.mark(&name);
+    let advice = "correct the Dockerfile and launch again; `stratavore sessions network` lists the hosts that were refused";
+    run_with_progress(command)
+        .map(|()| name)
+        .map_err(|message| format!("the image cannot be built: {message}; next: {advice}"))
+}
+
+/// The command line gets a file that has only the image and the features, and a runtime that adds our network to each build.
+fn add_features(
+    site: &Site,
+    images: &Images,
+    (mut command, config): (Command, Value),
+    network: &[String],
+    name: String,
+) -> Result<String, String> {
+    let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
+    let runtime = [&images.runtime.program.to_string_lossy()[..]]
+        .into_iter()
+        .chain(images.runtime.global_options())
+        .map(quote)
+        .collect::<Vec<_>>()
+        .join(" ");
+    let network = Vec::from_iter(network.iter().map(|word| quote(word))).join(" ");
+    let script = format!(
+        "#!/bin/sh\n[ \"$1 $2\" != 'buildx build' ] || shift\n[ \"$1\" = build ] || exec {runtime} \"$@\"\nshift\nexec {runtime} build {network} \"$@\"\n"
+    );
+    let dir = site.run.0.join("features");
+    let wrapper = dir.join(images.runtime.name());
+    fs::create_dir_all(&dir)
+        .and_then(|()| fs::write(dir.join(".devcontainer.json"), config.to_string()))
+        .and_then(|()| fs::write(&wrapper, script))
+        .and_then(|()| fs::set_permissions(&wrapper, Permissions::from_mode(0o700)))
+        .map_err(|error| error.to_string())?;
+    say("installing the features of devcontainer.json");
+    remove_given(&mut command);
+    command
+        .args(["build", "--image-name", &name, "--docker-path"])
+        .arg(wrapper)
+        .arg("--workspace-folder")
+        .arg(dir);
+    images.mark(&name);
+    let advice = "`stratavore sessions network` lists the hosts that were refused";
+    run_with_progress(command)
+        .map(|()| name)
+        .map_err(|message| format!("the features cannot be installed: {message}; next: {advice}"))
+}

@@ -1,0 +1,118 @@
+//! The way into a running sandbox, for `exec`, for `forward` and for the host agent. The warden hands each connection to its door
+//! to the first process inside.
+
+use std::io;
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use super::environment::{self, Variables};
+use super::sandbox::{RunDir, workspace};
+use super::warden::{self, Program, Site};
+use super::wire::{self, Exit, Request, Run};
+use super::{account, say};
+
+pub(super) const SOCKET: &str = "door.sock";
+/// Holds the variables of a `devcontainer.json`, from the moment that programs can start.
+pub(super) const DEFAULTS_FILE: &str = "defaults.json";
+/// How long a new run's warden may take to open its door.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+fn knock(run: &RunDir) -> io::Result<UnixStream> {
+    run.with_socket(SOCKET, UnixStream::connect)
+}
+
+/// Tells the processes inside that files in the coding agent's home have changed. They also look by themselves, so this never waits.
+pub(crate) fn wake(run: &RunDir) {
+    use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+    let connect = |path: String| {
+        let socket = rustix::net::socket_with(
+            AddressFamily::UNIX,
+            SocketType::STREAM,
+            SocketFlags::NONBLOCK | SocketFlags::CLOEXEC,
+            None,
+        )?;
+        rustix::net::connect(&socket, &SocketAddrUnix::new(path)?)?;
+        Ok(UnixStream::from(socket))
+    };
+    run.with_socket(SOCKET, connect).and_then(|door| wire::send(&door, &Request::Wake, &[])).ok();
+}
+
+/// Connects to a port on the sandbox's loopback interface. This blocks.
+pub(crate) fn connect(run: &RunDir, port: u16) -> io::Result<TcpStream> {
+    let door = knock(run)?;
+    door.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    wire::send(&door, &Request::Connect(port), &[])?;
+    let (_, mut streams) = wire::receive::<bool>(&door)?;
+    streams.pop().map(TcpStream::from).ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
+}
+
+/// Starts a program inside, with the stdin, stdout and stderr of this process.
+pub(super) fn start_program(
+    door: &UnixStream,
+    site: &Site,
+    command: Vec<String>,
+    defaults: Variables,
+) -> io::Result<()> {
+    let stdio = [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()];
+    site.sandbox.walls.uid.map_or(Ok(()), |uid| account::chown_stdio(&stdio, uid))?;
+    let outside = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect();
+    let tree = workspace(&site.project);
+    let (env, dirs) = (
+        environment::for_inside(&outside, defaults, &site.sandbox),
+        vec![tree.join(&site.subdirectory), tree],
+    );
+    wire::send(door, &Request::Run(Run { command, env, dirs }), &stdio)
+}
+
+/// Runs a command of `stratavore exec`. A resting session gets a sandbox for the time of the command.
+pub(crate) fn exec(
+    site: Site,
+    is_running: impl Fn() -> bool,
+    command: Vec<String>,
+) -> Result<ExitCode, String> {
+    let mut open_by = Instant::now() + OPEN_TIMEOUT;
+    while is_running() && Instant::now() < open_by {
+        let defaults = std::fs::read(site.run.0.join(DEFAULTS_FILE))
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        match defaults.map(|defaults| (knock(&site.run), defaults)) {
+            Some((Ok(door), defaults)) => {
+                let exit = start_program(&door, &site, command, defaults).and_then(|()| wire::receive(&door));
+                return Ok(exit.map_or_else(
+                    |_| {
+                        say("the session's sandbox has ended, and the command with it");
+                        ExitCode::FAILURE
+                    },
+                    |(exit, _)| end_like(exit),
+                ));
+            }
+            Some((Err(_), _)) => break,
+            // The warden is there, and provides the image.
+            None if site.run.0.join(SOCKET).exists() => open_by = Instant::now() + OPEN_TIMEOUT,
+            None => {}
+        }
+        std::thread::sleep(RETRY_DELAY);
+    }
+    let run = RunDir(site.run.0.with_file_name(format!("exec-{}.run", uuid::Uuid::new_v4().simple())));
+    let site = Site { run, runner_dir: None, ..site };
+    let result = warden::run(&site, Program::Command(command));
+    crate::sessions::force_remove_dir(&site.run.0).ok();
+    result
+}
+
+/// Ends this process as the program inside has ended, so that the runner's exit is the program's.
+pub(super) fn end_like(exit: Exit) -> ExitCode {
+    match exit {
+        Exit::Code(code) => u8::try_from(code).unwrap_or(1).into(),
+        Exit::Signal(number) => {
+            crate::shim::die_by_signal(number);
+            u8::try_from(128 + number).unwrap_or(1).into()
+        }
+    }
+}

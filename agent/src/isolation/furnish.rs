@@ -1,0 +1,124 @@
+//! Prepares what a sandbox is shown: the session's directories, a few generated files, and programs of the host.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use super::bubblewrap::Mount;
+use super::sandbox::{AGENT_HOME, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
+use super::warden::Site;
+use super::{find_program, own_executable};
+use crate::egress::git::Remote;
+
+/// The files in which coding agents keep a login, relative to a home directory.
+const LOGIN_FILES: [&str; 2] = [".claude/.credentials.json", ".codex/auth.json"];
+
+pub(super) fn furnish(site: &Site, remotes: &[Remote]) -> io::Result<Vec<Mount>> {
+    let (run, sandbox) = (&site.run, &site.sandbox);
+    [run.shown(), run.shown().join("bin"), run.shown().join("programs")]
+        .iter()
+        .try_for_each(|dir| create_dir_with_mode(dir, 0o755))?;
+    create_dir_with_mode(&run.tmp(), 0o1777)?;
+    run.show_file("gitconfig", crate::egress::git::configuration(remotes))?;
+    run.show_file("bin/stratavore-agent", "")?;
+    let mut mounts = vec![
+        Mount::read_only(run.shown(), SHOWN),
+        Mount::read_only(own_executable(), OWN_PROGRAM),
+        Mount::writable(run.tmp(), "/tmp"),
+    ];
+    for (name, inside) in
+        [("tree", workspace(&site.project)), ("agent", AGENT_HOME.into()), ("home", HOME.into())]
+    {
+        let dir = site.files.join(name);
+        if !dir.symlink_metadata()?.is_dir() {
+            return Err(io::Error::other(format!("{} is not a directory", dir.display())));
+        }
+        mounts.push(Mount::writable(dir, inside));
+    }
+    if sandbox.runtime.is_none() {
+        let uid = sandbox.walls.uid_inside();
+        run.show_file("passwd", format!("root:x:0:0::/root:/bin/sh\nagent:x:{uid}:{uid}::{HOME}:/bin/sh\n"))?;
+        run.show_file("group", format!("root:x:0:\nagent:x:{uid}:\n"))?;
+        mounts.extend(
+            ["passwd", "group"].map(|name| Mount::read_only(run.shown().join(name), format!("/etc/{name}"))),
+        );
+    }
+    let programs = stratavore_adapter::CODING_AGENTS.iter().map(|agent| agent.program).chain(["stratavore"]);
+    for name in programs {
+        mounts.extend(show_program(site, name)?);
+    }
+    if sandbox.allows_host_login {
+        show_logins(site)?;
+    }
+    Ok(mounts)
+}
+
+/// Makes a program of the host's `PATH` available inside, unless it is there anyway.
+fn show_program(site: &Site, name: &str) -> io::Result<Option<Mount>> {
+    let beside_agent =
+        || Some(own_executable().with_file_name(name)).filter(|path| name == "stratavore" && path.exists());
+    let Some(found) = find_program(name).or_else(beside_agent) else { return Ok(None) };
+    let file = found.canonicalize()?;
+    if site.sandbox.runtime.is_none() && site.sandbox.walls.shows(&found) && site.sandbox.walls.shows(&file) {
+        return Ok(None);
+    }
+    let (root, place) = (package_root(&file), format!("programs/{name}"));
+    if root == file {
+        site.run.show_file(&place, "")?;
+    } else {
+        create_dir_with_mode(&site.run.shown().join(&place), 0o755)?;
+    }
+    let inside = Path::new(SHOWN).join(&place);
+    let target: PathBuf =
+        inside.iter().chain(file.strip_prefix(root).unwrap_or_else(|_| Path::new(""))).collect();
+    symlink(target, site.run.shown().join("bin").join(name))?;
+    Ok(Some(Mount::read_only(root, inside)))
+}
+
+/// A program from npm needs the rest of its package, and Codex the programs beside it. Any other is a single file.
+fn package_root(file: &Path) -> &Path {
+    let is_package = |dir: &&Path| {
+        let mut above = dir.iter().rev().skip(1).map(|name| name.to_string_lossy());
+        let (parent, grandparent) = (above.next().unwrap_or_default(), above.next().unwrap_or_default());
+        let is_scope = dir.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"@"));
+        !is_scope
+            && (parent == "node_modules"
+                || parent == "vendor"
+                || (parent.starts_with('@') && grandparent == "node_modules"))
+    };
+    file.ancestors().filter(is_package).last().unwrap_or(file)
+}
+
+/// Copies the host's logins to where [`super::environment`] points coding agents.
+fn show_logins(site: &Site) -> io::Result<()> {
+    let home = std::env::home_dir().unwrap_or_default();
+    for (name, content) in LOGIN_FILES.iter().filter_map(|name| Some((name, fs::read(home.join(name)).ok()?)))
+    {
+        let name = format!("logins/{name}");
+        let dirs: Vec<_> = Path::new(&name).ancestors().skip(1).collect();
+        dirs.iter().rev().try_for_each(|dir| create_dir_with_mode(&site.run.shown().join(dir), 0o755))?;
+        site.run.show_file(&name, content)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_brings_its_package_and_nothing_around_it() {
+        for (file, root) in [
+            ("/home/ci/.local/share/claude/versions/2.1.3", "/home/ci/.local/share/claude/versions/2.1.3"),
+            ("/n/lib/node_modules/opencode-ai/bin/opencode", "/n/lib/node_modules/opencode-ai"),
+            (
+                "/n/node_modules/@openai/codex/node_modules/x/vendor/arch/bin/codex",
+                "/n/node_modules/@openai/codex",
+            ),
+            ("/cache/codex/vendor/arch/bin/codex", "/cache/codex/vendor/arch"),
+        ] {
+            assert_eq!(package_root(Path::new(file)), Path::new(root));
+        }
+    }
+}

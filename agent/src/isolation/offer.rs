@@ -1,0 +1,110 @@
+//! Finds out whether this host can provide sandboxes and containers, and why not. `stratavore doctor` turns the features into remedies.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use tracing::info;
+
+use super::bubblewrap::Mount;
+use super::runtime::Runtime;
+use super::sandbox::{OWN_PROGRAM, Walls};
+use super::{INIT, init, own_executable};
+use crate::config::AgentSection;
+
+/// What this host offers.
+#[derive(Debug, Clone)]
+pub(crate) struct Offer {
+    /// The error is the last word of the feature that names the cause.
+    pub(crate) walls: Result<Walls, &'static str>,
+    pub(crate) runtime: Result<Runtime, &'static str>,
+}
+
+impl Offer {
+    /// Starts an empty sandbox, but no container, which would take a second. This blocks.
+    pub(crate) fn probe(config: &AgentSection, data_dir: &Path, can_change_user: bool) -> Self {
+        let private = [data_dir.into(), config.accounts_dir.clone(), "/etc/stratavore".into()];
+        let walls = Walls {
+            // No account gets this id.
+            uid: can_change_user.then(|| config.uid_min - 1),
+            listed: config
+                .sandbox_paths
+                .split(',')
+                .map(str::trim)
+                .filter(|dir| dir.starts_with('/'))
+                .map(PathBuf::from)
+                .collect(),
+            hidden: private
+                .into_iter()
+                .chain(std::env::home_dir())
+                .filter_map(|dir| dir.canonicalize().ok())
+                .collect(),
+        };
+        let walls = try_out(&walls).map(|()| walls);
+        let runtime = Runtime::find(&config.container_runtime)
+            .and_then(|runtime| walls.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
+        Self { walls, runtime }
+    }
+
+    pub(crate) fn features(&self) -> Vec<String> {
+        let sandbox = self
+            .walls
+            .as_ref()
+            .map_or_else(|cause| format!("no-sandbox:{cause}"), |_| "isolation:sandbox".into());
+        let container = match &self.runtime {
+            Err(cause) => vec![format!("no-container:{cause}")],
+            Ok(runtime) => {
+                let kind = if runtime.is_docker { "container:docker" } else { "container:podman" };
+                let rootless = runtime.is_rootless().then_some("container:rootless");
+                ["isolation:container", kind].into_iter().chain(rootless).map(Into::into).collect()
+            }
+        };
+        [vec![sandbox], container].concat()
+    }
+}
+
+fn try_out(walls: &Walls) -> Result<(), &'static str> {
+    let uid = walls.uid.map(|uid| uid.to_string()).unwrap_or_default();
+    let mut command =
+        walls.sandbox_command(&[Mount::read_only(own_executable(), OWN_PROGRAM)], &[INIT, init::PROBE, &uid]);
+    let message = match command.stdin(Stdio::null()).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Err("bubblewrap"),
+        Err(error) => error.to_string(),
+    };
+    info!(cause = message.trim(), "this host offers no sandboxes");
+    let setting = std::fs::read_to_string("/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
+    Err(classify(&message, setting.is_ok_and(|value| value.trim() == "1") && walls.uid.is_none()))
+}
+
+fn classify(message: &str, does_apparmor_restrict: bool) -> &'static str {
+    let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
+    if mentions(&["mount proc"]) {
+        "proc"
+    } else if !mentions(&["namespace", "uid map", "RTM_NEWADDR", "make / slave"]) {
+        "other"
+    } else if does_apparmor_restrict {
+        "apparmor"
+    } else {
+        "namespaces"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_messages_of_bubblewrap_name_a_cause() {
+        for (message, does_apparmor_restrict, cause) in [
+            ("bwrap: setting up uid map: Permission denied", true, "apparmor"),
+            ("bwrap: loopback: Failed RTM_NEWADDR: Operation not permitted", true, "apparmor"),
+            ("bwrap: No permissions to create new namespace, likely because…", false, "namespaces"),
+            ("bwrap: Can't mount proc on /newroot/proc: Operation not permitted", true, "proc"),
+            ("bwrap: Unknown option --perms", true, "other"),
+        ] {
+            assert_eq!(classify(message, does_apparmor_restrict), cause, "{message}");
+        }
+    }
+}

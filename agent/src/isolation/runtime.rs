@@ -1,0 +1,172 @@
+//! The program that runs containers: podman, or Docker where only that exists.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::fs::Access;
+use serde::{Deserialize, Serialize};
+
+use super::bubblewrap::Mount;
+use super::find_program;
+use super::sandbox::OWN_PROGRAM;
+
+/// Enough for root in a container to install packages.
+const CAPABILITIES: [&str; 7] = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID"];
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Runtime {
+    pub(super) program: PathBuf,
+    pub(super) is_docker: bool,
+    /// The limits of the runner, or 0.
+    #[serde(default)]
+    cpu_milli: u32,
+    #[serde(default)]
+    memory_bytes: u64,
+}
+
+impl Runtime {
+    /// Follows the setting `container_runtime`. The error is as in [`super::offer::Offer`].
+    pub(super) fn find(setting: &str) -> Result<Self, &'static str> {
+        let docker = || find_program("docker").filter(|_| has_docker_socket());
+        let program = match setting.trim() {
+            "" => find_program("podman").or_else(docker),
+            name => find_program(name),
+        };
+        let program = program.ok_or("runtime")?;
+        let runtime = Self { is_docker: program.ends_with("docker"), program, cpu_milli: 0, memory_bytes: 0 };
+        match runtime.is_rootless() {
+            true if !has_subuids() => Err("subuids"),
+            true if rustix::thread::no_new_privs() == Ok(true) => Err("privileges"),
+            _ => Ok(runtime),
+        }
+    }
+
+    pub(crate) fn with_limits(self, cpu_milli: u32, memory_bytes: u64) -> Self {
+        Self { cpu_milli, memory_bytes, ..self }
+    }
+
+    pub(super) fn is_rootless(&self) -> bool {
+        !self.is_docker && !rustix::process::geteuid().is_root()
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        if self.is_docker { "docker" } else { "podman" }
+    }
+
+    /// Options before every subcommand. Without systemd's help, a rootless container stays in the runner's cgroup.
+    pub(super) fn global_options(&self) -> Option<&'static str> {
+        self.is_rootless().then_some("--cgroup-manager=cgroupfs")
+    }
+
+    /// The runtime never gets the variables of the launch, which hold its secrets.
+    pub(super) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(self.global_options()).args(arguments).stdin(Stdio::null());
+        super::environment::remove_given(&mut command);
+        command
+    }
+
+    /// Runs this program with `arguments` as the first process of a container. `label` marks the containers of this host agent.
+    pub(super) fn run_command(
+        &self,
+        image: &str,
+        label: &str,
+        mounts: &[Mount],
+        arguments: &[&str],
+    ) -> Command {
+        let mut command = self.command(&[
+            "run",
+            "--rm",
+            "--pull=never",
+            "--network=none",
+            "--init=false",
+            "--sig-proxy=false",
+        ]);
+        command.args([
+            "--no-healthcheck",
+            "--workdir=/",
+            "--shm-size=1g",
+            "--label",
+            label,
+            "--cap-drop=ALL",
+        ]);
+        command.args(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
+        command.args(CAPABILITIES.map(|name| format!("--cap-add={name}")));
+        // Docker's root is the host's, whose files a host agent of another user could not save.
+        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        command.arg(if self.is_docker { format!("--user={uid}:{gid}") } else { "--user=0:0".into() });
+        if !self.is_docker {
+            command.args(["--http-proxy=false", "--image-volume=ignore", "--systemd=false"]);
+        }
+        command.args(
+            fs::read_to_string("/proc/self/oom_score_adj")
+                .map(|score| format!("--oom-score-adj={}", score.trim())),
+        );
+        if !self.is_rootless() {
+            let memory = ["memory", "memory-swap"].map(|option| format!("--{option}={}", self.memory_bytes));
+            command.args(memory.iter().filter(|_| self.memory_bytes > 0));
+            command
+                .args((self.cpu_milli > 0).then(|| format!("--cpus={}", f64::from(self.cpu_milli) / 1000.0)));
+        }
+        for Mount { from, to, is_writable } in mounts {
+            command.arg(format!(
+                "--volume={}:{}:{}",
+                from.display(),
+                to.display(),
+                if *is_writable { "rw" } else { "ro" }
+            ));
+        }
+        command.args(["--entrypoint", OWN_PROGRAM, image]).args(arguments).process_group(0);
+        command
+    }
+}
+
+fn has_docker_socket() -> bool {
+    let host = std::env::var("DOCKER_HOST").unwrap_or_else(|_| "unix:///var/run/docker.sock".into());
+    host.strip_prefix("unix://").is_some_and(|path| rustix::fs::access(path, Access::WRITE_OK).is_ok())
+}
+
+fn has_subuids() -> bool {
+    let uid = rustix::process::geteuid().as_raw().to_string();
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let name = users
+        .lines()
+        .find(|line| line.split(':').nth(2) == Some(&uid))
+        .and_then(|line| line.split(':').next());
+    let ranges = fs::read_to_string("/etc/subuid").unwrap_or_default();
+    find_program("newuidmap").is_some()
+        && ranges
+            .lines()
+            .filter_map(|line| line.split(':').next())
+            .any(|owner| owner == uid || Some(owner) == name)
+}
+
+/// Moves a container's first process into the cgroups of this one, so that the runner's limits, its count of OOM kills and its
+/// fence apply as to any runner. That takes root's rights. Without them, the runtime's own limits hold.
+pub(super) fn adopt_into_own_cgroups(pid: i32) {
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    for (controllers, path) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/")) {
+        let hierarchies: &[&str] = match controllers {
+            "" => &["unified", ""],
+            "memory" | "cpu" | "cpu,cpuacct" | "pids" => &[controllers],
+            _ => &[],
+        };
+        // A runner's cgroup is named after it. In any other, the container would lose the limits that the runtime has set.
+        let is_runners = std::env::var("STRATAVORE_RUNNER_ID").is_ok_and(|id| path.contains(&id));
+        let mut files = hierarchies
+            .iter()
+            .map(|name| Path::new("/sys/fs/cgroup").join(name).join(path).join("cgroup.procs"));
+        if let Some(file) = files.find(|file| is_runners && file.exists()) {
+            fs::write(file, pid.to_string()).ok();
+        }
+    }
+}
+
+/// Removes a directory in which a rootless container has made files of other users.
+pub(crate) fn remove_as_container_root(dir: &Path) {
+    if let Some(runtime) = Runtime::find("").ok().filter(Runtime::is_rootless) {
+        runtime.command(&["unshare", "rm", "-rf", "--"]).arg(dir).output().ok();
+    }
+}

@@ -1,0 +1,146 @@
+//! What a sandbox is made from, and where its files are outside and inside. Here "sandbox" includes containers.
+//!
+//! ```text
+//! OUTSIDE, in sessions/ID/      INSIDE
+//! sandbox/ (or container/)
+//!     tree/                     /workspace/PROJECT
+//!     agent/                    /workspace/.agent
+//!     home/                     /home/agent
+//!     vault/
+//! stays/EPOCH.run/              a [`RunDir`]
+//!     shown/                    /run/stratavore, read-only
+//!     tmp/                      /tmp
+//!     door.sock, rules.json, report.json
+//! ```
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use stratavore_journal::Pinned;
+
+use super::runtime::Runtime;
+
+pub(crate) const AGENT_HOME: &str = "/workspace/.agent";
+pub(super) const HOME: &str = "/home/agent";
+pub(super) const SHOWN: &str = "/run/stratavore";
+/// Has this program, the command line and the host's coding agents. It comes last in `PATH`.
+pub(super) const BIN: &str = "/run/stratavore/bin";
+pub(super) const OWN_PROGRAM: &str = "/run/stratavore/bin/stratavore-agent";
+/// The ports on a sandbox's loopback interface. They lie below the blocks that sessions get.
+pub(crate) const EGRESS_PORT: u16 = 19_128;
+pub(super) const MODEL_PORT: u16 = 19_129;
+
+/// The part of a run's plan that describes its sandbox.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sandbox {
+    pub(crate) walls: Walls,
+    /// Set for a container.
+    pub(crate) runtime: Option<Runtime>,
+    /// If it is empty, a container is made from `pinned.container_files`.
+    pub(crate) image: String,
+    /// Whether the first files came from a runner, so that nothing is pinned from them.
+    pub(crate) has_files_of_runner: bool,
+    pub(crate) pinned: Pinned,
+    /// The repositories on the project's list.
+    pub(crate) listed_remotes: Vec<String>,
+    pub(crate) is_network_open: bool,
+    pub(crate) allows_web_tools: bool,
+    pub(crate) allows_host_login: bool,
+    /// The host's setting `egress_private`.
+    pub(crate) private_addresses: String,
+}
+
+/// What bubblewrap shows of this host, and as whom.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Walls {
+    /// The user that a host agent with root's rights changes to. Even without capabilities, root would own the host's devices and
+    /// secrets. With `None`, the host agent's own user is mapped into a user namespace.
+    pub(crate) uid: Option<u32>,
+    /// Readable, beside the system's directories.
+    pub(crate) listed: Vec<PathBuf>,
+    /// Hidden even if they lie below a directory that is shown.
+    pub(crate) hidden: Vec<PathBuf>,
+}
+
+impl Sandbox {
+    /// The name of the directory with the session's files. The two levels can have different owners.
+    pub(crate) const fn dir_name(&self) -> &'static str {
+        if self.runtime.is_some() { "container" } else { "sandbox" }
+    }
+
+    /// Creates that directory, for the user inside.
+    pub(crate) fn create_files_dir(&self, dir: &Path) -> io::Result<()> {
+        [dir.into(), dir.join("agent"), dir.join("home")].iter().try_for_each(|dir| {
+            fs::create_dir_all(dir)?;
+            lchown(dir, self.walls.uid, self.walls.uid)
+        })
+    }
+
+    /// Gives a new tree to the user inside. Nothing else may be writing to it.
+    pub(crate) fn hand_over(&self, tree: &Path) -> io::Result<()> {
+        let mut unvisited = Vec::from_iter(self.walls.uid.map(|_| tree.to_owned()));
+        while let Some(path) = unvisited.pop() {
+            lchown(&path, self.walls.uid, self.walls.uid)?;
+            if path.symlink_metadata()?.is_dir() {
+                path.read_dir()?.try_for_each(|entry| entry.map(|entry| unvisited.push(entry.path())))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The tree's path inside, which is the same on every host.
+pub(crate) fn workspace(project: &str) -> PathBuf {
+    Path::new("/workspace").join(project)
+}
+
+/// The files of one life of a sandbox. The host agent and the warden talk through them, so each outlives the other's restart.
+#[derive(Debug, Clone)]
+pub(crate) struct RunDir(pub(crate) PathBuf);
+
+impl RunDir {
+    pub(crate) fn of_plan(plan: &Path) -> Self {
+        Self(plan.with_extension("run"))
+    }
+
+    pub(super) fn shown(&self) -> PathBuf {
+        self.0.join("shown")
+    }
+
+    pub(super) fn tmp(&self) -> PathBuf {
+        self.0.join("tmp")
+    }
+
+    /// Removes what only a running sandbox needs. The rest serves `exec` after its end.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        [self.tmp(), self.shown()].iter().try_for_each(|dir| crate::sessions::force_remove_dir(dir))
+    }
+
+    /// Writes a file that can be read inside, whatever the umask is.
+    pub(super) fn show_file(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
+        let path = self.shown().join(name);
+        fs::write(&path, content)?;
+        fs::set_permissions(path, Permissions::from_mode(0o644))
+    }
+
+    /// Calls `work` with a short path for the socket `name`, since the real one can exceed the limit of 108 bytes.
+    pub(crate) fn with_socket<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce(String) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let dir = File::open(&self.0)?;
+        work(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()))
+    }
+}
+
+pub(super) fn create_dir_with_mode(dir: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(mode))
+}

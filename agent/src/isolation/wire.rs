@@ -1,0 +1,117 @@
+//! The messages between the first process of a sandbox and the processes outside. Each is JSON after its length, and can carry file
+//! descriptors. The two sides can be of different releases, so a field is only ever added.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice, IoSliceMut, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// More than the kernel accepts as the arguments and environment of a program.
+const MESSAGE_BYTES_MAX: u32 = 16 << 20;
+const DESCRIPTORS_MAX: usize = 3;
+
+/// The warden's first message.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Setup {
+    /// The user to change to.
+    pub(super) uid: Option<u32>,
+    /// The name of the abstract socket at which runners call the cluster.
+    pub(super) access_socket: String,
+}
+
+/// The answer to [`Setup`]. It carries the listening sockets of the egress proxy, of the model proxy, and for calls to the cluster.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Ready {
+    pub(super) has_shell: bool,
+    pub(super) has_git: bool,
+    /// The variables of the image.
+    pub(super) env: BTreeMap<String, String>,
+}
+
+/// The warden's later messages. The end of its connection ends the sandbox at once.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// Carries a connection, on which one [`Request`] follows.
+    Serve,
+    /// Sends SIGTERM to every process.
+    Terminate,
+    /// The same, and ends the sandbox as soon as they are gone.
+    Finish,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Carries stdin, stdout and stderr. Numbers of signals for the program can follow, and [`Exit`] comes back.
+    Run(Run),
+    /// A connection to this port comes back, with the message `true`.
+    Connect(u16),
+    /// Files in the coding agent's home have changed.
+    Wake,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Run {
+    /// Empty for the shell.
+    pub(super) command: Vec<String>,
+    /// On top of the variables of the image.
+    pub(super) env: BTreeMap<String, String>,
+    /// The program starts in the first of these that exists.
+    pub(super) dirs: Vec<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Exit {
+    Code(i32),
+    Signal(i32),
+}
+
+pub(super) fn send(
+    mut stream: &UnixStream,
+    message: &impl Serialize,
+    descriptors: &[BorrowedFd<'_>],
+) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let bytes = [&u32::try_from(json.len()).unwrap_or(u32::MAX).to_be_bytes()[..], &json].concat();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    if !descriptors.is_empty() {
+        control.push(SendAncillaryMessage::ScmRights(descriptors));
+    }
+    let send = || rustix::net::sendmsg(stream, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL);
+    let sent = rustix::io::retry_on_intr(send)?;
+    stream.write_all(&bytes[sent..])
+}
+
+pub(super) fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let (mut control, mut length) = (RecvAncillaryBuffer::new(&mut space), [0; 4]);
+    let receive = || {
+        rustix::net::recvmsg(
+            stream,
+            &mut [IoSliceMut::new(&mut length)],
+            &mut control,
+            RecvFlags::CMSG_CLOEXEC,
+        )
+    };
+    let read = rustix::io::retry_on_intr(receive)?.bytes;
+    let descriptors = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(descriptors)) => descriptors.collect(),
+        _ => Vec::new(),
+    };
+    stream.read_exact(&mut length[read..])?;
+    let mut json = Vec::new();
+    stream.take(u32::from_be_bytes(length).min(MESSAGE_BYTES_MAX).into()).read_to_end(&mut json)?;
+    Ok((serde_json::from_slice(&json)?, descriptors))
+}

@@ -1,0 +1,168 @@
+//! Connects a session's plan with its sandbox: what the plan records, and the entry points that run outside and start it.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use stratavore_journal::Pinned;
+use stratavore_proto::v1;
+
+use super::session_dir::{self, RunPlan};
+use super::{Error, Owner, Sessions};
+use crate::isolation::door;
+
+use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, workspace};
+use crate::isolation::warden::{self, Program, Site};
+
+impl Sessions {
+    /// Describes the sandbox that a start asks for, says whether it is unattended, and moves the rest of that request to its usual
+    /// place. A host that cannot provide the level fails the start (rule X2).
+    pub(super) fn take_sandbox(&self, start: &mut v1::RunnerStart) -> Result<Option<(Sandbox, bool)>, Error> {
+        let Some(asked) = start.sandbox.take() else { return Ok(None) };
+        (start.command, start.env, start.workdir, start.session) =
+            (asked.command, asked.env, asked.workdir, asked.session);
+        let not_offered = |level| {
+            Error::Failed(format!("this host does not offer --isolation {level}; next: stratavore doctor"))
+        };
+        let mut walls = self
+            .offer
+            .walls
+            .clone()
+            .ok()
+            .filter(|_| start.session.is_some())
+            .ok_or_else(|| not_offered("sandbox"))?;
+        let runtime = asked
+            .is_container
+            .then(|| self.offer.runtime.clone().map_err(|_| not_offered("container")))
+            .transpose()?;
+        // A container's root owns its files.
+        walls.uid = walls.uid.filter(|_| runtime.is_none());
+        let rules = asked.rules.unwrap_or_default();
+        if !rules.allows_host_login
+            && stratavore_proxy::selects_cloud(start.env.iter().map(|var| (&var.name, &var.value)))
+        {
+            return Err(Error::Failed(format!(
+                "the login for Bedrock, Vertex or Foundry would be readable inside the sandbox; next: to accept that, run \
+                 `stratavore projects set {} --allow @host-login`",
+                start.project
+            )));
+        }
+        let sandbox = Sandbox {
+            walls,
+            runtime: runtime.map(|runtime| runtime.with_limits(start.cpu_milli, start.memory_bytes)),
+            image: asked.image,
+            has_files_of_runner: asked.has_files_of_runner,
+            pinned: Default::default(),
+            listed_remotes: rules.remotes,
+            is_network_open: rules.network == "open",
+            allows_web_tools: rules.allows_web_tools || rules.network == "open",
+            allows_host_login: rules.allows_host_login,
+            private_addresses: self.config.egress_private.clone(),
+        };
+        Ok(Some((sandbox, asked.unattended)))
+    }
+
+    /// Fails for a directory that has what no sandbox may see.
+    pub(super) fn check_may_copy_into_sandbox(&self, dir: &Path) -> Result<(), Error> {
+        let real = dir.canonicalize()?;
+        let is_private = self
+            .private_dirs()
+            .iter()
+            .flat_map(|private| private.canonicalize())
+            .any(|private| real.starts_with(private));
+        if is_private || self.check_excludes_credentials(dir).is_err() {
+            return Err(Error::Failed(format!(
+                "a sandbox works in a copy of {}, which holds a home directory or the host's own files; next: add --from DIR or --workspace scratch",
+                dir.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Removes unused images and the containers of killed runners. This blocks.
+    pub(super) fn clean_up_containers(&self) {
+        if let Ok(runtime) = self.offer.runtime.clone() {
+            let images = crate::isolation::images::Images {
+                runtime,
+                data_dir: self.registry.data_dir().root().into(),
+            };
+            images.clean_up(
+                self.config.images_max as usize,
+                std::time::Duration::from_hours(24 * u64::from(self.config.retain_days)),
+            );
+        }
+    }
+}
+
+/// Returns what is pinned for a run, and whether the tree now describes another container. A fork inherits `earlier`, but gets the
+/// branch of its own. This blocks.
+pub(super) fn pin(
+    sandbox: &Sandbox,
+    (owner, tree): (&Owner, PathBuf),
+    earlier: Option<Pinned>,
+    (session, branch): (String, String),
+) -> Result<(Pinned, bool), Error> {
+    let needs_files = sandbox.runtime.is_some() && sandbox.image.is_empty();
+    let pinned = match earlier {
+        Some(earlier) => {
+            let is_outdated =
+                needs_files && owner.container_files(tree).ok().as_ref() != Some(&earlier.container_files);
+            let branch = if earlier.session == session { earlier.branch.clone() } else { branch };
+            return Ok((Pinned { session, branch, ..earlier }, is_outdated));
+        }
+        None if sandbox.has_files_of_runner => Pinned::default(),
+        None => {
+            let container_files = owner
+                .container_files(tree.clone())
+                .or_else(|error| if needs_files { Err(error) } else { Ok(Default::default()) })?;
+            Pinned { remotes: owner.remote_urls(tree)?, container_files, ..Pinned::default() }
+        }
+    };
+    Ok((Pinned { session, branch, ..pinned }, false))
+}
+
+/// `path` is that of the plan: `DATA/sessions/ID/stays/EPOCH.json`.
+fn site(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Site {
+    let above = |levels| path.ancestors().nth(levels).map(PathBuf::from).unwrap_or_default();
+    let (root, data_dir) = (above(2), above(4));
+    Site {
+        project: plan.project.clone(),
+        session: root.file_name().unwrap_or_default().to_string_lossy().into(),
+        subdirectory: plan.start.subdirectory.clone(),
+        files: root.join(sandbox.dir_name()),
+        agent_home: plan.start.dir.clone(),
+        run: RunDir::of_plan(path),
+        sessions_run: RunDir::of_plan(path),
+        runner_dir: Some(data_dir.join("runners").join(&plan.runner)),
+        data_dir,
+        sandbox,
+    }
+}
+
+/// Runs the session's entry point again, inside, with a plan that has the paths there.
+pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Result<ExitCode, String> {
+    let plan_inside = |commands: Vec<String>| {
+        let mut plan =
+            RunPlan { sandbox: None, workdir: PathBuf::new(), container_commands: commands, ..plan.clone() };
+        (plan.start.tree, plan.start.dir) = (workspace(&plan.project), AGENT_HOME.into());
+        serde_json::to_vec(&plan).unwrap_or_default()
+    };
+    warden::run(&site(plan, sandbox, path), Program::Session(&plan_inside))
+}
+
+/// The entry point of `stratavore exec` in a sandboxed session. Its arguments are the path of the newest plan, and the command.
+#[must_use]
+pub fn exec_user_command() -> ExitCode {
+    crate::machine::memory::set_oom_score(
+        rustix::process::getpid().as_raw_pid(),
+        crate::machine::memory::COMMAND_SCORE,
+    );
+    rustix::process::setsid().ok();
+    let mut arguments = std::env::args().skip(2);
+    let path = PathBuf::from(arguments.next().unwrap_or_default());
+    let site = session_dir::read_plan(&path).and_then(|plan| Some(site(&plan, plan.sandbox.clone()?, &path)));
+    let result = site.ok_or_else(|| format!("{} cannot be read", path.display())).and_then(|site| {
+        let runner_dir = site.runner_dir.clone().unwrap_or_default();
+        door::exec(site, || !super::proxy::is_over(&runner_dir), arguments.collect())
+    });
+    result.unwrap_or_else(|reason| super::entrypoint::report_failure("the command cannot be run", &reason))
+}
