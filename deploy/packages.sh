@@ -24,6 +24,9 @@ test+=(man:man-db pyyaml:python3-yaml)
 # Installation over ssh, packages, and networks that block UDP or have a proxy.
 ssh=(ssh:openssh-client sshd:openssh-server sudo:sudo)
 test+=("${ssh[@]}" rpmbuild:rpm shellcheck:shellcheck nft:nftables tinyproxy:tinyproxy-bin)
+# Sandboxes and containers.
+sandboxes=(bwrap:bubblewrap podman:podman runc:runc)
+test+=("${sandboxes[@]}")
 # What makes packages, and runs those for the other processor.
 packing=(venv:python3-venv npm:npm readelf:binutils rpmbuild:rpm qemu-aarch64:qemu-user arm-libc:libc6-arm64-cross)
 # The browser that drives the web page.
@@ -83,9 +86,9 @@ case "${1:-}" in
   build) wanted=("${build[@]}") ;;
   test) wanted=("${build[@]}" "${test[@]}" "${agents[@]}" "${history[@]}") ;;
   history) wanted=("${build[@]}" "${history[@]}") ;;
-  agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux curl:curl) ;;
-  bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}") ;;
-  chaos) wanted=("${build[@]}" git:git unshare:util-linux ip:iproute2) ;;
+  agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux curl:curl bwrap:bubblewrap) ;;
+  bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}" "${sandboxes[@]}" curl:curl) ;;
+  chaos) wanted=("${build[@]}" git:git unshare:util-linux ip:iproute2 bwrap:bubblewrap) ;;
   package) wanted=("${build[@]}" "${packing[@]}") ;;
   rocksdb) wanted=("${build[@]}" libsnappy.a:libsnappy-dev libz.a:zlib1g-dev liblz4.a:liblz4-dev) ;;
   *) say "usage: $0 build|test|history|agents|bench|chaos|rocksdb|package"; exit 2 ;;
@@ -94,17 +97,20 @@ esac
 missing=()
 for entry in "${wanted[@]}"; do has "${entry%%:*}" || missing+=("${entry#*:}"); done
 if ! has_libclang; then missing+=(libclang); fi
-# Checks metrics and rules (test), and the peer of the benchmarks.
-program='' package=''
+# A checker of metrics and rules and a registry of images (test), and the peer of the benchmarks.
 case "$1" in
-  test) program=promtool package=prometheus ;;
-  bench) program=etcd package=etcd-server ;;
+  test) servers=(promtool:prometheus docker-registry:docker-registry) ;;
+  bench) servers=(etcd:etcd-server) ;;
+  *) servers=() ;;
 esac
-if command -v "${program:-true}" >/dev/null || [ -x "$tools/$program" ]; then program=''; fi
-[ "${#missing[@]}" -gt 0 ] || [ -n "$program" ] || exit 0
+unfetched=()
+for entry in "${servers[@]}"; do
+  command -v "${entry%%:*}" >/dev/null || [ -x "$tools/${entry%%:*}" ] || unfetched+=("$entry")
+done
+[ "${#missing[@]}" -gt 0 ] || [ "${#unfetched[@]}" -gt 0 ] || exit 0
 
 if ! command -v apt-get >/dev/null; then
-  say "error: missing: ${missing[*]} $program, and this is no Debian"
+  say "error: missing: ${missing[*]} ${unfetched[*]%%:*}, and this is no Debian"
   say "next: install them with your own package manager, then make again"
   exit 2
 fi
@@ -126,14 +132,15 @@ if [ "${#missing[@]}" -gt 0 ]; then
   as_root apt-get install -y -qq --no-install-recommends "${names[@]}" >&2
 fi
 
-if [ -n "$program" ]; then
+for entry in "${unfetched[@]}"; do
+  program=${entry%%:*} package=${entry#*:}
   say "fetching: $program into $tools"
   if ! fetch "$program" "$package"; then
     # The package lists may be missing or old.
-    if [ -z "$(missing_rights)" ] && as_root apt-get update -qq >&2 && fetch "$program" "$package"; then exit 0; fi
+    if [ -z "$(missing_rights)" ] && as_root apt-get update -qq >&2 && fetch "$program" "$package"; then continue; fi
     say "error: the package $package cannot be downloaded"
     say "next: put $program on PATH, or run the line below, then make again"
     say "run: sudo apt-get update"
     exit 2
   fi
-fi
+done

@@ -17,6 +17,7 @@ pub mod memory_group;
 pub mod network;
 pub mod numbered;
 pub mod page;
+pub mod podman;
 pub mod ports;
 pub mod processes;
 pub mod ran;

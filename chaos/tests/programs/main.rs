@@ -53,6 +53,7 @@ mod request_id;
 mod rest;
 mod restart_policy;
 mod roles;
+mod sandbox;
 mod sessions;
 mod ssh_install;
 mod store_nodes;

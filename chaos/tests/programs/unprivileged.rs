@@ -17,7 +17,8 @@ use stratavore_chaos::survival::{self, ROUNDS_VARIABLE};
 const USER: &str = "nobody";
 /// The tests that differ without root, because the agent then contains, finds and kills a runner's processes
 /// differently.
-const DIFFERENT: [&str; 7] = [
+const DIFFERENT: [&str; 8] = [
+    "sandbox::plain::",
     "first_week::local::",
     "kill_tree::",
     "survive_agent_kill::an_exit_while_no_agent_runs",
@@ -26,8 +27,9 @@ const DIFFERENT: [&str; 7] = [
     "node_kill::sigterm_ends_node_and_agent",
     "unprivileged::",
 ];
-/// The modules that a long test run repeats. None of them mounts anything.
-const MODULES: [&str; 7] = [
+/// The modules that a long test run repeats. None of them needs root to mount anything.
+const MODULES: [&str; 8] = [
+    "sandbox::plain::",
     "survive_agent_kill::",
     "kill_tree::",
     "node_kill::",

@@ -1,0 +1,137 @@
+//! Where the image of a container comes from, and what is said about one that cannot be used.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use stratavore_chaos::eventually::{eventually, eventually_true};
+use stratavore_chaos::farm::text;
+use stratavore_chaos::ran::run;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_chaos::spawned::Spawned;
+
+use super::{Farm, words};
+
+const REGISTRY: &str = "127.0.0.2:5000";
+
+fn start_registry(farm: &Farm, more: &str) -> Spawned {
+    let settings = format!(
+        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{REGISTRY}'}}\n{more}",
+        farm.path("registry").display()
+    );
+    fs::write(farm.path("registry.yml"), settings).unwrap();
+    let registry = Spawned::start(
+        "registry",
+        farm.at_host("docker-registry").args(["serve", "../registry.yml"]),
+        &farm.path("logs/registry"),
+    );
+    eventually_true("the registry", TIMEOUT, || {
+        run(farm.at_host("curl").args(["-s", REGISTRY])).code == Some(0)
+    });
+    registry
+}
+
+#[track_caller]
+fn cannot_start(farm: &Farm, flags: &str, said: &[&str]) {
+    let (runner, logs) = farm.outcome(flags, "echo it runs");
+    assert_eq!((&runner["exit"]["code"], logs.stdout.as_str()), (&125.into(), ""), "{logs}");
+    logs.says(said).says(&["next: "]);
+}
+
+#[test]
+fn an_image_is_pulled_with_progress_and_removed_when_unused_and_a_bad_one_is_explained() {
+    let Some(farm) = Farm::start_with(SessionFarm::start, 1, &[("STRATAVORE_AGENT__IMAGES_MAX", "0")]) else {
+        return;
+    };
+    let mut registry = start_registry(&farm, "");
+    let (local, published) = (farm.podman.import("small", "sh", ""), format!("{REGISTRY}/small:1"));
+    let pushed = farm
+        .network()
+        .within("host-0", || run(&mut farm.podman.command(&["push", "-q", &local, &published])));
+    pushed.ok();
+    let (runner, logs) = farm.outcome(&format!("--image {published}"), "echo it runs");
+    assert_eq!((&runner["exit"]["code"], logs.stdout.as_str()), (&0.into(), "it runs\n"), "{logs}");
+    logs.says(&["pulling 127.0.0.2:5000/small:1", "copying blob", "there is no git"]);
+
+    cannot_start(&farm, &format!("--image {REGISTRY}/missing:1"), &["does not exist"]);
+    cannot_start(&farm, "--image 127.0.0.2:1/nobody", &["cannot be pulled"]);
+    cannot_start(&farm, "--image oci-archive:/etc/passwd", &["not the name of an image"]);
+    cannot_start(&farm, &format!("--image {}", farm.podman.import("no-shell", "ls", "")), &["has no shell"]);
+    cannot_start(
+        &farm,
+        &format!("--image {}", farm.podman.import("other-libc", "sh", "*/ld-linux*")),
+        &["lacks the c library"],
+    );
+    registry.kill9();
+    fs::write(farm.path("users"), "").unwrap();
+    let _registry = start_registry(&farm, "auth: {htpasswd: {realm: test, path: ../users}}\n");
+    cannot_start(
+        &farm,
+        &format!("--image {REGISTRY}/private:1"),
+        &["needs a login", "podman login 127.0.0.2:5000"],
+    );
+    farm.await_gone("sandbox-init");
+
+    // The host agent tidies up when it connects.
+    let markers = farm.disk(0).join("host-0/images");
+    let has_image = || {
+        fs::read_to_string(farm.disk(0).join("podman/graph/overlay-images/images.json"))
+            .unwrap()
+            .contains(&published)
+    };
+    assert!(has_image());
+    farm.laptop(&format!("touch -d '1 hour ago' {}/*", markers.display()));
+    stratavore_chaos::processes::signal(farm.agent_pid(0), rustix::process::Signal::KILL);
+    eventually_true("the image to be removed", TIMEOUT, || {
+        !has_image() && markers.read_dir().unwrap().count() == 0
+    });
+}
+
+#[test]
+fn x6_a_devcontainer_is_built_behind_the_proxy_and_gets_nothing_of_the_host() {
+    let Some(farm) = Farm::start(1) else { return };
+    let (web, base, root) =
+        (farm.web_server(80), farm.podman.import_base(), farm.root().display().to_string());
+    farm.cli(&words("projects set web --allow listed.test")).ok();
+    cannot_start(&farm, "--isolation container", &["without a .devcontainer/devcontainer.json", "--image"]);
+    fs::create_dir(farm.work().join(".devcontainer")).unwrap();
+    let write =
+        |name: &str, content: &str| fs::write(farm.work().join(".devcontainer").join(name), content).unwrap();
+    write("devcontainer.json", "{\n\"image\": }");
+    cannot_start(&farm, "--isolation container", &["devcontainer.json", "line 2"]);
+
+    let config = r#"{ // the team's
+      "build": {"dockerfile": "Dockerfile", "context": "..", "args": {"WORD": "built"},},
+      "initializeCommand": "touch ROOT/ran", "mounts": ["source=ROOT,target=/host,type=bind"], "privileged": true,
+      "remoteEnv": {"TOOLS": "${containerEnv:FROM_IMAGE}:${containerWorkspaceFolder}", "LEAK": "${localEnv:HOME}"},
+      "features": {"example.invalid/tools/one:1": {}},
+      "postCreateCommand": "echo created >/created",
+    }"#;
+    write("devcontainer.json", &config.replace("ROOT", &root));
+    let steps = "ARG WORD\nENV FROM_IMAGE=image\nCOPY README /\nRUN curl -s listed.test/build >/fetched; echo $WORD >/word; curl -s --noproxy '*' 127.0.0.2/direct; true";
+    write("Dockerfile", &format!("FROM {base}\n{steps}\n"));
+    // The real one fetches features from the internet. This one builds as it would, with the runtime that it is given.
+    let stand_in = farm.disk(0).join("bin/devcontainer");
+    let script = r#"#!/bin/sh
+cd "$7"; grep -q tools/one .devcontainer.json && ! grep -q initialize .devcontainer.json || exit 1
+printf 'FROM %s\nRUN curl -s listed.test/feature >/feature\n' "$(sed 's/.*"image":"\([^"]*\)".*/\1/' .devcontainer.json)" >Dockerfile
+exec "$5" buildx build -t "$3" ."#;
+    fs::write(&stand_in, script).unwrap();
+    fs::set_permissions(&stand_in, fs::Permissions::from_mode(0o755)).unwrap();
+
+    let show = "cat /README /fetched /word /feature /created; echo $TOOLS $LEAK; ls /host 2>/dev/null; echo 'FROM elsewhere' >.devcontainer/Dockerfile";
+    let (runner, logs) = farm.outcome("--name dev --isolation container", show);
+    let expected = "first\nhello\nbuilt\nhello\ncreated\nimage:/workspace/web\n";
+    assert_eq!(logs.stdout, expected, "{logs}");
+    logs.says(&["step 1/", "left out: initializecommand, mounts, privileged, the host's variable home"]);
+    assert!(!web.lock().contains("/direct") && !farm.disk(0).join("ran").exists());
+
+    // What was changed inside chooses no image.
+    farm.await_session("dev", "closed", |session| session["closed"] == true);
+    let again = text(&farm.cli(&words("resume dev -d -o json")).ok().items("RunnerList")[0], "id");
+    assert_ne!(again, text(&runner, "id"));
+    farm.ended(&again);
+    let logs = eventually("its output", TIMEOUT, || {
+        Some(farm.cli(&["logs", &again])).filter(|logs| logs.stdout == expected).ok_or("none")
+    });
+    logs.says(&["the one that the session began with"]);
+}
