@@ -384,7 +384,7 @@ fn a_request_is_charged_to_the_login_that_it_really_uses() {
         let (mut route, none) = (Route::new("s", Default::default(), "p", "h").unwrap(), Variables::new());
         route.choose_endpoints(Some(Provider::ANTHROPIC), &variables(&[(login, "x")]), &none, Some(&none));
         let headers = http::HeaderMap::from_iter([(header.parse().unwrap(), value.parse().unwrap())]);
-        let item = upstream::payment(&headers, &route.endpoints["anthropic"], is_routes_key);
+        let item = upstream::payment(&headers, &route.endpoints["anthropic"], is_routes_key, false);
         assert_eq!((item.account.split(':').next().unwrap(), item.subscription), expected);
     }
     let explicit = variables(&[("CLAUDE_CODE_OAUTH_TOKEN", "x")]);

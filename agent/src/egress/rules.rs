@@ -33,7 +33,8 @@ impl Target {
         };
         let is_valid = host.parse::<Ipv6Addr>().is_ok()
             || (host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label));
-        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 });
+        let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
+        let port = uri.port_u16().unwrap_or(default_port);
         (is_valid && port > 0).then_some(Self { host, port })
     }
 

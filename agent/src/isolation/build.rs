@@ -140,6 +140,11 @@ fn add_features(
         .and_then(|()| fs::set_permissions(&wrapper, Permissions::from_mode(0o700)))
         .map_err(|error| error.to_string())?;
     say("installing the features of devcontainer.json");
+    // The command line passes the features on in an image whose name is the same in all builds.
+    let _turn = fs::File::create(site.data_dir.join("features.lock"))
+        .and_then(|file| file.lock().map(|()| file))
+        .map_err(|error| error.to_string())?;
+    images.mark("localhost/dev_container_feature_content_temp");
     remove_given(&mut command);
     command
         .args(["build", "--image-name", &name, "--docker-path"])

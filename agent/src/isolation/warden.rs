@@ -34,6 +34,8 @@ pub(super) const SOCKET: &str = "warden.sock";
 const START_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long the runtime has to clean up after the sandbox's end.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
+/// How much later than the runtime this process may notice a signal that went to both.
+const SIGNAL_DELAY_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 /// Holds the name of a run's image, for `exec` after the run's end.
@@ -73,7 +75,7 @@ struct Control {
     stream: UnixStream,
     /// Held while a message is sent.
     sending: Mutex<()>,
-    /// Set once the runner is asked to stop. The runtime gets that signal too, and may exit before the program.
+    /// Set once the sandbox or its runner is asked to stop. The runtime gets a runner's signal too, and may exit before the program.
     is_stopping: AtomicBool,
 }
 
@@ -81,6 +83,16 @@ impl Control {
     fn order(&self, order: &Order, connection: Option<&UnixStream>) -> io::Result<()> {
         let _guard = self.sending.lock();
         wire::send(&self.stream, order, &Vec::from_iter(connection.map(AsFd::as_fd)))
+    }
+
+    /// Ends a sandbox whose runtime has died.
+    fn cut_unless_stopping(&self) {
+        if !self.is_stopping.load(Ordering::Relaxed) {
+            thread::sleep(SIGNAL_DELAY_MAX);
+        }
+        if !self.is_stopping.load(Ordering::Relaxed) {
+            self.stream.shutdown(Shutdown::Both).ok();
+        }
     }
 }
 
@@ -241,9 +253,7 @@ impl Warden<'_> {
         let shared_lifeline = Arc::clone(&lifeline);
         let runtime = thread::spawn(move || {
             let status = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
-            let control =
-                shared_lifeline.lock().take().filter(|control| !control.is_stopping.load(Ordering::Relaxed));
-            control.map(|control| control.stream.shutdown(Shutdown::Both));
+            shared_lifeline.lock().take().inspect(|control| control.cut_unless_stopping());
             // What is left of the sandbox might hold the pipe open.
             let mut said = Vec::new();
             stderr.map(|pipe| {
@@ -349,7 +359,8 @@ impl Warden<'_> {
 impl Started {
     /// Ends the sandbox, and returns what the runtime has said.
     fn finish(self) -> String {
-        self.control.order(&Order::Finish, None).ok();
+        self.control.is_stopping.store(true, Ordering::Relaxed);
+self.control.order(&Order::Finish, None).ok();
         let began = Instant::now();
         // The connection ends with the first process. A runtime that was stopped says nothing about that.
         let is_connected = || {

@@ -60,8 +60,9 @@ pub(super) async fn serve(session_run: &SessionRun, ended: &CancellationToken) {
     let keep_asking = async {
         loop {
             if let Err(error) = Box::pin(asker.exchange()).await {
-                warn!(session = session_run.session_dir.session, %error, "cannot pass on a sandbox's rules or questions");
+                // The cluster also refuses a run that has just ended, which cancels this wait.
                 tokio::time::sleep(RULES_INTERVAL).await;
+                warn!(session = session_run.session_dir.session, %error, "cannot pass on a sandbox's rules or questions");
             }
             tokio::time::sleep(PAUSE_MIN).await;
             tokio::select! {

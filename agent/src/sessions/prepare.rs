@@ -189,12 +189,10 @@ impl Preparation<'_> {
             && (workspace == Workspace::Path
                 || (workspace == Workspace::Unspecified && self.plan.account.is_none()));
         let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
-        let previous_plan = self
-            .session_dir
-            .read_plans()
-            .into_iter()
+        let plans = self.session_dir.read_plans().into_iter();
+        let previous_plan = plans
+            .filter(|plan| plan.shares_files_with(&self.plan))
             .find(|plan| Some(plan.epoch) == previous_epoch && plan.has_tree());
-        let previous_plan = previous_plan.filter(|previous_plan| previous_plan.shares_files_with(&self.plan));
         if let Some(previous_plan) = previous_plan
             .filter(|previous_plan| uses_project_dir || self.session_dir.owns_tree(&previous_plan.start.tree))
         {

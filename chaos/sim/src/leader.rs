@@ -50,7 +50,7 @@ pub(super) struct Request {
 enum LeaderTask {
     Decide(Request),
     Answer(ReplyTo, RenewalReply),
-    Propose(Command),
+    Propose(Box<Command>),
 }
 
 /// The state of a node that believes it is the leader.
@@ -196,7 +196,7 @@ impl World {
                 let mut due = leases.on_tick(now, &subject.state);
                 due.iter().filter(|_| forgets_fences).for_each(|due| leases.on_proposal_outcome(due, true));
                 due.extend(lead.tick_unrenewed(now, &subject.state));
-                lead.tasks.extend(due.into_iter().map(LeaderTask::Propose));
+                lead.tasks.extend(due.into_iter().map(Box::new).map(LeaderTask::Propose));
             } else if !lead.requests.is_empty() {
                 lead.batch = std::mem::take(&mut lead.requests);
                 lead.asking = true;
@@ -219,13 +219,13 @@ impl World {
                 let RenewalDecision { mark_reachable, answer, follow_up } =
                     decide_renewal(leases, &subject.state, subject.applied, host, renewal, received, idle);
                 if let Some(command) = follow_up {
-                    lead.tasks.push_front(LeaderTask::Propose(command));
+                    lead.tasks.push_front(LeaderTask::Propose(command.into()));
                 }
                 if let Some(payload) = answer {
                     lead.tasks.push_front(LeaderTask::Answer(reply, payload));
                 }
                 if let Some(command) = mark_reachable {
-                    lead.tasks.push_front(LeaderTask::Propose(command));
+                    lead.tasks.push_front(LeaderTask::Propose(command.into()));
                 }
             }
             LeaderTask::Answer(reply, payload) => self.answer_renewal(node, reply, payload),
@@ -234,7 +234,7 @@ impl World {
                 if let Some(lead) = &mut self.nodes[node].lead {
                     lead.busy = waits;
                 }
-                self.propose_as_leader(node, command, None, Done::LeaderTask);
+                self.propose_as_leader(node, *command, None, Done::LeaderTask);
             }
         }
     }

@@ -39,12 +39,19 @@ pub(crate) fn egress_rules(state: &State, session: &SessionRecord) -> v1::Egress
 pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state: &State) {
     let spec = &runner.spec;
     let Some(session) = spec.session.as_deref().filter(|_| spec.isolation.is_sandboxed()) else { return };
-    start.sandbox = Some(v1::SandboxStart {
+    let sandbox = v1::SandboxStart {
         is_container: spec.isolation == Isolation::Container,
         image: spec.image.clone(),
         unattended: spec.unattended,
         has_files_of_runner: spec.parent.is_some() && session.origin.is_some(),
         rules: state.session(session.id).map(|row| egress_rules(state, row)),
+        ..v1::SandboxStart::default()
+    };
+    move_into(sandbox, start);
+}
+
+fn move_into(sandbox: v1::SandboxStart, start: &mut v1::RunnerStart) {
+    start.sandbox = Some(v1::SandboxStart {
         command: std::mem::replace(
             &mut start.command,
             ["/bin/sh", "-c", REFUSAL_SCRIPT].map(Into::into).into(),
@@ -52,5 +59,26 @@ pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state:
         env: std::mem::take(&mut start.env),
         session: start.session.take(),
         workdir: std::mem::replace(&mut start.workdir, "/".into()),
+        ..sandbox
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x2_an_earlier_host_agent_finds_only_a_command_that_fails() {
+        let mut start = v1::RunnerStart {
+            command: vec!["true".into()],
+            env: vec![v1::EnvVar { name: "GIT_TOKEN".into(), value: "made-up".into() }],
+            session: Some(Default::default()),
+            ..Default::default()
+        };
+        move_into(v1::SandboxStart::default(), &mut start);
+        assert_eq!(start.sandbox.take().unwrap().command, ["true"]);
+        assert!(start.env.is_empty() && start.session.is_none());
+        let ran = std::process::Command::new(&start.command[0]).args(&start.command[1..]).output().unwrap();
+        assert_eq!(ran.status.code(), Some(125));
+    }
 }
