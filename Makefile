@@ -33,7 +33,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox demo-install package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox demo-install demo-sandbox package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -84,6 +84,11 @@ demo-inbox: build ## Claude Code asks, and is answered from the command line, th
 	@deploy/demo-inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
 	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
 
+demo-sandbox: build ## Claude Code works unattended in a sandbox, asks before it reaches a new host, finds no key, and outlives its host
+	@deploy/packages.sh agents && deploy/agents.sh claude
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
+	@deploy/demo-sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+
 demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
 	@deploy/packages.sh test && deploy/agents.sh claude
@@ -107,7 +112,7 @@ test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
 test-tools: cargo
 	@deploy/packages.sh test
 	@deploy/nextest.sh
-	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh
+	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh && deploy/gitea.sh
 	@deploy/schemathesis.sh
 	@deploy/page.sh install
 

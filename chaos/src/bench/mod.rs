@@ -20,6 +20,7 @@ pub mod placed;
 pub mod proxy;
 pub mod reads;
 pub mod rehome;
+pub mod sandbox;
 pub mod scheduler;
 pub mod sessions;
 pub mod sides;
@@ -82,7 +83,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 31] = [
+pub const ALL: [Benchmark; 34] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -99,6 +100,9 @@ pub const ALL: [Benchmark; 31] = [
     Benchmark { name: "sessions", run: |_| sessions::conversation() },
     Benchmark { name: "inbox", run: |_| inbox::answers() },
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
+    Benchmark { name: "sandbox", run: sandbox::start },
+    Benchmark { name: "container", run: sandbox::container },
+    Benchmark { name: "egress", run: sandbox::downloads },
     Benchmark { name: "page", run: |_| page::in_a_browser() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },

@@ -29,6 +29,8 @@ pub(super) struct Played {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Story {
     pub(super) name: String,
+    /// Whether it was launched in a sandbox.
+    pub(super) is_sandboxed: bool,
     /// In the order of sending, which is that of their numbers.
     pub(super) sent: Vec<Sent>,
     /// Its requests to the model, oldest first.
@@ -37,6 +39,8 @@ pub(super) struct Story {
     pub(super) told: Vec<Duration>,
     /// Whether one of its programs started while an earlier one was alive.
     pub(super) ran_beside_itself: bool,
+    /// Whether one of its programs started without a sandbox.
+    pub(super) ran_outside: bool,
     /// Why it did not answer its last message or give its files, after all faults had ended.
     pub(super) stuck: Option<String>,
     /// How many lines each numbered file has at the end.

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use stratavore_stub::Stub;
 
 use super::schedule::SLOTS;
+use super::witness::Witness;
 use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually_true};
 use crate::farm::{Agent, Lease, LocalFarm, Plan};
@@ -22,16 +23,6 @@ const LEASE: Lease = Lease { ttl_ms: 6_000, renew_ms: 1_000, kill_grace_ms: 3_00
 const HOLD: &str = "20s";
 const DISK_MIB: u32 = 1024;
 const MACHINE: &str = include_str!("../../machine.sh");
-
-/// Stands on every host as `claude`. A session's program and its children hold a lock that all hosts share, so a second one
-/// leaves a mark.
-const WITNESS: &str = r#"#!/bin/sh
-if [ "$1" != --version ]; then
-  exec 9>>"$0.locks/$STRATAVORE_SESSION_ID"
-  flock -n 9 || echo "$STRATAVORE_EPOCH" >&9
-fi
-exec "$0.real" "$@"
-"#;
 
 #[derive(Debug)]
 pub(super) struct Machine {
@@ -50,24 +41,17 @@ pub(super) struct Machines {
     /// By slot.
     pub(super) nodes: Vec<Machine>,
     pub(super) hosts: Vec<Machine>,
+    pub(super) witness: Witness,
     stub: Stub,
     /// For what lies outside the farm's directory, and so is the same on every host.
     directory: PathBuf,
 }
 
 impl Machines {
-    /// Starts a cluster of one node. Its hosts will run `agent` in the place of Claude Code.
-    pub(super) fn start(programs: &Binaries, agent: &Path, stub: Stub, directory: &Path) -> Self {
-        for name in ["archive", "bin/claude.locks"] {
-            fs::create_dir_all(directory.join(name)).expect("make the trial's directories");
-        }
-        let witness = directory.join("bin/claude");
-        fs::write(&witness, WITNESS).expect("install the coding agent");
-        fs::set_permissions(&witness, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .expect("make it executable");
-        std::os::unix::fs::symlink(agent, witness.with_extension("real")).expect("link the coding agent");
-
+    /// Starts a cluster of one node. Its hosts will run the witness in the place of Claude Code.
+    pub(super) fn start(programs: &Binaries, witness: Witness, stub: Stub, directory: &Path) -> Self {
         let archive = directory.join("archive");
+        fs::create_dir_all(&archive).expect("make the archive's directory");
         let mut settings = format!("sessions: {{hold: {HOLD}, archive: 'file://{}'}}\n", archive.display());
         if cfg!(debug_assertions) {
             // Heartbeats are most of what an idle node costs without optimisation.
@@ -78,7 +62,7 @@ impl Machines {
             Plan::default().agents(0).networked().lease(LEASE).programs(programs).configured(&settings);
         let farm = plan.node_data(&first.disk.path().join("data")).start();
         let mut machines =
-            Self { farm, nodes: vec![first], hosts: Vec::new(), stub, directory: directory.into() };
+            Self { farm, nodes: vec![first], hosts: Vec::new(), witness, stub, directory: directory.into() };
         // It was started without its own clock.
         machines.kill_node(0);
         machines.start_node(0);
@@ -110,10 +94,6 @@ impl Machines {
 
     pub(super) fn network(&self) -> &Network {
         self.farm.network.as_ref().expect("a networked farm")
-    }
-
-    pub(super) fn ran_beside_itself(&self, session_id: &str) -> bool {
-        self.directory.join("bin/claude.locks").join(session_id).metadata().is_ok_and(|marks| marks.len() > 0)
     }
 
     /// Where the others ask to join.
@@ -216,7 +196,8 @@ impl Machines {
         let mut command = self.farm.command_at(Some(name), Path::new("sh"));
         command.args(["-c", MACHINE, "machine"]).arg(disk.path()).arg(self.farm.root());
         command.arg(self.farm.binaries().agent()).args(["run", "--data-dir"]).arg(self.farm.path(name));
-        command.env("PATH", format!("{}/bin:/usr/local/bin:/usr/bin:/bin", self.directory.display()));
+        command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", self.witness.directory.display()));
+        command.env("STRATAVORE_AGENT__SANDBOX_PATHS", self.witness.sandbox_paths());
         command.env("STRATAVORE_AGENT__PROGRAMS", "git").envs(clock.environment());
         let log = self.farm.path(&format!("logs/{name}.log"));
         self.farm.agents[*at].process = Some(Spawned::start(name, &mut command, &log));

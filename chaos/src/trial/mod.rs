@@ -12,6 +12,7 @@ mod operator;
 mod page;
 mod person;
 mod schedule;
+mod witness;
 mod world;
 
 use std::ops::RangeInclusive;
@@ -53,7 +54,7 @@ pub struct Options {
     /// How long faults are played.
     #[arg(long, value_name = "M", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=120))]
     minutes: u64,
-    /// How many sessions work; every fourth is a task.
+    /// How many sessions work; every fourth is a task, and every third is in a sandbox.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u8).range(2..=100))]
     sessions: u8,
     /// Only faults of these kinds.
@@ -99,11 +100,11 @@ fn enclosed() -> Result<ExitCode, Refusal> {
     let refusal = |cause: String| {
         (
             cause,
-            "run it as root or where users may make namespaces, with util-linux, iproute2, git and a C compiler",
+            "run it as root or where users may make namespaces, with util-linux, iproute2, git, bwrap and a C compiler",
         )
     };
     let tools =
-        "for tool in nsenter flock git cc; do command -v $tool || { echo no $tool >&2; exit 1; }; done";
+        "for tool in nsenter flock git bwrap cc; do command -v $tool || { echo no $tool >&2; exit 1; }; done";
     let probe =
         unshare().args(["sh", "-c", tools]).output().map_err(|error| refusal(format!("unshare: {error}")))?;
     if !probe.status.success() {
@@ -134,12 +135,12 @@ fn hold(options: &Options) -> Result<ExitCode, Refusal> {
     eprintln!("Trial with seed {} for {} min. Follow it in {logs}/trial.log", options.seed, options.minutes);
 
     let people: Vec<Person> = (0..options.sessions.into()).map(Person::new).collect();
-    let names = people.iter().map(|person| person.name.clone()).collect();
+    let stories = people.iter().map(Person::empty_story).collect();
     let stopped = || {
         (format!("it stopped early; the logs are in {logs}"), "read the message above, and trial.log there")
     };
     let world =
-        catch_unwind(|| World::create(&programs, &agent, names, &directory)).map_err(|_| stopped())?;
+        catch_unwind(|| World::create(&programs, &agent, stories, &directory)).map_err(|_| stopped())?;
     let was_held = guarded(&world, || watched(&world, || play(&world, &people, options))).flatten().is_some();
     world.hear_requests();
     world.machines().shut_down(&directory);
@@ -197,6 +198,7 @@ fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
     world.grow()?;
     (0..SLOTS).try_for_each(|slot| world.add_host(slot))?;
     world.await_hosts()?;
+    world.check_sandboxes()?;
     let mut laptop = world.machines().farm.command(Path::new("sh"));
     run(laptop.args(["-ec", REPOSITORY])).ok();
     world.cli(&["new", PROJECT, "--path", ".", "--max-runners", "200"]).ok();

@@ -109,6 +109,18 @@ impl World {
         })
     }
 
+    /// Without this, a machine that forbids sandboxes would show only as a launch that waits.
+    pub(super) fn check_sandboxes(&self) -> Option<()> {
+        let list = || Some(self.list(&["hosts"])).filter(|hosts| !hosts.is_empty());
+        let hosts = self.insist("listing the hosts", list)?;
+        let features = hosts.iter().filter_map(|host| host["features"].as_array()).flatten();
+        let cause = features.filter_map(Value::as_str).find(|feature| feature.starts_with("no-sandbox:"));
+        if let Some(cause) = cause {
+            self.mishap(format!("a host offers no sandboxes ({cause}); its log says why"));
+        }
+        cause.is_none().then_some(())
+    }
+
     pub(super) fn uncordon_all(&self) -> Option<()> {
         (0..SLOTS).try_for_each(|slot| {
             let uncordon = || succeeded(self.cli(&["hosts", "uncordon", &self.host_name(slot)]));

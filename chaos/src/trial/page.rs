@@ -11,12 +11,13 @@ use super::schedule::{Kind, SLOTS};
 /// How many breaches of each promise the page shows. The log has all.
 const EXAMPLES: usize = 3;
 
-const PROMISES: [(Promise, &str); 7] = [
+const PROMISES: [(Promise, &str); 8] = [
     (Promise::Arrives, "every accepted message reached the model"),
     (Promise::OnceInOrder, "the conversations have each message once, and in order"),
     (Promise::Remembers, "the model kept its earlier conversation"),
     (Promise::RunsOnce, "no task, turn or program ran twice"),
     (Promise::KeepsFiles, "the files are those of the conversation"),
+    (Promise::StaysInside, "every session that began in a sandbox stayed in one"),
     (Promise::Recovers, "every session answered at the end, after one more move"),
     (Promise::Stands, "no program crashed, and every repair worked"),
 ];
@@ -39,6 +40,10 @@ pub(super) fn page(options: &Options, evidence: &Evidence, verdict: &Verdict) ->
             evidence.sessions.len(),
             sent().filter(|sent| sent.accepted).count(),
             sent().count(),
+        ),
+        format!(
+            "{} of the sessions worked in sandboxes.",
+            evidence.sessions.iter().filter(|story| story.is_sandboxed).count()
         ),
         String::new(),
     ];

@@ -5,15 +5,18 @@ use std::sync::Mutex;
 use std::thread::sleep;
 
 use super::conversation::{self, Entry};
-use super::evidence::Sent;
+use super::evidence::{Sent, Story};
 use super::operator::succeeded;
 use super::schedule::{Random, SLOTS};
+use super::witness;
 use super::world::{TICK, UNKNOWN, World, lock};
 use crate::sessions::CLAUDE;
 
 pub(super) const PROJECT: &str = "trial";
 /// Every fourth session is a task.
 const TASK_EVERY: usize = 4;
+/// Every third is in a sandbox, from the second on. Six sessions then have a chat and a task there.
+const SANDBOX_EVERY: usize = 3;
 /// How often a command is given with one request id, while its outcome is unknown.
 const TRIES: usize = 3;
 
@@ -22,6 +25,7 @@ pub(super) struct Person {
     index: usize,
     pub(super) name: String,
     pub(super) is_task: bool,
+    is_sandboxed: bool,
     /// The number of the last message. It is held while one is sent, so that the numbers give the order.
     last: Mutex<u32>,
 }
@@ -30,7 +34,11 @@ impl Person {
     pub(super) fn new(index: usize) -> Self {
         let is_task = index.is_multiple_of(TASK_EVERY);
         let name = format!("{}-{index}", if is_task { "task" } else { "chat" });
-        Self { index, name, is_task, last: Mutex::new(0) }
+        Self { index, name, is_task, is_sandboxed: index % SANDBOX_EVERY == 1, last: Mutex::new(0) }
+    }
+
+    pub(super) fn empty_story(&self) -> Story {
+        Story { name: self.name.clone(), is_sandboxed: self.is_sandboxed, ..Story::default() }
     }
 
     pub(super) fn has_launched(&self, world: &World) -> bool {
@@ -43,6 +51,7 @@ impl Person {
         *last = 1;
         let (prompt, request) =
             (conversation::message(self.index, *last, 0), uuid::Uuid::new_v4().to_string());
+        let for_witness = format!("--env={}={}", witness::VARIABLE, self.name);
         let mut line = vec![
             "launch",
             PROJECT,
@@ -53,7 +62,9 @@ impl Person {
             &self.name,
             "--request-id",
             &request,
+            &for_witness,
         ];
+        line.extend(self.is_sandboxed.then_some("--isolation=sandbox"));
         line.extend((!self.is_task).then_some("--chat"));
         line.extend(["--"].into_iter().chain(CLAUDE).chain(self.is_task.then_some("-p")));
         line.push(&prompt);
@@ -123,9 +134,10 @@ impl Person {
     pub(super) fn conclude(&self, world: &World, random: &mut Random) {
         let files = self.last_turn(world, random).and_then(|()| self.export(world));
         let row = world.row(&self.name);
-        let ran_beside_itself = row["id"].as_str().is_some_and(|id| world.machines().ran_beside_itself(id));
+        let ran_beside_itself = world.machines().witness.ran_beside_itself(&self.name);
+        let ran_outside = world.machines().witness.ran_outside(&self.name);
         let story = &mut world.evidence().sessions[self.index];
-        story.ran_beside_itself = ran_beside_itself;
+        (story.ran_beside_itself, story.ran_outside) = (ran_beside_itself, ran_outside);
         match files {
             Ok(files) => story.files = files,
             Err(step) => story.stuck = Some(format!("{step}; it is {} on {}", row["state"], row["host"])),

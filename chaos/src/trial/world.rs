@@ -14,6 +14,7 @@ use stratavore_stub::{Request, Stub};
 use super::conversation;
 use super::evidence::{Evidence, Heard, Story};
 use super::machines::Machines;
+use super::witness::Witness;
 use crate::binaries::Binaries;
 use crate::ran::{Ran, run};
 
@@ -49,16 +50,17 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn create(programs: &Binaries, agent: &Path, names: Vec<String>, directory: &Path) -> Self {
+    pub(super) fn create(programs: &Binaries, agent: &Path, sessions: Vec<Story>, directory: &Path) -> Self {
         let create = |name| {
             File::options().append(true).create(true).open(directory.join(name)).expect("create a log")
         };
         let stub = Stub::with_log(Some(create("requests.jsonl"))).expect("start the model stub");
         let requests = File::open(directory.join("requests.jsonl")).expect("open the stub's log");
-        let sessions = names.into_iter().map(|name| Story { name, ..Story::default() }).collect();
+        let names = Vec::from_iter(sessions.iter().map(|story| story.name.as_str()));
+        let witness = Witness::install(&directory.join("machines/bin"), agent, &names);
         Self {
             began: SystemTime::now(),
-            machines: Machines::start(programs, agent, stub, &directory.join("machines")).into(),
+            machines: Machines::start(programs, witness, stub, &directory.join("machines")).into(),
             evidence: Evidence { sessions, ..Evidence::default() }.into(),
             rows: Mutex::default(),
             requests: (BufReader::new(requests), Vec::new()).into(),

@@ -23,6 +23,7 @@ pub(super) enum Promise {
     Remembers,
     RunsOnce,
     KeepsFiles,
+    StaysInside,
     Recovers,
     Stands,
 }
@@ -47,6 +48,9 @@ pub(super) fn judge(evidence: &Evidence) -> Verdict {
     for story in &evidence.sessions {
         let mut case = Case { evidence, story, arrivals: story.arrivals(), verdict: &mut verdict };
         case.runs();
+        if story.is_sandboxed && story.ran_outside {
+            case.breaks(Promise::StaysInside, "one of its programs started outside a sandbox");
+        }
         // Without a last conversation nobody can say what is lost for good.
         match (&story.stuck, story.requests.last()) {
             (None, Some(last)) => {

@@ -123,6 +123,15 @@ fn work_that_is_in_the_files_twice_or_two_programs_at_once_are_noticed() {
 }
 
 #[test]
+fn a_session_that_was_launched_in_a_sandbox_never_runs_outside() {
+    let mut evidence = session(&GOOD);
+    evidence.sessions[0].ran_outside = true;
+    assert_holds(&evidence, &[]);
+    evidence.sessions[0].is_sandboxed = true;
+    assert_breaks(&evidence, Promise::StaysInside, "outside a sandbox");
+}
+
+#[test]
 fn files_may_be_lost_only_by_force_and_if_person_and_model_are_told_in_time() {
     let lost = |kind, last, told| {
         let mut evidence = with(session(&[GOOD[0], GOOD[1], last]), kind, 210);
