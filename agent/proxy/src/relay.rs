@@ -108,20 +108,13 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
     let Some(body) = read_body(body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or larger than 64 MiB");
     };
-    // The status for a final failure depends on the provider, because no single status makes every coding agent stop retrying.
-    let final_status = if provider == Provider::ANTHROPIC.name {
-        StatusCode::PAYMENT_REQUIRED
-    } else {
-        StatusCode::BAD_REQUEST
-    };
+    let final_status = final_status(provider);
     let failure_response = move |failure| match failure {
         Failure::Final(message) => refusal(final_status, &message),
         Failure::Retryable(message) => refusal(StatusCode::BAD_GATEWAY, &message),
     };
     let confinement = runner.route.confinement;
-    if let Some(objection) =
-        confinement.and_then(|confinement| confinement.objection(path, &head.headers, &body))
-    {
+    if let Some(objection) = confinement.and_then(|rules| rules.objection(path, &head.headers, &body)) {
         return refusal(StatusCode::BAD_REQUEST, objection);
     }
     // The runner's `route` holds its proxy settings, with one endpoint (URL, account and network settings) per provider.
@@ -185,6 +178,11 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
             Err(_) => {}
         }
     }
+}
+
+/// The status for a final failure depends on the provider, because no single status makes every coding agent stop retrying.
+fn final_status(provider: &str) -> StatusCode {
+    if provider == Provider::ANTHROPIC.name { StatusCode::PAYMENT_REQUIRED } else { StatusCode::BAD_REQUEST }
 }
 
 fn provider_url(endpoint: &Endpoint, path: &str, query: Option<&str>) -> String {

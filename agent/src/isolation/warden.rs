@@ -360,7 +360,7 @@ impl Started {
     /// Ends the sandbox, and returns what the runtime has said.
     fn finish(self) -> String {
         self.control.is_stopping.store(true, Ordering::Relaxed);
-self.control.order(&Order::Finish, None).ok();
+        self.control.order(&Order::Finish, None).ok();
         let began = Instant::now();
         // The connection ends with the first process. A runtime that was stopped says nothing about that.
         let is_connected = || {
