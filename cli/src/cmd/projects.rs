@@ -14,6 +14,7 @@ use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::client;
 use crate::cluster_reads;
+use crate::command_line::help::heading;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::term::prompt::confirm_or_abort;
@@ -89,19 +90,19 @@ struct SetArgs {
 #[derive(Debug, Clone, Args)]
 struct SandboxArgs {
     /// What sandboxes and containers reach: nothing, the list and what people allow when asked, or every public address.
-    #[arg(long, ignore_case = true, value_parser = ["none", "listed", "open"])]
+    #[arg(long, ignore_case = true, value_parser = ["none", "listed", "open"], help_heading = heading::SANDBOX)]
     network: Option<String>,
     /// Add to the list: a host like example.com, *.example.com or example.com:8443, or a preset like @npm or @github.
-    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', help_heading = heading::SANDBOX)]
     allow: Vec<String>,
     /// Add a git repository to the list. Git in a sandbox reaches it with the secret GIT_TOKEN.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", help_heading = heading::SANDBOX)]
     remote: Vec<String>,
     /// Remove an entry from the list.
-    #[arg(long, value_name = "ENTRY", value_delimiter = ',')]
+    #[arg(long, value_name = "ENTRY", value_delimiter = ',', help_heading = heading::SANDBOX)]
     disallow: Vec<String>,
     /// The image of containers whose launch names none; "" for the repository's devcontainer.json.
-    #[arg(long, value_name = "REF")]
+    #[arg(long, value_name = "REF", help_heading = heading::SANDBOX)]
     image: Option<String>,
 }
 

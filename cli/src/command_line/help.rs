@@ -8,6 +8,7 @@ use clap::builder::StyledStr;
 /// The headings of the options that are not needed every day. `-h` leaves out every option that has a heading.
 pub(crate) mod heading {
     pub(crate) const SESSION: &str = "Session options";
+    pub(crate) const SANDBOX: &str = "Sandbox options";
     pub(crate) const PROCESS: &str = "Process options";
     pub(crate) const PLACEMENT: &str = "Placement options";
     pub(crate) const DELIVERY: &str = "Delivery options";
