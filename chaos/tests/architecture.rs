@@ -448,7 +448,7 @@ fn no_file_exceeds_the_line_limit() {
 /// True if `text` cites a rule of docs/protocol.md. `S3` is also a storage service, so it counts only as `(S3` or `S3:`.
 fn cites_a_rule(text: &str) -> bool {
     let is_rule = |word: &str| {
-        let number = word.strip_prefix(['P', 'I', 'S']).and_then(|number| number.parse::<u8>().ok());
+        let number = word.strip_prefix(['P', 'I', 'S', 'X']).and_then(|number| number.parse::<u8>().ok());
         number.is_some_and(|number| (1..=30).contains(&number)) && word != "S3"
     };
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(is_rule)

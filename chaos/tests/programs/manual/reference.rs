@@ -97,6 +97,19 @@ fn sessions() {
 }
 
 #[test]
+fn sandboxes() {
+    follow("docs/sandbox.md", 1, |farm, page| {
+        // The task stays until the question has been shown. The name is never looked up, since nobody allows it.
+        page.means("fix the flaky test", "run: curl -sm 1 -p example.org:443; sleep 600");
+        page.through(farm, "stratavore launch");
+        farm.await_question("web-1", "example.org:443");
+        eventually_true("the record", SOON, || {
+            farm.cli(&["sessions", "network", "web-1"]).stdout.contains("example.org")
+        });
+    });
+}
+
+#[test]
 fn the_inbox() {
     follow("docs/inbox.md", 1, |farm, page| {
         let session = farm.asking_script();

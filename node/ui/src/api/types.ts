@@ -532,13 +532,14 @@ export interface Project {
   created_at_unix_ms: number;
   default_agent: string;
   description: string;
-  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER");
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   max_runners: number;
   name: string;
   path: string;
   quotas: Quota[];
   reserved?: Resources;
   runners: number;
+  sandbox?: SandboxRules;
   time_zone: string;
   weight: number;
 }
@@ -706,7 +707,8 @@ export interface RunnerSpec {
   god: string;
   hold_ms: number;
   host: string;
-  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER");
+  image: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   labels: Record<string, string>;
   max_runtime_ms: number;
   memory_bytes: number;
@@ -720,7 +722,14 @@ export interface RunnerSpec {
   together: boolean;
   token_limit: number;
   tty: boolean;
+  unattended: boolean;
   workdir: string;
+}
+
+export interface SandboxRules {
+  allowed: string[];
+  image: string;
+  network: string;
 }
 
 export interface Secret {
