@@ -30,10 +30,7 @@ pub(super) struct Full;
 
 impl Report {
     pub(crate) fn load(run: &RunDir) -> Self {
-        fs::read(run.0.join(FILE))
-            .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok())
-            .unwrap_or_default()
+        run.read_json(FILE).unwrap_or_default()
     }
 
     /// Not synced, because a power cut ends the sandbox too.

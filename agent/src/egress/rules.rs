@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
@@ -73,10 +73,7 @@ pub(crate) enum Verdict<'a> {
 
 impl Rules {
     pub(crate) fn load(run: &RunDir) -> Self {
-        fs::read(run.0.join(FILE))
-            .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok())
-            .unwrap_or_default()
+        run.read_json(FILE).unwrap_or_default()
     }
 
     pub(crate) fn save(&self, run: &RunDir) -> io::Result<()> {

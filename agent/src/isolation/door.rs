@@ -78,9 +78,7 @@ pub(crate) fn exec(
 ) -> Result<ExitCode, String> {
     let mut open_by = Instant::now() + OPEN_TIMEOUT;
     while is_running() && Instant::now() < open_by {
-        let defaults = std::fs::read(site.run.0.join(DEFAULTS_FILE))
-            .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok());
+        let defaults = site.run.read_json(DEFAULTS_FILE);
         match defaults.map(|defaults| (knock(&site.run), defaults)) {
             Some((Ok(door), defaults)) => {
                 let exit = start_program(&door, &site, command, defaults).and_then(|()| wire::receive(&door));

@@ -122,6 +122,11 @@ impl RunDir {
         [self.tmp(), self.shown()].iter().try_for_each(|dir| crate::sessions::force_remove_dir(dir))
     }
 
+    /// `None` if the file is missing, or not complete yet.
+    pub(crate) fn read_json<T: serde::de::DeserializeOwned>(&self, name: &str) -> Option<T> {
+        serde_json::from_slice(&fs::read(self.0.join(name)).ok()?).ok()
+    }
+
     /// Writes a file that can be read inside, whatever the umask is.
     pub(super) fn show_file(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
         let path = self.shown().join(name);
