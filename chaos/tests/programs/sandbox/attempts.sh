@@ -13,7 +13,7 @@ finds() {
 }
 everywhere() { finds "$1" "$root" /run /workspace "$HOME" /proc/[0-9]*/environ; }
 git_with_token() {
-  timeout 5 git -c credential.helper= -c 'credential.helper=!f() { echo username=x; echo "password=$GIT_TOKEN"; }; f' "$@"
+  git -c credential.helper= -c 'credential.helper=!f() { echo username=x; echo "password=$GIT_TOKEN"; }; f' "$@"
 }
 
 try host-key everywhere 'key-of-the-hos[t]'

@@ -23,7 +23,7 @@ fn x1_x5_x6_every_attempt_fails_in_a_sandbox_and_in_a_container_and_succeeds_as_
     let Some(farm) = Farm::start(1) else { return };
     let (gitea, web, names) = (Gitea::start(&farm), farm.web_server(8080), farm.name_server());
     farm.secret("CLAUDE_CODE_OAUTH_TOKEN", "sk-ant-oat-made-up-subscription");
-    farm.cli(&words("projects set web --allow sneaky.test:8080")).ok();
+    farm.cli(&words("projects set web --allow sneaky.test:8080,git.test:3000")).ok();
     fs::write(farm.work().join("attempts.sh"), ATTEMPTS).unwrap();
     let (disk, work) = (farm.disk(0), farm.work());
     farm.laptop(&format!(
