@@ -3,12 +3,10 @@
 //! A process keeps its block until it exits. Otherwise the port of a killed node would look free to other tests, and a test that checks
 //! who answers there would reach another test's node.
 
-use std::fs::{File, OpenOptions};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::PathBuf;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
-
-use rustix::fs::{FlockOperation, flock};
 
 /// Lowest port handed out; well-known services live below.
 const FIRST: u16 = 20_000;
@@ -20,14 +18,9 @@ const LOCAL_SERVER_PORTS: std::ops::Range<u16> = 25_400..26_300;
 const BLOCK: u16 = 30;
 /// How many random blocks to try before giving up. With a few test clusters running, the first is nearly always free.
 const ATTEMPTS: u32 = 200;
-/// Name prefix of a directory with an empty file for each block ever used; the process that holds a file's lock owns the block. Each
-/// user has their own directory, since users cannot write each other's files.
-const LOCKS: &str = "/tmp/stratavore-chaos-ports";
-/// Names another directory for the locks, for a process whose network namespace shares no ports with the machine.
-pub const LOCKS_VARIABLE: &str = "STRATAVORE_CHAOS_PORT_LOCKS";
 
 /// Locks of this process, held until it ends.
-static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
+static HELD: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// The ports of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,11 +41,10 @@ impl Ports {
     /// Reserves a block of unused ports until this process exits.
     ///
     /// # Panics
-    /// When no free block is found, or the directory of the locks cannot be made.
+    /// When no free block is found.
     #[must_use]
     pub fn free() -> Self {
         let blocks = u128::from((END - FIRST) / BLOCK);
-        std::fs::create_dir_all(locks()).expect("make the directory of the port locks");
         for _ in 0..ATTEMPTS {
             let block = u16::try_from(uuid::Uuid::new_v4().as_u128() % blocks).unwrap_or(0);
             let base = FIRST + block * BLOCK;
@@ -88,17 +80,10 @@ impl Ports {
     }
 }
 
-fn locks() -> PathBuf {
-    let shared = || format!("{LOCKS}-{}", rustix::process::getuid().as_raw()).into();
-    std::env::var_os(LOCKS_VARIABLE).map_or_else(shared, PathBuf::from)
-}
-
-/// `None` when the block is taken: locks on two open files exclude each other, even within one process.
-fn lock(base: u16) -> Option<File> {
-    let path = locks().join(base.to_string());
-    let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).ok()?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
-    Some(file)
+/// `None` when the block is taken. Like a port, the name of an abstract socket is the same for all users of a network namespace.
+fn lock(base: u16) -> Option<UnixDatagram> {
+    let name = SocketAddr::from_abstract_name(format!("stratavore-chaos-ports-{base}")).ok()?;
+    UnixDatagram::bind_addr(&name).ok()
 }
 
 fn is_free(port: u16) -> bool {

@@ -26,7 +26,6 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 
 use crate::binaries::Binaries;
-use crate::ports;
 use crate::ran::run;
 use person::{PROJECT, Person};
 use schedule::{Fault, Kind, Random, SLOTS};
@@ -94,7 +93,7 @@ fn enclosed() -> Result<ExitCode, Refusal> {
         let mut command = Command::new("unshare");
         command.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        command.args(["sh", "-c", ENCLOSURE, "trial"]).env(ports::LOCKS_VARIABLE, "/run/ports");
+        command.args(["sh", "-c", ENCLOSURE, "trial"]);
         command
     };
     let refusal = |cause: String| {
