@@ -26,6 +26,7 @@ pub mod inbox; // Questions that coding agents ask people.
 pub mod limits;
 pub mod project;
 pub mod quota;
+pub mod repository;
 pub mod runner;
 pub mod session;
 pub mod spending;

@@ -21,7 +21,8 @@ pub const WEIGHT_MAX: u32 = 1000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ProjectRecord {
     pub name: ProjectName,
-    /// The directory on the hosts in which the project's runners start, unless the user names another directory.
+    /// The directory on the hosts in which the project's runners start, unless the user names another directory. Only a
+    /// project with a repository can leave it empty.
     pub path: String,
     /// The default command. If it is empty, the host's `$SHELL` runs.
     pub command: Vec<String>,
@@ -61,4 +62,6 @@ pub struct ProjectRecord {
     /// `None` until somebody changes them; see [`Self::sandbox_rules`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<Box<crate::runner::sandbox::SandboxRules>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Box<crate::repository::ProjectRepository>>,
 }

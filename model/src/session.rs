@@ -7,6 +7,7 @@
 pub mod mailbox; // Messages that wait for a chat or task.
 pub(crate) mod owner;
 pub mod parking; // Sessions that must give up their host for a while.
+pub mod start;
 mod state;
 pub mod unsaved;
 
@@ -71,9 +72,22 @@ pub struct SessionSpec {
     /// The first message to send to the coding agent. Empty if there is none.
     pub message: String,
     pub origin: Option<Origin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Box<crate::repository::SessionRepository>>,
+    /// Only in a request: the [`start::Start::inputs`] of its uploaded tree.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub inputs: String,
+    /// Hosts that have one of these features are preferred.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub environments: Vec<String>,
 }
 
 impl SessionSpec {
+    /// The session of a plain command that needs a tree of its own.
+    pub(crate) fn for_plain_command() -> Box<Self> {
+        Box::new(Self { agent: "command".into(), needs: SESSIONS_FEATURE.into(), ..Self::default() })
+    }
+
     /// Whether the session runs a coding agent, and not a plain command.
     #[must_use]
     pub fn has_conversation(&self) -> bool {
@@ -167,6 +181,9 @@ pub struct Summary {
     /// What the session has lost, in the words that the model was told. Empty if nothing.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub missing: String,
+    /// How its newest run began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start: Option<Box<start::Start>>,
 }
 
 impl Summary {
@@ -177,8 +194,9 @@ impl Summary {
         let mut copy = Self { tree, problem, missing, ..self.clone() };
         // Nodes of the previous release do not know these fields.
         if !state.is_version_at_least(crate::VERSION_7) {
-            (copy.takes_messages, copy.missing) = Default::default();
+            (copy.takes_messages, copy.missing, copy.start) = Default::default();
         }
+        copy.start.iter_mut().for_each(|start| start.truncate());
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
             &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
@@ -319,7 +337,18 @@ impl SessionRecord {
         pending_owner
             .and_then(|owner| parking::describe_reason(state, owner))
             .or_else(|| self.unsaved_work(state, Some(new_host?)))
+            .or_else(|| {
+                self.start_waits_for(state).filter(|_| self.summary.detail.is_empty()).map(Into::into)
+            })
             .unwrap_or_else(|| self.summary.detail.clone())
+    }
+
+    /// What the start of the current run is doing. The report of a run that has ended in the middle does not count.
+    #[must_use]
+    pub fn start_waits_for(&self, state: &State) -> Option<&str> {
+        let (start, owner) = (self.summary.start.as_ref()?, self.owning_runner(state)?);
+        let is_current = owner.state.is_placed() && owner.epoch == Some(self.resume_point?.epoch);
+        (is_current && !start.waits_for.is_empty()).then_some(start.waits_for.as_str())
     }
 
     /// Fails if a runner still owns the session. A session must never have two owners (rule S1).

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use stratavore_model::session::Workspace;
 use stratavore_model::state::query;
 use stratavore_model::{Actor, HostId, HostRecord, HostState, NodeId, ProjectFile, ProjectName};
-use stratavore_model::{Rejected, RunnerSpec, State};
+use stratavore_model::{ProjectRecord, Rejected, RunnerSpec, State};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use stratavore_raft::Handle;
 use stratavore_settings::project::NAME as FILE_NAME;
@@ -48,16 +48,24 @@ pub(crate) struct FetchedProjectFile {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Whether a launch uses the project's directory on the hosts, rather than an empty directory or files that
+/// Whether a launch uses the project's directory on the hosts, rather than its repository, an empty directory or files that
 /// were uploaded or copied for the launch.
-pub(crate) fn uses_project_dir_on_hosts(state: &State, spec: &RunnerSpec) -> bool {
+pub(crate) fn uses_project_dir_on_hosts(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {
+    let has_no_directory = |project: &ProjectRecord| {
+        project.repository_for(spec).is_some() || (project.path.is_empty() && spec.workdir.is_empty())
+    };
+    if state.project(project).is_some_and(has_no_directory) {
+        return false;
+    }
     // A launch that resumes a coding-agent session uses the settings with which the session was created.
     let resumed =
         spec.session.as_ref().filter(|session| session.resumes).and_then(|session| state.session(session.id));
     let session = resumed.map_or(&spec.session, |row| &row.spec.session);
     // `origin` is set if the session's files come from a user's upload or from another session. `Workspace::Scratch` means that
     // the session starts in an empty directory.
-    session.as_ref().is_none_or(|session| session.origin.is_none() && session.workspace != Workspace::Scratch)
+    session.as_ref().is_none_or(|session| {
+        session.origin.is_none() && session.repository.is_none() && session.workspace != Workspace::Scratch
+    })
 }
 
 impl ProjectFiles {

@@ -12,7 +12,7 @@ use stratavore_model::constraints::{Condition, EACH_HOST, Group};
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need};
 
 use crate::host_rank::{CHECKED, GROUP_MEMBERS, HostRank, PREFERENCES, RUNNERS, SCORE, STARTS_SUCCEED};
-use crate::score::score;
+use crate::score::{environment_bonus, score};
 use crate::view::View;
 
 /// The hosts of a view, with the load that the current plan has added to them.
@@ -72,30 +72,36 @@ impl<'v, 'a> Hosts<'v, 'a> {
     }
 
     /// The exact rank of a host for this need, except that [`Spread`] still has to add the group members in the host's domain.
-    fn host_rank(&self, index: usize, need: &Need<'_>, fixed_preferences: &[u8]) -> HostRank {
+    fn host_rank(&self, index: usize, need: &Need<'_>, fixed_preferences: &FixedPreferences) -> HostRank {
         let (load, constraints) = (&self.loads[index], need.constraints);
         let met = constraints.preferences().filter(|(condition, wanted)| {
             condition.group().is_some_and(|group| (load.member_count(group) > 0) == *wanted)
         });
         let spread = constraints.group.as_ref().filter(|_| constraints.spread == EACH_HOST);
-        self.base_ranks[index]
-            .with(PREFERENCES, u32::from(fixed_preferences[index]) + met.count().try_into().unwrap_or(0))
+        fixed_preferences
+            .with_bonus(self.base_ranks[index])
+            .with(PREFERENCES, u32::from(fixed_preferences.met[index]) + met.count().try_into().unwrap_or(0))
             .with(GROUP_MEMBERS, spread.map_or(0, |group| load.member_count(group)))
             .with(CHECKED, 1)
     }
 
-    /// For each host, how many of the need's preferences it meets, leaving out those about groups. These counts do not change during a
-    /// plan.
-    fn fixed_preferences(&self, need: &Need<'a>, cache: &mut HostCache<'a>) -> Rc<[u8]> {
+    fn fixed_preferences(&self, need: &Need<'a>, cache: &mut HostCache<'a>) -> FixedPreferences {
         let conditions = need.constraints.preferences().filter(|(condition, _)| condition.group().is_none());
-        Rc::clone(cache.fixed_preferences.entry(conditions.collect()).or_insert_with_key(|conditions| {
-            let met = |(host, load): &(&HostRecord, HostLoad)| {
-                let met =
-                    conditions.iter().filter(|(condition, wanted)| condition.holds(host, load) == *wanted);
-                met.count().try_into().unwrap_or(u8::MAX)
-            };
-            self.view.hosts.iter().map(met).collect()
-        }))
+        let met =
+            Rc::clone(cache.fixed_preferences.entry(conditions.collect()).or_insert_with_key(|conditions| {
+                let met = |(host, load): &(&HostRecord, HostLoad)| {
+                    let met = conditions
+                        .iter()
+                        .filter(|(condition, wanted)| condition.holds(host, load) == *wanted);
+                    met.count().try_into().unwrap_or(u8::MAX)
+                };
+                self.view.hosts.iter().map(met).collect()
+            }));
+        let bonuses = (!need.environments.is_empty()).then(|| {
+            let compute = || self.records.iter().map(|host| environment_bonus(host, need)).collect();
+            Rc::clone(cache.bonuses.entry(need.environments).or_insert_with(compute))
+        });
+        FixedPreferences { met, bonuses }
     }
 
     /// The rank of every host, whether it fits or not.
@@ -108,13 +114,31 @@ impl<'v, 'a> Hosts<'v, 'a> {
     }
 }
 
+/// What speaks for each host, for one need, and does not change during a plan.
+struct FixedPreferences {
+    /// How many of the need's preferences it meets, leaving out those about groups.
+    met: Rc<[u8]>,
+    /// Its [`environment_bonus`], if the need names environments.
+    bonuses: Option<Rc<[u32]>>,
+}
+
+impl FixedPreferences {
+    #[inline]
+    fn with_bonus(&self, base_rank: HostRank) -> HostRank {
+        let Some(bonuses) = &self.bonuses else { return base_rank };
+        base_rank.with(SCORE, base_rank.get(SCORE) + bonuses[base_rank.host_index()])
+    }
+}
+
 /// Data about all hosts that does not change during a plan. Each item is computed when the first runner needs it.
 #[derive(Default)]
 pub(crate) struct HostCache<'a> {
     /// By label, each host's domain: hosts with the same value share a number, and those without the label have 0.
     domains: BTreeMap<&'a str, Rc<[u32]>>,
-    /// The results of [`Hosts::fixed_preferences`], by the list of preferences.
+    /// [`FixedPreferences::met`], by the list of preferences.
     fixed_preferences: BTreeMap<Vec<(&'a Condition, bool)>, Rc<[u8]>>,
+    /// [`FixedPreferences::bonuses`], by the list of environments.
+    bonuses: BTreeMap<&'a [String], Rc<[u32]>>,
 }
 
 /// How a group is distributed over the values of a label. If the need does not spread by a label, all hosts form one domain.
@@ -169,7 +193,7 @@ impl Spread {
 pub(crate) struct Candidates<'a> {
     need: Need<'a>,
     spread: Spread,
-    fixed_preferences: Rc<[u8]>,
+    fixed_preferences: FixedPreferences,
     heaps: Vec<BinaryHeap<HostRank>>,
     domain_bests: BinaryHeap<HostRank>,
 }
@@ -196,10 +220,11 @@ impl<'a> Candidates<'a> {
                 .for_each(|index| preferred[index] = preferred[index].saturating_add(1));
         }
         for index in suitable {
-            let met = u32::from(fixed_preferences[index])
+            let met = u32::from(fixed_preferences.met[index])
                 + avoided
                 + preferred.get(index).copied().map_or(0, u32::from);
-            lists[spread.domain(index)].push(hosts.base_ranks[index].with(PREFERENCES, met));
+            lists[spread.domain(index)]
+                .push(fixed_preferences.with_bonus(hosts.base_ranks[index]).with(PREFERENCES, met));
         }
         let heaps: Vec<_> = lists.into_iter().map(BinaryHeap::from).collect();
         let domain_bests =
@@ -254,15 +279,17 @@ fn best_in_domain(
     heap: &mut BinaryHeap<HostRank>,
     hosts: &Hosts<'_, '_>,
     need: &Need<'_>,
-    fixed_preferences: &[u8],
+    fixed_preferences: &FixedPreferences,
 ) -> Option<HostRank> {
     while let Some(mut top) = heap.peek_mut() {
         let index = top.host_index();
         let base_rank = hosts.base_ranks[index];
         // A different runner count means that the rank is outdated, because within a plan a host changes only by getting a runner.
         if top.get(RUNNERS) != base_rank.get(RUNNERS) {
-            *top =
-                base_rank.with(PREFERENCES, top.get(PREFERENCES)).with(GROUP_MEMBERS, top.get(GROUP_MEMBERS));
+            *top = fixed_preferences
+                .with_bonus(base_rank)
+                .with(PREFERENCES, top.get(PREFERENCES))
+                .with(GROUP_MEMBERS, top.get(GROUP_MEMBERS));
         } else if top.get(CHECKED) == 1 {
             return Some(*top);
         } else if hosts.passes(index, need, |misfit| misfit.is_caused_by_load() || misfit == Misfit::Affinity)

@@ -17,7 +17,7 @@ use crate::host_rank::GROUP_MEMBERS;
 use crate::planner::{Choice, Planner};
 use crate::queue::Queue;
 use crate::reservation::place_or_reserve_large;
-use crate::score::score;
+use crate::score::{environment_bonus, score};
 use crate::view::View;
 
 /// The explanation for one runner.
@@ -81,8 +81,10 @@ fn verdict(
 ) -> HostVerdict {
     let need = Need::of(runner);
     let (reserved_load, _) = load_with_reservations(view, host, load, runner, reservations);
-    let (misfits, score) =
-        (all_misfit_reasons(host, load, &need), score(view.policy, host, &reserved_load).into());
+    let (misfits, score) = (
+        all_misfit_reasons(host, load, &need),
+        (score(view.policy, host, &reserved_load) + environment_bonus(host, &need)).into(),
+    );
     let mut reasons: Vec<_> = misfits.iter().map(|misfit| describe(*misfit, host, load, &need)).collect();
     let holder = reservation_holder(view, host, load, runner, reservations);
     if let Some(holder) = holder {
@@ -120,6 +122,7 @@ fn ranking_reasons(
         EACH_HOST => reasons.push(format!("{} of its group here", host_rank.get(GROUP_MEMBERS))),
         label => reasons.push(format!("{} of its group in this {label}", host_rank.get(GROUP_MEMBERS))),
     }
+    reasons.extend((environment_bonus(host, need) > 0).then(|| "has its environment".into()));
     reasons
 }
 

@@ -18,7 +18,7 @@ pub(crate) const STARTS_SUCCEED: Field = Field { shift: 127, max: 1, less_is_bet
 pub(crate) const PREFERENCES: Field = Field { shift: 119, max: 0xff, less_is_better: false };
 /// If the runner's group is to be spread out: how many runners of that group are on this host, or in its zone or similar set of hosts.
 pub(crate) const GROUP_MEMBERS: Field = Field { shift: 87, max: u32::MAX, less_is_better: true };
-/// The score for the host's free capacity, from `score.rs`.
+/// The score for the host's free capacity and its environments, from `score.rs`.
 pub(crate) const SCORE: Field = Field { shift: 65, max: (1 << 22) - 1, less_is_better: false };
 /// The number of runners on the host.
 pub(crate) const RUNNERS: Field = Field { shift: 33, max: u32::MAX, less_is_better: true };

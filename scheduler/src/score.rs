@@ -28,6 +28,16 @@ pub(crate) fn score(policy: Policy, host: &HostRecord, load: &HostLoad) -> u32 {
     score as u32
 }
 
+/// A host that has a session's environment counts as this many slots emptier, but as no more than a quarter emptier. So other
+/// hosts get sessions before it is crowded, and then have the environment too.
+const ENVIRONMENT_SLOTS: u64 = 4;
+
+/// What is added to the score of a host for having an environment that the runner can use.
+pub(crate) fn environment_bonus(host: &HostRecord, need: &Need<'_>) -> u32 {
+    let has_one = need.environments.iter().any(|wanted| host.features.contains(wanted));
+    if has_one { share(ENVIRONMENT_SLOTS, host.slots.into()).min(WHOLE / 4) as u32 } else { 0 }
+}
+
 /// The used fraction of the host, in millionths.
 pub(crate) fn taken(host: &HostRecord, load: &HostLoad) -> u64 {
     let named = load.resources().iter().map(|(name, used)| (name.as_str(), *used));

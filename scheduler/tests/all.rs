@@ -5,6 +5,8 @@
 
 #[path = "brute_force.rs"]
 mod brute_force;
+#[path = "environments.rs"]
+mod environments;
 #[path = "large.rs"]
 mod large;
 #[path = "preempt.rs"]

@@ -29,6 +29,7 @@ impl World {
             agent: String::new(),
             max_memory_bytes: 0,
             time_zone: String::new(),
+            repository: None,
         };
         self.ask_until_done(Command::CreateProject(create));
         self.at(self.now + 3 * SECOND, SimEvent::Crowd(machine));

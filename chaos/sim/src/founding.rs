@@ -102,6 +102,7 @@ impl World {
                 agent: String::new(),
                 max_memory_bytes: 0,
                 time_zone: String::new(),
+                repository: None,
             };
             self.establish(admin(), Command::CreateProject(create));
         }

@@ -14,6 +14,7 @@ mod describe;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod down;
+mod environments;
 mod events;
 mod exec;
 mod explain;
@@ -110,6 +111,9 @@ pub(crate) enum Command {
     /// Show or remove scheduled launches (launch --at, --cron).
     #[command(after_help = "Example:\n  stratavore schedules --project web")]
     Schedules(schedules::SchedulesArgs),
+    /// Show or clear the installed dependencies that hosts keep for sandboxes.
+    #[command(after_help = "Example:\n  stratavore environments --project web")]
+    Environments(environments::EnvironmentsArgs),
     /// Show runners.
     #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
     #[command(after_help = "Examples:\n  \
@@ -333,6 +337,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Launch(args) => Box::pin(launch::run(app, *args)).await,
         Command::Inbox(args) => Box::pin(inbox::run(app, args)).await,
         Command::Schedules(args) => Box::pin(schedules::run(app, args)).await,
+        Command::Environments(args) => Box::pin(environments::run(app, args)).await,
         Command::Runners(args) => runners::run(app, args).await,
         Command::Attach(args) => Box::pin(attach::run(app, args)).await,
         Command::Sessions(args) => Box::pin(sessions::run(app, args)).await,

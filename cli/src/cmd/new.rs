@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use stratavore_adapter::Kind;
-use stratavore_proto::v1::{CreateProjectRequest, Project};
+use stratavore_proto::v1::{CreateProjectRequest, ListProjectsRequest, Project, ProjectRepository};
 use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
 
@@ -26,9 +26,15 @@ const NAME_BYTES_MAX: usize = 63;
 pub(crate) struct NewArgs {
     /// Name: a-z, 0-9 and hyphens, at most 63 characters.
     pub(crate) name: String,
-    /// Directory on the host in which the project's runners start; by default the current directory.
+    /// Directory on the host in which the project's runners start; by default the current directory, or none with --repo.
     #[arg(long, value_name = "DIR-ON-HOST")]
     pub(crate) path: Option<String>,
+    /// The git repository that hosts fetch for each new session. Its login is the project's secret GIT_TOKEN.
+    #[arg(long, value_name = "URL")]
+    pub(crate) repo: Option<String>,
+    /// With --repo: the branch from which sessions start; by default the repository's default branch.
+    #[arg(long, value_name = "BRANCH", requires = "repo")]
+    pub(crate) branch: Option<String>,
     /// How many runners the project can have at once (default 5).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_runners: Option<u32>,
@@ -59,7 +65,7 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     let verbose = false;
     view::project::print(app.output(), &[project], verbose)?;
     if app.output() == Output::Table {
-        if !exists_locally {
+        if !exists_locally && args.repo.is_none() {
             view::print_message(&format!(
                 "this machine has no such directory; if the hosts lack it too, \
                 run `stratavore projects set {name} --path DIR`"
@@ -79,7 +85,18 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
 
 async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     usage::refuse_reserved(&args.name)?;
-    let path = absolute_project_path(args.path.as_deref())?;
+    let repository = args.repo.clone().map(|url| ProjectRepository {
+        url,
+        branch: args.branch.clone().unwrap_or_default(),
+        keep_warm: 0,
+    });
+    if repository.is_some() {
+        check_has_repositories(app, &args.name).await?;
+    }
+    let path = match args.path.as_deref() {
+        None if repository.is_some() => String::new(),
+        path => absolute_project_path(path)?,
+    };
     let operation = format!("create project {}", args.name);
     let created = app
         .client()?
@@ -88,6 +105,7 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
                 request_id,
                 name: args.name.clone(),
                 path: path.clone(),
+                repository: repository.clone(),
                 // 0 selects the default number of runners, and 0 bytes means no memory quota.
                 max_runners: args.max_runners.unwrap_or_default(),
                 max_memory_bytes: args.memory_limit.unwrap_or_default(),
@@ -102,6 +120,24 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
         })
         .await?;
     Ok(created.project.unwrap_or_default())
+}
+
+/// Refuses a request about a repository if a node of an earlier release might get it, which would ignore that part.
+pub(super) async fn check_has_repositories(app: &App, project: &str) -> Result<()> {
+    let call = async |channel, _| {
+        client::projects(channel)
+            .list_projects(ListProjectsRequest { read: None, name: project.into() })
+            .await
+    };
+    // Like the change that follows, this waits out an election.
+    let listed = Box::pin(app.client()?.mutate(&format!("find project {project}"), None, call)).await?;
+    // Both came with the same cluster version.
+    if listed.completes_launches {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Conflict, "cannot use --repo, --branch or --keep-warm")
+        .cause("a project with a repository needs cluster version 7")
+        .advise("update every node, then run `stratavore cluster finalize`"))
 }
 
 /// Creates the project `name` with the directory `dir`, unless it exists. A newly created project allows at least `min_runners`
@@ -156,7 +192,7 @@ pub(super) fn absolute_project_path(path_argument: Option<&str>) -> Result<Strin
     if path_argument.filter(is_url).is_some() {
         return Err(Failure::usage("--path is a URL")
             .cause("a project's path is a directory on the hosts")
-            .advise("clone the repository, then run `stratavore launch PROJECT --from DIR`"));
+            .advise("give it with --repo instead"));
     }
     let path = std::path::absolute(path_argument.unwrap_or(".")).map_err(|error| {
         Failure::usage("cannot tell which directory is meant").cause(error.to_string()).advise("give --path")

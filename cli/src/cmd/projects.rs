@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use stratavore_adapter::Kind;
-use stratavore_proto::v1::{RemoveProjectRequest, SandboxChange, UpdateProjectRequest};
+use stratavore_proto::v1::{RemoveProjectRequest, RepositoryChange, SandboxChange, UpdateProjectRequest};
 use uuid::Uuid;
 
 use super::new;
@@ -64,6 +64,15 @@ struct SetArgs {
     /// The directory in which the project's runners start, on the host that runs them.
     #[arg(long, value_name = "DIR-ON-HOST")]
     path: Option<String>,
+    /// The git repository that hosts fetch for each new session; "" for none.
+    #[arg(long, value_name = "URL")]
+    repo: Option<String>,
+    /// The branch from which sessions start; "" for the repository's default branch.
+    #[arg(long, value_name = "BRANCH")]
+    branch: Option<String>,
+    /// Keep that branch's environment ready on this many hosts.
+    #[arg(long, value_name = "N", help_heading = heading::SANDBOX)]
+    keep_warm: Option<u32>,
     /// The project's share of the hosts when they are full, relative to other projects: 1 (the default) to 1000.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
@@ -164,6 +173,8 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
 }
 
 async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
+    let repository =
+        RepositoryChange { url: args.repo.clone(), branch: args.branch.clone(), keep_warm: args.keep_warm };
     let request = UpdateProjectRequest {
         // `send_request` below fills this in.
         request_id: String::new(),
@@ -171,6 +182,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         time_zone: args.time_zone.clone(),
         isolation: isolation::to_proto(args.isolation),
         sandbox: args.sandbox.to_proto(),
+        repository: Some(repository).filter(|change| *change != RepositoryChange::default()),
         project: project.into(),
         path: args.path.as_deref().map(|path| new::absolute_project_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),
@@ -186,11 +198,15 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         && request.time_zone.is_none()
         && args.isolation.is_none()
         && request.sandbox.is_none()
+        && request.repository.is_none()
         && !request.sets_command
     {
         return Err(Failure::usage("there is nothing to change")
             .cause("neither a setting, such as --path or --isolation, nor a command is given")
             .advise("stratavore projects set --help"));
+    }
+    if request.repository.is_some() {
+        new::check_has_repositories(app, project).await?;
     }
     let send_request = async |channel, request_id| {
         client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await

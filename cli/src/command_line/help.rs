@@ -20,7 +20,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Daily", &["launch", "sessions", "attach", "send", "inbox", "resume", "pull", "kill", "top", "ui"]),
     ("Session", &["fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
     ("Runner", &["runners", "describe", "explain", "screen", "logs", "restart", "wait", "watch"]),
-    ("Project", &["new", "projects", "secrets", "schedules", "quotas", "resources"]),
+    ("Project", &["new", "projects", "secrets", "schedules", "environments", "quotas", "resources"]),
     ("Spending", &["budget", "tokens", "prices", "limits"]),
     ("Monitoring", &["status", "doctor", "notify", "events", "history", "audit", "health", "test"]),
     ("Cluster", &["up", "down", "hosts", "cluster", "token", "users", "login", "context"]),
@@ -82,7 +82,7 @@ fn command_list(root: &Command, length: Length) -> String {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             let aliases: String =
                 command.get_visible_aliases().map(|alias| format!(" [alias: {alias}]")).collect();
-            writeln!(list, "  {literal}{:<12}{literal:#}{about}{aliases}", command.get_name()).ok();
+            writeln!(list, "  {literal}{:<14}{literal:#}{about}{aliases}", command.get_name()).ok();
         }
     }
     list

@@ -35,6 +35,16 @@ pub(crate) struct ProjectJson {
     isolation: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sandbox: Option<SandboxJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repository: Option<RepositoryJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct RepositoryJson {
+    url: String,
+    /// `None` for the remote's default branch.
+    branch: Option<String>,
+    keep_warm: u32,
 }
 
 #[derive(Debug, Serialize)]
@@ -62,6 +72,11 @@ impl From<&v1::Project> for ProjectJson {
                 .sandbox
                 .clone()
                 .map(|v1::SandboxRules { network, allowed, image }| SandboxJson { network, allowed, image }),
+            repository: project.repository.as_ref().map(|repository| RepositoryJson {
+                url: repository.url.clone(),
+                branch: super::json::non_empty(&repository.branch),
+                keep_warm: repository.keep_warm,
+            }),
         }
     }
 }
@@ -76,6 +91,10 @@ pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> 
 fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
     let mut headers = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
+    let has_repositories = projects.iter().any(|project| project.repository.is_some());
+    if has_repositories {
+        headers.extend(["REPOSITORY", "BRANCH", "WARM"]);
+    }
     if verbose {
         headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION", "NETWORK", "IMAGE"]);
     }
@@ -87,8 +106,14 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
             project.name.as_str().into(),
             runner_count_cell(project),
             project.max_runners.to_string().into(),
-            project.path.as_str().into(),
+            if project.path.is_empty() { "-" } else { &project.path }.into(),
         ];
+        if has_repositories {
+            let v1::ProjectRepository { url, branch, keep_warm } =
+                project.repository.clone().unwrap_or_default();
+            row.extend([&url, &branch].map(|text| if text.is_empty() { "-" } else { text }.into()));
+            row.push(keep_warm.to_string().into());
+        }
         if verbose {
             row.push(time::format_age(project.created_at_unix_ms).into());
             row.push(project.weight.max(1).to_string().into());

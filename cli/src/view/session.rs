@@ -8,6 +8,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 
 use super::json::{self, Object, non_empty};
+use super::start::Beginning;
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table, format_fields};
 use super::time;
@@ -61,6 +62,8 @@ pub(crate) struct SessionJson {
     ancestors: Vec<String>,
     created_at: Option<String>,
     active_at: Option<String>,
+    #[serde(flatten)]
+    beginning: Beginning,
 }
 
 #[derive(Debug, Serialize)]
@@ -139,6 +142,7 @@ impl From<&Session> for SessionJson {
             ancestors: session.ancestors.clone(),
             created_at: time::format_rfc3339(session.created_at_unix_ms),
             active_at: time::format_rfc3339(session.active_at_unix_ms),
+            beginning: Beginning::new(session.spec.as_ref(), report.start),
         }
     }
 }
@@ -261,6 +265,7 @@ fn state_detail(session: &Session) -> String {
                 time::format_time_until(until)
             )
         }
+        _ if report.problem.is_empty() => report.start.map(|start| start.waits_for).unwrap_or_default(),
         _ => String::new(),
     }
 }
@@ -346,6 +351,7 @@ pub(crate) fn details_text(session: &Session) -> String {
     format_fields(
         &rows
             .into_iter()
+            .chain(Beginning::new(session.spec.as_ref(), report.start).rows())
             .filter(|(_, text)| !text.is_empty())
             .map(|(name, text)| (name, text.into()))
             .collect::<Vec<_>>(),

@@ -183,6 +183,7 @@ fn create_project_entry(name: &str, lab: &Lab) -> Entry {
         agent: String::new(),
         max_memory_bytes: 0,
         time_zone: String::new(),
+        repository: None,
     };
     entry(lab, Command::CreateProject(create))
 }

@@ -103,8 +103,8 @@ fn later_summary(of_row: &Summary, of_journal: &Summary) -> Summary {
     {
         return of_row.clone();
     }
-    let Summary { model, tree, port, has_side_data, task, .. } = of_row.clone();
-    Summary { model, tree, port, has_side_data, task, ..of_journal.clone() }
+    let Summary { model, tree, port, has_side_data, task, start, .. } = of_row.clone();
+    Summary { model, tree, port, has_side_data, task, start, ..of_journal.clone() }
 }
 
 /// Makes an orphan the owner of its session again, and gives it back its project, name, person and command. The running epoch gets the
@@ -123,8 +123,17 @@ fn connect(
     if tx.state().project(&project).is_none() {
         let (name, path) = (project.clone(), from_store.spec.workdir.clone());
         let (command, agent, time_zone) = Default::default();
-        CreateProject { name, path, command, max_runners: 0, agent, max_memory_bytes: 0, time_zone }
-            .apply(tx)?;
+        CreateProject {
+            name,
+            path,
+            command,
+            max_runners: 0,
+            agent,
+            max_memory_bytes: 0,
+            time_zone,
+            repository: None,
+        }
+        .apply(tx)?;
     }
     // A resume takes over the rest of the spec, so an older row still has it.
     let mut spec = (*session.spec).clone();

@@ -10,8 +10,9 @@ use crate::command::{
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
-use crate::limits::{PROJECTS_MAX, check_command, check_path, truncate_text};
+use crate::limits::{PROJECTS_MAX, check_command, truncate_text};
 use crate::project::{MAX_RUNNERS_DEFAULT, MAX_RUNNERS_LIMIT, ProjectRecord};
+use crate::repository::{ProjectRepository, check_sources};
 use crate::state::canonical::Format;
 use crate::state::row::Row;
 
@@ -35,6 +36,9 @@ pub struct CreateProject {
     /// The time zone of the project's spending budgets and scheduled launches.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
+    /// The API refuses this before cluster version 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Box<ProjectRepository>>,
 }
 
 impl CommandHandler for CreateProject {
@@ -60,6 +64,7 @@ impl CommandHandler for CreateProject {
             audit.add("max_memory", self.max_memory_bytes);
         }
         audit.add_quoted("time_zone", Some(&self.time_zone).filter(|zone| !zone.is_empty()));
+        self.repository.iter().for_each(|repository| repository.audit_arguments(audit));
         audit.add_quoted("command", &self.command);
     }
 
@@ -73,7 +78,7 @@ impl CommandHandler for CreateProject {
             let message = format!("there are {PROJECTS_MAX} projects, the most that a cluster holds");
             return Err(Rejected::new(Code::TooMany, message, "use one of them"));
         }
-        check_path("path", &self.path)?;
+        check_sources(&self.path, self.repository.as_deref())?;
         check_command(tx.state(), "command", &self.command)?;
         let max_runners = if self.max_runners == 0 { MAX_RUNNERS_DEFAULT } else { self.max_runners };
         check_max_runners(max_runners)?;
@@ -106,6 +111,7 @@ impl CommandHandler for CreateProject {
             } else {
                 String::new()
             },
+            repository: self.repository.clone(),
         }));
         tx.emit_project_event(EventKind::ProjectCreated, &self.name, "");
         Ok(Success::with_project_name(self.name.clone()))
@@ -148,6 +154,7 @@ mod tests {
             agent: String::new(),
             max_memory_bytes: 0,
             time_zone: String::new(),
+            repository: None,
         };
         let rejected = lab.apply_as_admin(crate::Command::CreateProject(with_relative_path)).unwrap_err();
         assert_eq!(rejected.field.as_deref(), Some("path"));

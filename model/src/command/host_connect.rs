@@ -416,6 +416,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             file: None,
             isolation: crate::Isolation::Process,
             sandbox: None,
+            repository: None,
         }));
     }
     let runner = RunnerRecord {

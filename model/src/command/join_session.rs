@@ -63,6 +63,9 @@ impl CommandHandler for JoinSession {
             session.summary.closed = false;
             session.summary.activity = SessionState::Starting.as_str().into();
             session.summary.detail.clear();
+            if let Some(start) = &mut session.summary.start {
+                (start.phases, start.waits_for, start.notes) = Default::default();
+            }
             tx.put(session.into());
         }
         Ok(Success::done(Reply::Done))

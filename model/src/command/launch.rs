@@ -60,7 +60,7 @@ impl Launch {
         // Omit what a retry may regenerate: the ids, and the names of the uploaded user settings (`home`) and directory (`origin`).
         let session = self.spec.session.clone().map(|session| {
             let id = if session.resumes { session.id } else { uuid::Uuid::nil() };
-            Box::new(SessionSpec { id, home: String::new(), origin: None, ..*session })
+            Box::new(SessionSpec { id, home: String::new(), origin: None, inputs: String::new(), ..*session })
         });
         WithoutIds {
             project: &self.project,
@@ -95,6 +95,8 @@ impl CommandHandler for Launch {
         audit.add_quoted("env", self.spec.env.iter().map(|(name, _)| name));
         audit.add_quoted("host", Some(&self.spec.host).filter(|host| !host.is_empty()));
         audit.add_quoted("workdir", Some(&self.spec.workdir).filter(|dir| !dir.is_empty()));
+        let repository = self.spec.session.as_ref().and_then(|session| session.repository.as_ref());
+        audit.add_quoted("branch", repository.map(|asked| &asked.branch).filter(|branch| !branch.is_empty()));
         audit.add_quoted("command", &self.spec.command);
     }
 
@@ -117,7 +119,8 @@ impl Launch {
     pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
         let project = require_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
-        let (spec, pinned) = self.complete_spec(tx, &project)?;
+        let (mut spec, pinned) = self.complete_spec(tx, &project)?;
+        session::start::name_environments(tx.state(), &self.project, person, &mut spec);
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
         let names = self.allocate_names(tx, project)?;
         let admitted_count = self.count_admitted(tx)?;
@@ -167,9 +170,7 @@ impl Launch {
         if spec.command.is_empty() {
             spec.command.clone_from(&project.command);
         }
-        if spec.workdir.is_empty() {
-            spec.workdir.clone_from(&project.path);
-        }
+        crate::repository::complete(tx.state(), &mut spec, project)?;
         spec.slots = spec.slots.max(1);
         spec.isolation = spec.isolation.max(project.isolation);
         // Before cluster version 6, reset the newer fields, because older nodes would drop them (rule P22 in docs/protocol.md).

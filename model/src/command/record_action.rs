@@ -1,4 +1,4 @@
-//! The replicated command `RecordAction`, which puts into the audit log what an admin has done outside the replicated state.
+//! The replicated command `RecordAction`, which puts into the audit log what a person has done outside the replicated state.
 
 use serde::Serialize;
 
@@ -8,12 +8,17 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7,
 use crate::event::audit::Arguments;
 use crate::state::canonical::Format;
 
-/// The node that has carried out the action proposes this in the admin's name.
+/// The node that has carried out the action proposes this in the person's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecordAction {
     /// Such as `transfer_leader`.
     pub action: String,
     pub details: String,
+}
+
+impl RecordAction {
+    /// The only action that is not reserved for admins.
+    pub const CLEAR_ENVIRONMENTS: &'static str = "clear_environments";
 }
 
 impl CommandHandler for RecordAction {

@@ -3,16 +3,19 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
 use crate::session::PROGRAM_FEATURE_PREFIX;
+use crate::session::start::ENVIRONMENT_FEATURE_PREFIX;
 
 /// The most programs that are recorded for one host. Further ones are ignored.
 const PROGRAMS_MAX: usize = 128;
+/// The same for environments.
+const ENVIRONMENTS_MAX: usize = 64;
 
 /// Replaces all of the host's `program:` features, such as `program:claude`, with those in `features`, and keeps the host's other
-/// features.
+/// features. From cluster version 7 on, it replaces the `environment:` features too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordPrograms {
     pub host: HostId,
@@ -32,11 +35,18 @@ impl CommandHandler for RecordPrograms {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut host) = tx.state().host(self.host).cloned() {
-            let is_program = |feature: &String| feature.starts_with(PROGRAM_FEATURE_PREFIX);
-            let reported =
-                self.features.iter().filter(|feature| is_program(feature) && feature.len() <= NAME_BYTES_MAX);
-            host.features.retain(|feature| !is_program(feature));
-            host.features.extend(reported.take(PROGRAMS_MAX).cloned());
+            let mut replace = |prefix: &str, max: usize| {
+                let reported = self
+                    .features
+                    .iter()
+                    .filter(|feature| feature.starts_with(prefix) && feature.len() <= NAME_BYTES_MAX);
+                host.features.retain(|feature| !feature.starts_with(prefix));
+                host.features.extend(reported.take(max).cloned());
+            };
+            replace(PROGRAM_FEATURE_PREFIX, PROGRAMS_MAX);
+            if tx.state().is_version_at_least(VERSION_7) {
+                replace(ENVIRONMENT_FEATURE_PREFIX, ENVIRONMENTS_MAX);
+            }
             tx.put_host(host);
         }
         Ok(Success::done(Reply::Done))

@@ -55,7 +55,14 @@ impl RecordSessionSummaries {
             return tx.put(session.into());
         }
         // Shorten the summary's texts, so that a host cannot make the session's record arbitrarily large.
-        let reported = note.summary.truncated(tx.state());
+        let mut reported = note.summary.truncated(tx.state());
+        // A report can lack the start, and a run learns its inputs only when it has its tree.
+        if let Some(known) = &session.summary.start {
+            let start = reported.start.get_or_insert_with(|| known.clone());
+            if start.inputs.is_empty() {
+                start.inputs.clone_from(&known.inputs);
+            }
+        }
         let summary = if reported.tree.is_empty() {
             // `tree` is the path of the session's files on the host. An empty path means that the run has not
             // loaded the session's saved data. The reported summary then says nothing about the conversation, so take only the
@@ -64,6 +71,7 @@ impl RecordSessionSummaries {
                 activity: reported.activity,
                 detail: reported.detail,
                 closed: reported.closed,
+                start: reported.start,
                 takes_messages: reported.takes_messages || session.summary.takes_messages,
                 ..session.summary.clone()
             }

@@ -40,6 +40,9 @@ pub struct UpdateProject {
     /// The API refuses this, and the levels with a sandbox, before cluster version 7. Running sandboxes follow the list too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<Box<crate::runner::sandbox::SandboxChange>>,
+    /// The API refuses this before cluster version 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Box<crate::repository::RepositoryChange>>,
 }
 
 impl CommandHandler for UpdateProject {
@@ -77,6 +80,7 @@ impl CommandHandler for UpdateProject {
             );
             audit.add_quoted("image", &change.image);
         }
+        self.repository.iter().for_each(|change| change.audit_arguments(audit));
         audit.add_quoted("command", &self.command);
     }
 
@@ -97,6 +101,9 @@ impl CommandHandler for UpdateProject {
         project.isolation = self.isolation.unwrap_or(project.isolation);
         if let Some(change) = &self.sandbox {
             project.sandbox = Some(Box::new(project.sandbox_rules().changed(change)?));
+        }
+        if let Some(change) = &self.repository {
+            change.apply_to(&mut project)?;
         }
         if self.sets_command {
             check_command(tx.state(), "command", &self.command)?;

@@ -283,6 +283,7 @@ mod tests {
             agent: String::new(),
             max_memory_bytes: 0,
             time_zone: String::new(),
+            repository: None,
         };
         let audited = AuditRecord::from_command(&Command::CreateProject(create), DONE, true).arguments;
         let command = r#"command=sh,"a,b","\"\x0aé\\","""#;
@@ -295,6 +296,7 @@ mod tests {
             agent: String::new(),
             max_memory_bytes: 0,
             time_zone: String::new(),
+            repository: None,
         };
         for mark_truncation in [false, true] {
             let audited =

@@ -9,6 +9,7 @@ use crate::constraints::{Constraints, shortages};
 use crate::host::load::HostLoad;
 use crate::host::{HostRecord, HostState, Labels};
 use crate::id::HostId;
+use crate::repository::REPOSITORIES_FEATURE;
 use crate::runner::{RunnerRecord, RunnerSpec};
 
 /// What a runner needs of its host.
@@ -28,6 +29,10 @@ pub struct Need<'a> {
     pub feature: Option<&'a String>,
     /// How the runner must be isolated from other runners, for example by a separate Unix user.
     pub isolation: crate::Isolation,
+    /// Whether the host must be able to fetch a git repository.
+    pub has_repository: bool,
+    /// A host with one of these features is preferred.
+    pub environments: &'a [String],
 }
 
 impl<'a> Need<'a> {
@@ -50,15 +55,21 @@ impl<'a> Need<'a> {
             // Only a runner of a coding agent has a `session`. Its field `needs` is the name of one feature.
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
+            has_repository: spec.session.as_ref().is_some_and(|session| session.repository.is_some()),
+            environments: spec
+                .session
+                .as_ref()
+                .map(|session| session.environments.as_slice())
+                .unwrap_or_default(),
         }
     }
 
-    /// A hash of all fields. The scheduler uses it to recognise runners with equal needs, and to cache which hosts suit them. The
+    /// A hash of the requirements. The scheduler uses it to recognise runners with equal needs, and to cache which hosts suit them. The
     /// hash is never stored, so it does not have to be stable between releases.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.hash(&mut hasher);
+        Self { environments: &[], ..*self }.hash(&mut hasher);
         hasher.finish()
     }
 }
@@ -86,6 +97,8 @@ pub enum Misfit {
     Program,
     /// The host does not offer the isolation that the runner asks for.
     Isolation,
+    /// The session starts from a git repository, which the host cannot fetch.
+    Repository,
     Slots,
     Cpu,
     Memory,
@@ -102,7 +115,7 @@ pub enum Misfit {
 
 impl Misfit {
     /// Every reason, in the order of checking.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Removed,
         Self::NotReady,
         Self::Cordoned,
@@ -112,6 +125,7 @@ impl Misfit {
         Self::Condition,
         Self::Program,
         Self::Isolation,
+        Self::Repository,
         Self::Slots,
         Self::Cpu,
         Self::Memory,
@@ -132,6 +146,7 @@ impl Misfit {
             Self::Labels => "labels",
             Self::Program => "program_missing",
             Self::Isolation => "isolation",
+            Self::Repository => "repository",
             Self::Slots => "slots",
             Self::Cpu => "cpu",
             Self::Memory => "memory",
@@ -182,6 +197,9 @@ impl Misfit {
             Self::Labels => need.labels.iter().any(|(key, value)| host.labels.get(key) != Some(value)),
             Self::Program => need.feature.is_some_and(|feature| !host.features.contains(feature)),
             Self::Isolation => !need.isolation.is_offered_by(host),
+            Self::Repository => {
+                need.has_repository && !host.features.iter().any(|feature| feature == REPOSITORIES_FEATURE)
+            }
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),
             Self::Memory => {

@@ -7,7 +7,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
-use crate::command::{Command, Launch, Selector};
+use crate::command::{Command, Launch, RecordAction, Selector};
 use crate::id::ProjectName;
 use crate::identity::{Actor, UserRecord};
 use crate::state::State;
@@ -173,6 +173,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         // links, and to revoke their own bearers.
         Command::CreateBearer(link) if link.roles.is_none() => Ok(()),
         Command::AdmitDevice(_) => Ok(()),
+        // The node has checked the role for each environment.
+        Command::RecordAction(done) if done.action == RecordAction::CLEAR_ENVIRONMENTS => Ok(()),
         Command::RevokeBearer(target) if state.key(&target.key).is_some_and(|key| key.identity == *actor) => {
             Ok(())
         }

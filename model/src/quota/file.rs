@@ -52,7 +52,7 @@ impl RunnerSpec {
     }
 
     /// Whether the file was read for this launch. It is not read in three cases:
-    /// - The session starts in an empty (scratch) directory.
+    /// - The session starts in an empty (scratch) directory, or from the project's repository.
     /// - The launch forks a session, and inherits that session's copy of the file.
     /// - The launch resumes a session that began as a fork or from an uploaded directory, and inherits its copy of the file.
     fn was_file_read(&self) -> bool {
@@ -61,6 +61,7 @@ impl RunnerSpec {
             // `origin.scope` is the origin's name, which is a UUID if the origin is a session. It is unrelated to budget scopes.
             let inherits_file = |origin_name: &str| session.resumes || origin_name.parse::<Uuid>().is_ok();
             session.workspace != Workspace::Scratch
+                && session.repository.is_none()
                 && !session.origin.as_ref().is_some_and(|origin| inherits_file(&origin.scope))
         })
     }

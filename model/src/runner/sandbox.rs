@@ -13,7 +13,7 @@ use crate::limits::truncate_text;
 use crate::project::ProjectRecord;
 use crate::runner::RunnerSpec;
 use crate::runner::isolation::Isolation;
-use crate::session::{SESSIONS_FEATURE, SessionRecord, SessionSpec, Workspace};
+use crate::session::{SessionRecord, SessionSpec, Workspace};
 
 /// The entry that lets the model's provider search and fetch the web for a session.
 pub const WEB_TOOLS: &str = "@web-tools";
@@ -198,7 +198,7 @@ fn parse_entry(typed: &str) -> Result<String, Rejected> {
 }
 
 /// Whether the text is a name or an address in lower case, with or without a port.
-fn is_host(text: &str) -> bool {
+pub(crate) fn is_host(text: &str) -> bool {
     let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "1"));
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
@@ -244,9 +244,7 @@ pub(crate) fn complete(spec: &mut RunnerSpec, project: &ProjectRecord) -> Result
     if spec.isolation == Isolation::Container && spec.image.is_empty() {
         spec.image = project.sandbox_rules().image;
     }
-    let plain =
-        || SessionSpec { agent: "command".into(), needs: SESSIONS_FEATURE.into(), ..SessionSpec::default() };
-    let session = spec.session.get_or_insert_with(|| Box::new(plain()));
+    let session = spec.session.get_or_insert_with(SessionSpec::for_plain_command);
     session.workspace = match session.workspace {
         Workspace::Path if !session.resumes => {
             let message =

@@ -48,7 +48,7 @@ pub(crate) fn validate_and_complete_session_spec(
     // These fields hold names: `agent` (the kind of coding agent), `needs` (a required host feature), `home` (the user's stored
     // settings) and `scope` (the origin's stored data).
     let scope = session_spec.origin.as_ref().map(|origin| &origin.scope);
-    let longest_name = [&session_spec.agent, &session_spec.needs, &session_spec.home]
+    let longest_name = [&session_spec.agent, &session_spec.needs, &session_spec.home, &session_spec.inputs]
         .into_iter()
         .chain(scope)
         .map(String::len)

@@ -176,6 +176,29 @@ impl Lab {
             agent: String::new(),
             max_memory_bytes: 0,
             time_zone: String::new(),
+            repository: None,
+        }))
+    }
+
+    pub(crate) fn set_repository(
+        &mut self,
+        project: &str,
+        url: Option<&str>,
+        branch: Option<&str>,
+    ) -> Result<Reply, Rejected> {
+        let (url, branch) = (url.map(Into::into), branch.map(Into::into));
+        let change = stratavore_model::repository::RepositoryChange { url, branch, keep_warm: None };
+        self.apply_as_admin(Command::UpdateProject(stratavore_model::command::UpdateProject {
+            project: project.parse().unwrap(),
+            path: None,
+            sets_command: false,
+            command: Vec::new(),
+            agent: String::new(),
+            weight: None,
+            time_zone: None,
+            isolation: None,
+            sandbox: None,
+            repository: Some(Box::new(change)),
         }))
     }
 

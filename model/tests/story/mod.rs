@@ -9,6 +9,7 @@ mod ends;
 mod inbox;
 mod messages;
 mod placement;
+mod repositories;
 mod rest;
 mod sessions;
 mod spending;
@@ -156,6 +157,7 @@ fn audit(lab: &mut Lab) {
         agent: String::new(),
         max_memory_bytes: 0,
         time_zone: String::new(),
+        repository: None,
     };
     lab.apply_as_admin(Command::CreateProject(create)).unwrap();
     lab.launch("audit", 3);
@@ -288,6 +290,7 @@ fn operators(lab: &mut Lab) {
             agent: String::new(),
             max_memory_bytes: 0,
             time_zone: String::new(),
+            repository: None,
         };
         let command = Command::CreateProject(create);
         Entry { actor: admin(), request_id: None, at: lab.now, term: None, command }

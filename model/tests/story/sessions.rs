@@ -100,6 +100,7 @@ fn projects(lab: &mut Lab) {
         time_zone: None,
         isolation: None,
         sandbox: None,
+        repository: None,
     }))
     .unwrap();
     for project in [Some("brief".parse().unwrap()), None] {

@@ -24,6 +24,7 @@ pub(super) fn story(lab: &mut Lab, outstanding: Uuid) {
     first_deadline(lab, host);
     copied(lab, host);
     super::messages::life(lab);
+    super::repositories::life(lab);
 }
 
 /// A request is retried across the upgrade, and an id is reused with an option that version 6 could not tell from the first.

@@ -7,16 +7,20 @@
 mod tests;
 
 use stratavore_adapter::{CodingAgent, Kind, recognise_kind};
-use stratavore_proto::v1::{LaunchChoices, OnDisconnect, RestartPolicy, RunnerSpec, SessionSpec, Workspace};
+use stratavore_proto::v1::{
+    LaunchChoices, OnDisconnect, RestartPolicy, RunnerSpec, SessionRepository, SessionSpec, Workspace,
+};
 
 /// As `agent`: the project's coding agent, or the default one if the project has none.
 pub const ANY_AGENT: &str = "any";
 
-/// What a project runs unless the launch says otherwise. Both fields can be empty.
+/// What a project runs unless the launch says otherwise. All fields can be empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ProjectDefaults<'a> {
     pub command: &'a [String],
     pub agent: &'a str,
+    /// Its directory, if it has a repository, so that launches do not get the directory by default.
+    pub path_beside_repository: Option<&'a str>,
 }
 
 /// Why the choices make no launch.
@@ -31,7 +35,11 @@ pub struct Refusal {
 
 impl<'a> From<&'a stratavore_proto::v1::Project> for ProjectDefaults<'a> {
     fn from(project: &'a stratavore_proto::v1::Project) -> Self {
-        Self { command: &project.command, agent: &project.agent }
+        Self {
+            command: &project.command,
+            agent: &project.agent,
+            path_beside_repository: project.repository.as_ref().map(|_| project.path.as_str()),
+        }
     }
 }
 
@@ -73,7 +81,16 @@ pub fn complete(
     if !choices.model.is_empty() {
         add_model(&mut spec.command, kind, &choices.model)?;
     }
-    if kind != Kind::Command || has_own_tree(&choices) {
+    let mut is_session = kind != Kind::Command || has_own_tree(&choices);
+    // Only a session has a workspace, so a plain command has to name the directory.
+    if !is_session && choices.workspace() == Workspace::Path && spec.workdir.is_empty() {
+        match project.path_beside_repository {
+            // The cluster refuses that, and says why.
+            Some("") => is_session = true,
+            path => spec.workdir = path.unwrap_or_default().into(),
+        }
+    }
+    if is_session {
         // Every field is listed, so that a new choice does not compile until it has a meaning.
         let LaunchChoices {
             chat,
@@ -81,13 +98,28 @@ pub fn complete(
             message,
             home,
             origin,
+            branch,
+            inputs,
             agent: _,
             model: _,
             task: _,
             has_agent_settings: _,
         } = choices;
         let (id, agent, program) = (String::new(), kind.name().into(), required_program(&spec));
-        spec.session = Some(SessionSpec { id, agent, chat, workspace, program, home, message, origin });
+        // Whether a session starts from the project's repository is decided when the launch is applied.
+        let repository = (!branch.is_empty()).then(|| SessionRepository { branch, ..Default::default() });
+        spec.session = Some(SessionSpec {
+            id,
+            agent,
+            chat,
+            workspace,
+            program,
+            home,
+            message,
+            origin,
+            repository,
+            inputs,
+        });
     }
     spec.set_on_disconnect(on_disconnect(&spec));
     Ok(spec)
@@ -100,7 +132,11 @@ pub fn is_plain_anywhere(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
         "" => !spec.command.is_empty() && recognise_kind(&spec.command) == Kind::Command,
         agent => agent == Kind::Command.name(),
     };
-    is_plain && !asks_for_session(choices) && !is_tuned(spec, choices) && choices.task.is_none()
+    is_plain
+        && !asks_for_session(choices)
+        && !is_tuned(spec, choices)
+        && choices.task.is_none()
+        && choices.workspace() != Workspace::Path
 }
 
 /// Whether the person has asked for a session, as opposed to a command that happens to be a coding agent.
@@ -142,7 +178,9 @@ fn restarts(spec: &RunnerSpec) -> bool {
 }
 
 fn has_own_tree(choices: &LaunchChoices) -> bool {
-    choices.origin.is_some() || matches!(choices.workspace(), Workspace::Worktree | Workspace::Scratch)
+    choices.origin.is_some()
+        || !choices.branch.is_empty()
+        || matches!(choices.workspace(), Workspace::Worktree | Workspace::Scratch)
 }
 
 /// Whether there is an option that only a coding agent can use.

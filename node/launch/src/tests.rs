@@ -16,7 +16,7 @@ fn agent(name: &str) -> LaunchChoices {
 
 /// The kind and the command of a launch in a project with this agent and command, or the field that is refused.
 fn meaning(spec: RunnerSpec, choices: LaunchChoices, (agent, command): (&str, &str)) -> String {
-    match complete(spec, choices, ProjectDefaults { command: &words(command), agent }) {
+    match complete(spec, choices, ProjectDefaults { command: &words(command), agent, ..Default::default() }) {
         Ok(spec) => format!("{}: {}", kind_of(&spec).name(), spec.command.join(" ")),
         Err(refusal) => refusal.field.into(),
     }
@@ -87,7 +87,9 @@ fn a_plain_command_has_a_session_only_with_files_of_its_own() {
         assert_eq!(is_plain, session.is_none());
         session.map(|session| session.agent)
     };
-    assert_eq!(session(LaunchChoices { workspace: Workspace::Path.into(), ..agent("") }), None);
+    assert_eq!(session(agent("")), None);
+    let in_place = LaunchChoices { workspace: Workspace::Path.into(), ..agent("") };
+    assert_eq!(complete(typed("make"), in_place, ProjectDefaults::default()).unwrap().session, None);
     let scratch = LaunchChoices { workspace: Workspace::Scratch.into(), ..agent("") };
     assert_eq!(session(scratch).unwrap(), "command");
     let uploaded = LaunchChoices { origin: Some(SessionOrigin::default()), ..agent("") };
@@ -129,4 +131,24 @@ fn nothing_that_the_client_sent_is_replaced() {
         meaning(RunnerSpec { on_disconnect: 77, ..typed("") }, agent(""), NOTHING),
         "spec.on_disconnect"
     );
+}
+
+#[test]
+fn a_branch_makes_a_session_of_a_plain_command_and_names_no_url() {
+    let choices = LaunchChoices { branch: "fix".into(), ..agent("") };
+    assert!(!is_plain_anywhere(&typed("make"), &choices));
+    let session = complete(typed("make"), choices, ProjectDefaults::default()).unwrap().session.unwrap();
+    assert_eq!(session.repository, Some(SessionRepository { branch: "fix".into(), ..Default::default() }));
+}
+
+#[test]
+fn a_plain_command_can_choose_the_directory_of_a_project_with_a_repository() {
+    let choices = LaunchChoices { workspace: Workspace::Path.into(), ..agent("") };
+    assert!(!is_plain_anywhere(&typed("make"), &choices));
+    let [with_directory, without] = ["/srv/web", ""].map(|path| {
+        let project = ProjectDefaults { path_beside_repository: Some(path), ..Default::default() };
+        complete(typed("make"), choices.clone(), project).unwrap()
+    });
+    assert_eq!((with_directory.workdir.as_str(), with_directory.session), ("/srv/web", None));
+    assert_eq!(without.session.unwrap().workspace(), Workspace::Path);
 }

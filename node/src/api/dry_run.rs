@@ -40,7 +40,10 @@ impl Api {
             creates.iter().cloned().map(command::create_project).collect::<Result<_, _>>()?;
         for mut launch in launches {
             if let Some(new) = creates.iter().find(|new| new.name == launch.project) {
-                apply_choices(&mut launch, ProjectDefaults { command: &new.command, agent: &new.agent })?;
+                let path_beside_repository = new.repository.as_ref().map(|_| new.path.as_str());
+                let defaults =
+                    ProjectDefaults { command: &new.command, agent: &new.agent, path_beside_repository };
+                apply_choices(&mut launch, defaults)?;
             }
             // Fill in defaults and check the request, as for a real launch.
             self.prepare_launch(&caller, &mut launch).await?;

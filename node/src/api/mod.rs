@@ -13,6 +13,7 @@ mod certificate;
 pub(crate) mod clock_reset;
 mod cluster;
 mod dry_run;
+mod environments;
 mod events;
 mod export;
 mod history;
@@ -61,6 +62,7 @@ use crate::leader::liveness::RenewalQueue;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::notify::Notifier;
 use crate::peer::channels::Channels;
+use crate::peer::environments::EnvironmentCalls;
 use crate::project_file::ProjectFiles;
 use crate::sessions::Sessions;
 use crate::tasks::{TaskKind, Tasks};
@@ -112,6 +114,7 @@ pub(crate) struct Api {
     pub(crate) sessions: Sessions,
     /// Reads a project's `.stratavore.yaml` from the hosts.
     pub(crate) project_files: ProjectFiles,
+    pub(crate) environments: EnvironmentCalls,
     /// The table of sessions and runners that the web page's clients share.
     pub(crate) overview: page::OverviewCache,
     /// The scratch directory for computing diffs between saved versions of a session's files.

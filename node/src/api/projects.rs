@@ -48,6 +48,9 @@ impl Api {
             // The string below begins the error message, which ends with "needs cluster version N".
             self.check_finalized("each of --memory-limit and --time-zone").await?;
         }
+        if request.repository.is_some() {
+            self.check_cluster_version(VERSION_7, "a project with a repository").await?;
+        }
         let respond = |state: &State, reply: &Reply| {
             project_from_reply(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
         };
@@ -96,6 +99,7 @@ impl Api {
             time_zone,
             isolation,
             sandbox,
+            repository,
         } = request;
         // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
         // is true.
@@ -109,7 +113,11 @@ impl Api {
             time_zone: time_zone.as_deref().map(time_zone::canonical_name).transpose()?,
             isolation: crate::convert::isolation::from_proto("isolation", isolation)?,
             sandbox: sandbox.map(crate::convert::sandbox::change_from_proto).transpose()?,
+            repository: repository.map(crate::convert::repository::change_from_proto).transpose()?,
         };
+        if update.repository.is_some() {
+            self.check_cluster_version(VERSION_7, "a project with a repository").await?;
+        }
         if update.sandbox.is_some() || update.isolation.is_some_and(stratavore_model::Isolation::is_sandboxed)
         {
             self.check_cluster_version(VERSION_7, "a setting for sandboxes").await?;

@@ -43,7 +43,7 @@ impl Api {
         }
         let spec = convert::runner::spec_from_proto(requested_spec.clone())?;
         // A launch in an empty directory, or with uploaded or copied files, does not use the project's directory on the hosts.
-        if !self.raft.read(|state| uses_project_dir_on_hosts(state, &spec)) {
+        if !self.raft.read(|state| uses_project_dir_on_hosts(state, &project, &spec)) {
             return Ok(Vec::new());
         }
         let FetchedProjectFile { file, warnings } =

@@ -12,7 +12,7 @@
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::state::query::RunnerFilter;
-use stratavore_model::{Command, Rejected, Reply, RunnerId, State};
+use stratavore_model::{Command, Rejected, Reply, RunnerId, State, VERSION_7};
 use stratavore_proto::v1::{
     AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
     ExplainRunnerRequest, ExplainRunnerResponse, GetRunnerRequest, GetRunnerResponse, KillRunnersRequest,
@@ -138,6 +138,15 @@ impl Api {
                 .await?;
         }
         self.choose_isolation(request).await?;
+        if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
+            if session.repository.is_some() {
+                self.check_cluster_version(VERSION_7, "--branch").await?;
+            }
+            // Older nodes would drop the field, and have no sandboxes whose placement it could improve.
+            if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
+                session.inputs.clear();
+            }
+        }
         // Fetch the project's `.stratavore.yaml` from a host, and add it to the request.
         notes.extend(Box::pin(self.read_project_file(caller, request)).await?);
         Ok(notes)

@@ -20,6 +20,7 @@ pub fn create_project(request: v1::CreateProjectRequest) -> Result<Command, Reje
         max_runners: request.max_runners,
         max_memory_bytes: request.max_memory_bytes,
         time_zone: request.time_zone,
+        repository: request.repository.map(super::repository::from_proto).transpose()?,
     }))
 }
 

@@ -2,6 +2,7 @@
 
 use stratavore_model::State;
 use stratavore_model::host::{HostRecord, HostState};
+use stratavore_model::session::start::ENVIRONMENT_FEATURE_PREFIX;
 use stratavore_proto::v1;
 
 use crate::convert::{constraints, id};
@@ -32,7 +33,13 @@ pub(crate) fn to_proto(
         cpu_milli: record.cpu_milli,
         memory_bytes: record.memory_bytes,
         runners: load.runners,
-        features: record.features.clone(),
+        // Those hashes mean nothing to people, who have `stratavore environments`.
+        features: record
+            .features
+            .iter()
+            .filter(|feature| !feature.starts_with(ENVIRONMENT_FEATURE_PREFIX))
+            .cloned()
+            .collect(),
         joined_at_unix_ms: id::millis_to_proto(record.joined_at),
         agent_version: record.agent_version.clone(),
         // With a `bounded` lease, the host has deadlines at which it kills its runners unless the lease is renewed. The host of a

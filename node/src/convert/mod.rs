@@ -13,6 +13,7 @@ pub(crate) mod identity;
 pub(crate) mod inbox;
 pub(crate) mod isolation;
 pub(crate) mod project;
+pub(crate) mod repository;
 pub(crate) mod runner;
 pub(crate) mod sandbox;
 pub(crate) mod session;

@@ -40,6 +40,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         weight: record.weight.max(1),
         isolation: super::isolation::to_proto(record.isolation),
         sandbox: Some(super::sandbox::rules_to_proto(record.sandbox_rules())),
+        repository: record.repository.as_deref().map(super::repository::to_proto),
         runners: u32::try_from(state.live_runner_count_of(&record.name)).unwrap_or(u32::MAX),
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         time_zone: record.time_zone.clone(),
@@ -50,7 +51,11 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
 }
 
 pub(crate) fn defaults(record: &ProjectRecord) -> ProjectDefaults<'_> {
-    ProjectDefaults { command: &record.command, agent: &record.agent }
+    ProjectDefaults {
+        command: &record.command,
+        agent: &record.agent,
+        path_beside_repository: record.repository.as_ref().map(|_| record.path.as_str()),
+    }
 }
 
 pub(crate) fn global_quotas(state: &State) -> Vec<v1::Quota> {

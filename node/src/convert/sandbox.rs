@@ -26,9 +26,13 @@ pub(crate) fn change_from_proto(change: v1::SandboxChange) -> Result<Box<Sandbox
 /// The list of the session's project, and what people have allowed for the session alone.
 pub(crate) fn egress_rules(state: &State, session: &SessionRecord) -> v1::EgressRules {
     let rules = state.project(&session.project).map(|project| project.sandbox_rules()).unwrap_or_default();
+    egress_rules_of(&rules, &session.allowed_hosts)
+}
+
+pub(super) fn egress_rules_of(rules: &SandboxRules, further_hosts: &[String]) -> v1::EgressRules {
     v1::EgressRules {
         network: rules.network.as_str().into(),
-        hosts: rules.hosts().map(Into::into).chain(session.allowed_hosts.iter().cloned()).collect(),
+        hosts: rules.hosts().map(Into::into).chain(further_hosts.iter().cloned()).collect(),
         remotes: rules.remotes().map(Into::into).collect(),
         allows_web_tools: rules.allows(WEB_TOOLS),
         allows_host_login: rules.allows(HOST_LOGIN),

@@ -1,12 +1,13 @@
 //! Converts sessions, their specs and their summaries between the protobuf messages of the API and the types of
 //! `stratavore_model`. A *summary* is the host's latest report about a session.
 
+use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-use crate::convert::{id, runner};
+use crate::convert::{id, repository, runner};
 
 /// Generates the functions that convert a summary from and to its API message. The listed fields have the same name in both
 /// types.
@@ -16,11 +17,13 @@ use crate::convert::{id, runner};
 macro_rules! summary {
     ($($field:ident),*) => {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
-            Summary { has_side_data: message.apart, $($field: message.$field),* }
+            let start = message.start.map(start_from_proto).map(Box::new);
+            Summary { has_side_data: message.apart, start, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
-            v1::SessionSummary { apart: summary.has_side_data, $($field: summary.$field),* }
+            let start = summary.start.map(|start| start_to_proto(*start));
+            v1::SessionSummary { apart: summary.has_side_data, start, $($field: summary.$field),* }
         }
     };
 }
@@ -31,6 +34,16 @@ summary! {
     left_out, tree, port, problem, closed, attached, task, takes_messages, missing
 }
 
+fn start_from_proto(v1::SessionStart { phases, waits_for, notes, inputs }: v1::SessionStart) -> Start {
+    let phases = phases.into_iter().map(|v1::StartPhase { name, ms }| Phase { name, ms }).collect();
+    Start { phases, waits_for, notes, inputs }
+}
+
+fn start_to_proto(Start { phases, waits_for, notes, inputs }: Start) -> v1::SessionStart {
+    let phases = phases.into_iter().map(|Phase { name, ms }| v1::StartPhase { name, ms }).collect();
+    v1::SessionStart { phases, waits_for, notes, inputs }
+}
+
 /// Converts a session to its API message. A session can be missing from the cluster's replicated state and known only from its
 /// stored data. The message then gives its state as "found".
 pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
@@ -38,6 +51,10 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     // If no runner has the session now, show the host on which it last ran.
     let host =
         owning_runner.and_then(|runner| runner.host).or_else(|| record.resume_point.map(|point| point.host));
+    let mut summary = Summary { detail: record.detail(state), ..record.summary.clone() };
+    if let Some(start) = &mut summary.start {
+        start.waits_for = record.start_waits_for(state).unwrap_or_default().into();
+    }
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
@@ -48,7 +65,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
         created_by: record.created_by.to_string(),
         spec: Some(runner::spec_to_proto(&record.spec)),
-        summary: Some(summary_to_proto(Summary { detail: record.detail(state), ..record.summary.clone() })),
+        summary: Some(summary_to_proto(summary)),
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         active_at_unix_ms: id::millis_to_proto(record.active_at),
         // Only search results have an excerpt: the text that matched.
@@ -94,6 +111,8 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         home: spec.home.clone(),
         message: spec.message.clone(),
         origin: spec.origin.clone().map(origin),
+        repository: spec.repository.as_deref().map(repository::of_session_to_proto),
+        inputs: spec.inputs.clone(),
     }
 }
 
@@ -105,7 +124,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         v1::Workspace::Worktree => Workspace::Worktree,
         v1::Workspace::Scratch => Workspace::Scratch,
     };
-    let v1::SessionSpec { id, agent, chat, program, home, message, origin, .. } = spec;
+    let v1::SessionSpec { id, agent, chat, program, home, message, origin, repository, inputs, .. } = spec;
     let resumes = !id.is_empty();
     let id = if resumes { parse_session_id(&id)? } else { Uuid::new_v4() };
     // `needs` names the feature that a host must offer: support for sessions in general, or for this particular program.
@@ -119,7 +138,20 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         end: JournalPosition { epoch, offset },
         turn,
     });
-    Ok(Box::new(SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin }))
+    Ok(Box::new(SessionSpec {
+        id,
+        resumes,
+        agent,
+        chat,
+        workspace,
+        needs,
+        home,
+        message,
+        origin,
+        repository: repository.map(repository::of_session_from_proto).transpose()?,
+        inputs,
+        environments: Vec::new(),
+    }))
 }
 
 /// The earlier starts of a session's runner that are known to have exited by themselves.

@@ -173,8 +173,11 @@ impl PeerServiceImpl {
             return Err(Status::unavailable("the host's gateway has lost touch with the cluster"));
         }
         let request = open.header.and_then(|header| header.request);
-        // A node asks for that on its own behalf, and the answer shows nothing.
-        if !matches!(request, Some(v1::stream_header::Request::Resend(_))) {
+        // A node asks for these on its own behalf, and shows the answer to nobody.
+        if !matches!(
+            request,
+            Some(v1::stream_header::Request::Resend(_) | v1::stream_header::Request::Warm(_))
+        ) {
             self.check_user(&open.caller)?;
         }
         let host: HostId = open.host.parse().map_err(|_| Status::invalid_argument("host"))?;

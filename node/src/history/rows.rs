@@ -207,6 +207,7 @@ mod tests {
             max_memory_bytes: 0,
             time_zone: String::new(),
             file: None,
+            repository: None,
         })
     }
 

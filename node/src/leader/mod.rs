@@ -9,6 +9,7 @@ mod budgets; // Starts the next period of each budget for AI model spending.
 mod ca; // Replaces the cluster's certificate authority after a node was removed.
 mod idle; // Computes how often hosts without runners renew their leases.
 pub(crate) mod judge; // Decides how to answer a host that asks to renew its lease.
+pub(crate) mod keep_warm;
 pub(crate) mod lease;
 pub(crate) mod liveness;
 mod maintenance; // Turns automatic maintenance mode off once the nodes have a quorum again.
@@ -25,7 +26,7 @@ pub(crate) mod trimming;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use stratavore_model::NodeId;
+use stratavore_model::{Isolation, NodeId};
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +38,7 @@ use crate::leader::membership::MembershipTask;
 use crate::leader::placement::{PlacementCounters, PlacementLoop};
 use crate::leader::timers::TrimLoop;
 use crate::notify::{self, Notifier};
+use crate::peer::environments::EnvironmentCalls;
 use crate::project_file::ProjectFiles;
 use crate::tasks::{TaskKind, Tasks};
 use crate::term::Term;
@@ -64,6 +66,9 @@ pub(crate) struct Leader {
     pub(crate) project_files: ProjectFiles,
     /// The quotas in this node's configuration.
     pub(crate) quotas: config::Quotas,
+    pub(crate) environments: EnvironmentCalls,
+    /// The level of launches that name none.
+    pub(crate) default_isolation: Isolation,
     pub(crate) tasks: Tasks,
 }
 
@@ -129,6 +134,10 @@ impl Leader {
             quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
+        tasks.spawn_infallible(
+            TaskKind::LeaderLoop,
+            keep_warm::run(self.environments.clone(), self.default_isolation, stop.clone()),
+        );
         let notifier = || self.notifier.clone();
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,

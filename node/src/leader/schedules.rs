@@ -65,7 +65,7 @@ async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Comman
         && let Some(schedule) = files.raft.read(|state| {
             state
                 .schedule(&fire.id)
-                .filter(|schedule| uses_project_dir_on_hosts(state, &schedule.spec))
+                .filter(|schedule| uses_project_dir_on_hosts(state, &schedule.project, &schedule.spec))
                 .cloned()
         })
     {

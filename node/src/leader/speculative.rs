@@ -111,6 +111,13 @@ pub fn predict_placements(state: &State, launch: &Launch, at: Millis) -> Vec<Pla
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }
+    // The same holds for a session's repository, and for the environments that a copied tree can use.
+    let has_origin = launch.spec.session.as_ref().is_some_and(|session| session.origin.is_some());
+    if project.repository_for(&launch.spec).is_some()
+        || (has_origin && launch.spec.isolation.max(project.isolation).is_sandboxed())
+    {
+        return Vec::new();
+    }
     // The launch must also fit the quotas other than `max_runners`.
     if stratavore_model::quota::Usage::from_state(state)
         .exceeded_quota(&launch.project, &launch.spec, launch.ids.len())

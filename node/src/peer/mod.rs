@@ -15,6 +15,7 @@ pub(crate) mod channels;
 pub(crate) mod contact;
 pub(crate) mod dial;
 pub(crate) mod discovery;
+pub(crate) mod environments;
 // Routes the leader's answer to a renewal back to the host agent.
 pub(crate) mod reply_to;
 pub(crate) mod terminal;

@@ -49,6 +49,7 @@ use crate::peer::channels::Channels;
 use crate::peer::contact::LeaderContactWatch;
 use crate::peer::dial::Dialer;
 use crate::peer::discovery::Discovery;
+use crate::peer::environments::EnvironmentCalls;
 use crate::project_file::ProjectFiles;
 use crate::sessions::Sessions;
 use crate::tasks::{TaskKind, Tasks};
@@ -316,9 +317,21 @@ impl NodeParts {
             notifier: self.notifier.clone(),
             project_files: self.project_files(),
             quotas: quotas.clone(),
+            environments: self.environment_calls(),
+            default_isolation: stratavore_model::Isolation::parse(&self.sessions.config.isolation)
+                .unwrap_or_default(),
             tasks: groups.leader.clone(),
         };
         groups.leader.spawn(TaskKind::Leader, leader.run(groups.leader.cancellation_token().clone()));
+    }
+
+    fn environment_calls(&self) -> EnvironmentCalls {
+        EnvironmentCalls {
+            node: self.node,
+            raft: self.raft.clone(),
+            hub: self.hub.clone(),
+            channels: self.channels.clone(),
+        }
     }
 
     pub(super) async fn start_grpc(
@@ -331,6 +344,7 @@ impl NodeParts {
         let api = Api {
             backups: self.backups.clone(),
             web_origin: config.origin(),
+            environments: self.environment_calls(),
             // The list of sessions and other commands that the web page shows.
             overview: crate::api::page::OverviewCache::default(),
             // The directory in which the node compares saved versions of a session's files, for the web page.

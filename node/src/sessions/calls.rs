@@ -151,6 +151,7 @@ impl Sessions {
                 answer.value = Some(Value::Secrets(v1::Words { words }));
             }
             Some(Call::EgressRules(_)) => answer.egress_rules = Some(self.egress_rules(session_run)?),
+            Some(Call::GitLogin(_)) => answer.git_login = Some(self.git_login(session_run)?),
             Some(Call::Store(request)) => {
                 self.authorize_store_request(session_run, &request).await?;
                 answer.store = Some(self.call(request).await?);
@@ -215,6 +216,11 @@ impl Sessions {
     fn egress_rules(&self, session_run: SessionRun) -> Result<v1::EgressRules, ApiError> {
         let (session, _) = self.current_run(session_run)?;
         Ok(self.raft.read(|state| crate::convert::sandbox::egress_rules(state, &session)))
+    }
+
+    fn git_login(&self, session_run: SessionRun) -> Result<v1::GitLogin, ApiError> {
+        let (session, launcher) = self.current_run(session_run)?;
+        Ok(self.raft.read(|state| crate::convert::repository::git_login(state, &launcher, &session.project)))
     }
 
     async fn authorize_store_request(

@@ -58,6 +58,8 @@ pub(super) const ROUTES: &[Route] = &[
     ("DELETE", "hosts/{host}", "RemoveHost", &[]),
     ("PUT", "hosts/{host}/cordon", "SetHostCordon", &[]),
     ("POST", "hosts/{host}/drain", "DrainHost", &[]),
+    ("GET", "environments", "ListEnvironments", &[]),
+    ("POST", "environments/clear", "ClearEnvironments", &[]),
     ("GET", "schedules", "ListSchedules", &[]),
     ("POST", "schedules", "CreateSchedule", &[]),
     ("DELETE", "schedules/{schedule}", "RemoveSchedule", &[]),

@@ -68,6 +68,13 @@ pub fn sandbox_memory_prefix(person: &str) -> String {
     with_content_hash("memory.sandbox.", person.as_bytes()) + "."
 }
 
+/// The feature of a host that has an environment for these `inputs`. `person` is empty for one from the base branch, which also has
+/// the feature with empty `inputs`.
+#[must_use]
+pub fn environment_feature(project: &str, person: &str, inputs: &str) -> String {
+    with_content_hash("environment:", [project, person, inputs].join("\n").as_bytes())
+}
+
 /// Returns `prefix` followed by a hash of `content`, so that two writers of one name always write the same bytes.
 #[must_use]
 pub fn with_content_hash(prefix: &str, content: &[u8]) -> String {

@@ -34,10 +34,10 @@ commands! {
     }
     // `n` is the new incarnation.
     RaiseIncarnation { n, nonce, reason }
-    CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone }
+    CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone, repository }
     SetQuota { project, max_runners }
     SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured }
-    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox }
+    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository }
     RemoveProject { project }
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }

@@ -101,7 +101,14 @@ scalar!(model::constraints::Group as String: |group: &Self| group.as_str().to_ow
 scalar!(model::constraints::Condition as String: ToString::to_string, |text: String| {
     text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
-message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
+message!(model::SessionSpec as SessionSpec {
+    id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments
+});
+message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
+message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
+message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch });
+message!(model::session::start::Start as SessionStart { phases, waits_for, notes, inputs });
+message!(model::session::start::Phase as StartPhase { name, ms });
 // A coding agent's session can start as a copy of another session, or of a directory tree that a user has uploaded. `scope` is
 // that source's name in the session store. `end` is the position in the source's journals where the copy stops.
 message!(model::session::Origin as Origin { scope, end, turn });
@@ -111,7 +118,7 @@ message!(model::session::JournalPosition as Point { epoch, offset });
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing
+    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

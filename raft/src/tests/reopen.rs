@@ -288,6 +288,7 @@ fn create_project(n: u64) -> model::Command {
         agent: String::new(),
         max_memory_bytes: 0,
         time_zone: String::new(),
+        repository: None,
     })
 }
 

@@ -182,6 +182,7 @@ pub(crate) fn create_project_entry(n: usize) -> model::Entry {
         agent: String::new(),
         max_memory_bytes: 0,
         time_zone: String::new(),
+        repository: None,
     };
     entry(model::Actor::User("admin".parse().unwrap()), model::Command::CreateProject(create))
 }

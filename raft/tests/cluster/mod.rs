@@ -58,6 +58,7 @@ pub(crate) fn create_project(name: &str) -> Entry {
         agent: String::new(),
         max_memory_bytes: 0,
         time_zone: String::new(),
+        repository: None,
     }))
 }
 

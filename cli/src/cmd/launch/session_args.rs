@@ -58,6 +58,10 @@ pub(crate) struct SessionArgs {
     /// With --from: upload the whole repository that contains the directory, and work in that directory.
     #[arg(long, requires = "from", help_heading = heading::SESSION)]
     pub(crate) whole_repository: bool,
+    /// In a project with a repository: start from this branch instead of the project's.
+    #[arg(long, value_name = "BRANCH", conflicts_with = "from", help_heading = heading::SESSION)]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) branch: Option<String>,
     // The rest has no option: it is set by task files, `mcp`, `acp` and `top`.
     #[arg(skip)]
     pub(crate) needs_coding_agent: bool,
@@ -77,6 +81,7 @@ impl From<Refusal> for Failure {
 pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> LaunchChoices {
     let args = &launch.session;
     let unnamed = if args.needs_coding_agent { ANY_AGENT } else { "" };
+    let project = project.filter(|project| project.repository.is_none());
     let dir = args.from.as_deref().or_else(|| project.map(|project| Path::new(&project.path)));
     let file = dir.filter(|_| launch.command.is_empty()).and_then(|dir| ProjectFile::read(dir).ok());
     LaunchChoices {
@@ -87,6 +92,8 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         task: args.task.clone(),
         message: args.message.clone(),
         home: String::new(),
+        branch: args.branch.clone().unwrap_or_default(),
+        inputs: String::new(),
         origin: args.from.as_ref().map(|_| SessionOrigin::default()),
         has_agent_settings: file.is_some_and(|file| !file.model.is_empty() || file.max_tokens > 0),
     }
@@ -114,6 +121,9 @@ pub(crate) async fn prepare_session(
     else {
         return Ok((Some(spec), Some(without_project)));
     };
+    if launch.session.branch.is_some() && !listed.completes_launches {
+        new::check_has_repositories(app, &launch.project).await?;
+    }
     let mut choices = choices(launch, Some(&project));
     let mut expected = complete(spec.clone(), choices.clone(), (&project).into())?;
     if expected.session.is_some() {
@@ -121,7 +131,11 @@ pub(crate) async fn prepare_session(
             Some(dir) => Some(project_to_upload(dir, launch.session.whole_repository)?),
             None => local_project(&project.path),
         };
-        match Box::pin(upload(app, launch, kind_of(&expected), local)).await {
+        let inputs = inputs_of(local.as_ref().and_then(|local| local.uploaded.clone()));
+        let (inputs, uploaded) =
+            tokio::join!(inputs, Box::pin(upload(app, launch, kind_of(&expected), local)));
+        choices.inputs = inputs.unwrap_or_default();
+        match uploaded {
             Ok(uploaded) => (choices.home, choices.origin) = uploaded,
             // The nodes are too old for sessions, or `cluster finalize` has not enabled them yet.
             Err(failure)
@@ -143,9 +157,19 @@ pub(crate) async fn prepare_session(
         return Ok((Some(spec), Some(choices)));
     }
     if let Some(session) = &mut expected.session {
-        (session.home, session.origin) = (choices.home, choices.origin);
+        (session.home, session.origin, session.inputs) = (choices.home, choices.origin, choices.inputs);
+        // Without an origin, the dry run would be that of a launch from the repository.
+        if launch.dry_run && launch.session.from.is_some() && project.repository.is_some() {
+            session.set_workspace(v1::Workspace::Scratch);
+        }
     }
     Ok((Some(expected), None))
+}
+
+/// The hash by which the scheduler finds hosts that have the tree's environment. A launch can do without it.
+async fn inputs_of(tree: Option<PathBuf>) -> Option<String> {
+    let tree = tree?;
+    tokio::task::spawn_blocking(move || stratavore_checkpoint::inputs_hash(&tree).ok()).await.ok()?
 }
 
 /// Returns the name of the stored settings, which is empty if there are none, and the place of the uploaded directory.

@@ -44,11 +44,9 @@ fn integer_schema(description: &str, default: u64, maximum: u64) -> Value {
 }
 
 pub(super) fn tools() -> Vec<Tool> {
-    let (session, project) = (
-        string_schema("The session's name or id."),
-        string_schema(
-            "The project's name. Defaults to the project given when this MCP server was started, or else the project that you run in.",
-        ),
+    let session = string_schema("The session's name or id.");
+    let project = string_schema(
+        "The project's name. Defaults to the project given when this MCP server was started, or else the project that you run in.",
     );
     let wait_schema = |default| {
         integer_schema(
@@ -64,7 +62,8 @@ pub(super) fn tools() -> Vec<Tool> {
         "project": project,
         "name": string_schema("A name for the session, made of lower-case letters, digits and hyphens. Defaults to the project's name followed by a number."),
         "files": {"type": "string", "enum": ["project", "here", "empty"], "default": "project",
-            "description": "The files that the session starts with. `project`: a copy of the project's directory. `here`: a copy of your working directory, including uncommitted changes. `empty`: no files."},
+            "description": "The files that the session starts with. `project`: a copy of the project's repository or directory. `here`: a copy of your working directory, including uncommitted changes. `empty`: no files."},
+        "branch": string_schema("The git branch to start from, if the project has a repository and `files` is `project`. Defaults to the project's branch."),
         "agent": {"type": "string", "enum": agents, "description": "The coding agent to run. Defaults to the project's coding agent, or to claude if the project has none."},
         "model": string_schema("The language model to use. By default the coding agent chooses."),
         "token_limit": {"type": "integer", "minimum": 1, "description": "The total number of model tokens that the session, together with any sessions that it starts, is allowed to spend."},

@@ -47,6 +47,7 @@ struct StartArguments {
     project: Option<String>,
     name: Option<String>,
     files: Option<Files>,
+    branch: Option<String>,
     // Which coding agent to run.
     agent: Option<String>,
     model: Option<String>,
@@ -195,6 +196,7 @@ impl<'a> Tools<'a> {
                 Kind::parse(&name).ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
             args.session.agent = Some(kind);
         }
+        args.session.branch = arguments.branch;
         match arguments.files.unwrap_or(Files::Project) {
             Files::Project => args.session.workspace = Some(Workspace::Worktree),
             Files::Here => args.session.from = Some(".".into()),

@@ -140,9 +140,10 @@ impl Form {
             Some(index) => WORKSPACES[index],
             // The cluster shows a session's changes by saving copies of the session's files, but it never copies a home
             // directory. A project whose path is a home directory therefore defaults to `Scratch`, an empty directory.
-            None => {
-                self.project().filter(|project| is_home_or_root(&project.path)).map(|_| Workspace::Scratch)
-            }
+            None => self
+                .project()
+                .filter(|project| project.repository.is_none() && is_home_or_root(&project.path))
+                .map(|_| Workspace::Scratch),
         }
     }
 

@@ -14,15 +14,31 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::view::event::{self, epoch_text};
 use crate::view::json::{self, List};
+use crate::view::start::Beginning;
 use crate::view::table::{self, Cell, format_fields};
 use crate::view::{self, style, time};
 
+#[derive(Debug, serde::Serialize)]
+struct DetailJson {
+    #[serde(flatten)]
+    runner: RunnerJson,
+    #[serde(flatten)]
+    beginning: Beginning,
+}
+
 /// Prints all details of a runner, followed by `events`, the runner's newest events.
-pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Event]) -> Result<()> {
+pub(crate) fn print_detail(
+    output: Output,
+    runner: &v1::Runner,
+    start: Option<v1::SessionStart>,
+    events: &[v1::Event],
+) -> Result<()> {
     if output == Output::Json {
-        return json::print(&List::new("RunnerList", vec![RunnerJson::from(runner)]));
+        let detail =
+            DetailJson { runner: runner.into(), beginning: Beginning::new(runner.spec.as_ref(), start) };
+        return json::print(&List::new("RunnerList", vec![detail]));
     }
-    let mut text = format_details(runner);
+    let mut text = format_details(runner, start);
     if !events.is_empty() {
         text.push('\n');
         text.push_str(&event::table(events).render(table::stdout_width()));
@@ -30,7 +46,7 @@ pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Ev
     view::print(&text)
 }
 
-pub(super) fn format_details(runner: &v1::Runner) -> String {
+pub(super) fn format_details(runner: &v1::Runner, start: Option<v1::SessionStart>) -> String {
     let spec = runner.spec.clone().unwrap_or_default();
     let exit = runner.exit.clone().unwrap_or_default();
     let state = runner.state();
@@ -58,7 +74,8 @@ pub(super) fn format_details(runner: &v1::Runner) -> String {
     let format_time = |ms: i64| time::format_rfc3339(ms).unwrap_or_default();
     let json = RunnerJson::from(runner);
     let on_disconnect = on_disconnect_text(runner, &json);
-    format_fields(&[
+    let has_repository = spec.session.as_ref().is_some_and(|session| session.repository.is_some());
+    let mut rows: Vec<(&str, Cell)> = vec![
         ("name", runner.name.as_str().into()),
         ("id", runner.id.as_str().into()),
         ("project", runner.project.as_str().into()),
@@ -74,7 +91,7 @@ pub(super) fn format_details(runner: &v1::Runner) -> String {
         ("epoch", json.epoch.unwrap_or_default().into()),
         ("pid", if runner.pid == 0 { "".into() } else { runner.pid.to_string().into() }),
         ("command", command_text(runner).into()),
-        ("directory", spec.workdir.as_str().into()),
+        ("directory", if has_repository { "" } else { &spec.workdir }.into()),
         ("terminal", if spec.tty { "yes".into() } else { "no (pipes)".into() }),
         ("input", input_text(runner, &spec).into()),
         ("god", spec.god.clone().into()),
@@ -94,7 +111,11 @@ pub(super) fn format_details(runner: &v1::Runner) -> String {
         ("created", format!("{} by {}", format_time(runner.created_at_unix_ms), runner.created_by).into()),
         ("started", format_time(runner.started_at_unix_ms).into()),
         ("ended", format_time(runner.ended_at_unix_ms).into()),
-    ])
+    ];
+    rows.extend(
+        Beginning::new(Some(&spec), start).rows().into_iter().map(|(label, text)| (label, Cell::from(text))),
+    );
+    format_fields(&rows)
 }
 
 /// Formats the placement constraints as the options of `launch` that set them.

@@ -102,7 +102,7 @@ fn a_restart_policy_is_shown_with_the_next_restart() {
             "{json}"
         );
     assert!(json.contains(r#""last_exit":{"code":7,"signal":null,"reason":"exited"},"#), "{json}");
-    let text = anstream::adapter::strip_str(&format_details(&runner)).to_string();
+    let text = anstream::adapter::strip_str(&format_details(&runner, None)).to_string();
     insta::assert_snapshot!("details_before_a_restart", text);
     runner.state = RunnerState::Failed.into();
     (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT_REASON.to_owned());
@@ -124,7 +124,7 @@ fn the_time_until_a_disconnected_runner_stops_is_shown() {
     assert!(
         to_compact_json(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#)
     );
-    let text = |runner: &v1::Runner| anstream::adapter::strip_str(&format_details(runner)).to_string();
+    let text = |runner: &v1::Runner| anstream::adapter::strip_str(&format_details(runner, None)).to_string();
     insta::assert_snapshot!("details_stop_on_disconnect", text(&runner));
     // The launch asked for `stop`, but `keep` is in force, because the host cannot guarantee the stop (it cannot "fence").
     runner.on_disconnect = v1::OnDisconnect::Keep.into();
@@ -137,7 +137,7 @@ fn the_time_until_a_disconnected_runner_stops_is_shown() {
 
 #[test]
 fn details_leave_out_what_is_unknown() {
-    let text = anstream::adapter::strip_str(&format_details(&running_runner())).to_string();
+    let text = anstream::adapter::strip_str(&format_details(&running_runner(), None)).to_string();
     insta::assert_snapshot!("details_running", text);
 }
 

@@ -129,6 +129,7 @@ export interface CreateProjectRequest {
   max_runners: number;
   name: string;
   path: string;
+  repository?: ProjectRepository;
   request_id: string;
   time_zone: string;
 }
@@ -380,9 +381,11 @@ export interface LastStart {
 
 export interface LaunchChoices {
   agent: string;
+  branch: string;
   chat: boolean;
   has_agent_settings: boolean;
   home: string;
+  inputs: string;
   message: string;
   model: string;
   origin?: SessionOrigin;
@@ -537,6 +540,7 @@ export interface Project {
   name: string;
   path: string;
   quotas: Quota[];
+  repository?: ProjectRepository;
   reserved?: Resources;
   runners: number;
   sandbox?: SandboxRules;
@@ -552,6 +556,12 @@ export interface ProjectFile {
   max_tokens: number;
   max_tokens_per_day: number;
   model: string;
+}
+
+export interface ProjectRepository {
+  branch: string;
+  keep_warm: number;
+  url: string;
 }
 
 export interface Question {
@@ -778,15 +788,30 @@ export interface SessionOrigin {
   turn?: number;
 }
 
+export interface SessionRepository {
+  base_branch: string;
+  branch: string;
+  url: string;
+}
+
 export interface SessionSpec {
   agent: string;
   chat: boolean;
   home: string;
   id: string;
+  inputs: string;
   message: string;
   origin?: SessionOrigin;
   program: string;
+  repository?: SessionRepository;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
+}
+
+export interface SessionStart {
+  inputs: string;
+  notes: string[];
+  phases: StartPhase[];
+  waits_for: string;
 }
 
 export interface SessionSummary {
@@ -810,6 +835,7 @@ export interface SessionSummary {
   own_id: string;
   port: number;
   problem: string;
+  start?: SessionStart;
   takes_messages: boolean;
   task: boolean;
   title: string;
@@ -826,6 +852,11 @@ export interface SetSecretRequest {
 }
 
 export interface SetSecretResponse {
+}
+
+export interface StartPhase {
+  ms: number;
+  name: string;
 }
 
 export interface Usage {

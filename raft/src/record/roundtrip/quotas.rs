@@ -2,6 +2,7 @@
 //! `.stratavore.yaml` file. The field values are arbitrary.
 
 use stratavore_model::command::{CreateProject, SetResourceQuotas};
+use stratavore_model::repository::ProjectRepository;
 use stratavore_model::{Command, Millis, ProjectFile, ProjectRecord, Quotas, Row};
 
 pub(super) fn project_file() -> Box<ProjectFile> {
@@ -14,6 +15,10 @@ pub(super) fn project_file() -> Box<ProjectFile> {
     })
 }
 
+fn repository() -> Box<ProjectRepository> {
+    Box::new(ProjectRepository { url: "u".into(), branch: "b".into(), keep_warm: 2 })
+}
+
 pub(super) fn create_project() -> Command {
     Command::CreateProject(CreateProject {
         name: "p".parse().unwrap(),
@@ -23,6 +28,7 @@ pub(super) fn create_project() -> Command {
         agent: String::new(),
         max_memory_bytes: 4,
         time_zone: "z".into(),
+        repository: Some(repository()),
     })
 }
 
@@ -53,5 +59,6 @@ pub(super) fn project_row() -> Row {
         max_memory_bytes: 7,
         time_zone: "z".into(),
         file: Some(project_file()),
+        repository: Some(repository()),
     })
 }

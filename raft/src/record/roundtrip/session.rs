@@ -5,6 +5,8 @@ use model::command::{
     AdoptSession, DeleteSession, DropSessions, InitStore, JoinSession, MoveSession, Preempt,
     RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote, SetSecret,
 };
+use model::repository::SessionRepository;
+use model::session::start::{Phase, Start};
 use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
 use stratavore_model as model;
@@ -28,10 +30,20 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         home: "home.1".into(),
         message: "go".into(),
         origin: Some(Origin { scope: "seed.1".into(), end: POINT, turn: Some(0) }),
+        repository: Some(Box::new(SessionRepository {
+            url: "u".into(),
+            branch: "b".into(),
+            base_branch: "m".into(),
+        })),
+        inputs: "i".into(),
+        environments: vec!["e".into()],
     })
 }
 
 fn session_record() -> SessionRecord {
+    let phases = vec![Phase { name: "files".into(), ms: 9 }];
+    let start =
+        Some(Box::new(Start { phases, waits_for: "w".into(), notes: vec!["n".into()], inputs: "i".into() }));
     SessionRecord {
         allowed_hosts: vec!["example.com:443".into()],
         id: SESSION_ID,
@@ -42,7 +54,7 @@ fn session_record() -> SessionRecord {
         runner: Some(runner_id()),
         resume_point: Some(ResumePoint { epoch: EPOCH, host: host_id(), after: Some(POINT), at: Millis(1) }),
         requested_host: Some(host_id()),
-        summary: Summary { turns: 3, left_out: vec!["a".into()], closed: true, ..Summary::default() },
+        summary: Summary { turns: 3, left_out: vec!["a".into()], closed: true, start, ..Summary::default() },
         created_at: Millis(2),
         active_at: Millis(3),
         losses: vec![Millis(4)],
