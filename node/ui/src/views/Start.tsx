@@ -15,6 +15,8 @@ const WORKSPACES = {
   SCRATCH: "A new, empty directory",
 };
 
+const REPOSITORY_WORKSPACES = { UNSPECIFIED: "A clone of the repository", SCRATCH: WORKSPACES.SCRATCH };
+
 export function Start() {
   const projects = useQuery("ListProjects", {}, { topics: ["project"] });
   const hosts = useQuery("ListHosts", {}, { topics: ["host"], every: 10_000 });
@@ -43,7 +45,8 @@ export function Start() {
   );
 }
 
-type Name = "project" | "newName" | "path" | "agent" | "command" | "prompt" | "workspace" | "host" | "name" | "secret";
+type Name =
+  "project" | "newName" | "path" | "agent" | "command" | "prompt" | "workspace" | "branch" | "host" | "name" | "secret";
 
 function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[]; programs: CodingAgent[] }) {
   // Only what the person has set: the rest follows from that.
@@ -55,6 +58,10 @@ function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[
     programs.find(({ agent }) => agent === (typed.agent ?? project?.default_agent)) ??
     programs.find((it) => isInstalled(it, hosts))!;
   const isShell = program === SHELL;
+  const repository = project?.repository;
+  const workspaces = repository ? REPOSITORY_WORKSPACES : WORKSPACES;
+  const workspace = typed.workspace ?? (project && !repository && isHome(project.path) ? "SCRATCH" : "UNSPECIFIED");
+  const hasBranch = repository && workspace !== "SCRATCH";
   const values = {
     newName: "",
     path: "",
@@ -66,7 +73,8 @@ function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[
     agent: "",
     ...typed,
     command: typed.command ?? usualCommand(program, project),
-    workspace: typed.workspace ?? (project && isHome(project.path) ? "SCRATCH" : "UNSPECIFIED"),
+    workspace: workspace in workspaces ? workspace : "UNSPECIFIED",
+    branch: (hasBranch && typed.branch) || "",
   };
   const bind = (name: Name) => ({
     value: values[name],
@@ -142,7 +150,7 @@ function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[
         </Field>
       )}
       <div class="pair">
-        <Field label="Project" hint={project?.path}>
+        <Field label="Project" hint={repository?.url ?? project?.path}>
           <select {...bind("project")}>
             {projects.map(({ name }) => (
               <option key={name} value={name}>
@@ -154,10 +162,14 @@ function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[
         </Field>
         <Field
           label="Works in"
-          hint={values.workspace === "UNSPECIFIED" ? "In a clone, if another session works there." : undefined}
+          hint={
+            !repository && values.workspace === "UNSPECIFIED"
+              ? "In a clone, if another session works there."
+              : undefined
+          }
         >
           <select {...bind("workspace")}>
-            {Object.entries(WORKSPACES).map(([value, text]) => (
+            {Object.entries(workspaces).map(([value, text]) => (
               <option key={value} value={value}>
                 {text}
               </option>
@@ -165,6 +177,11 @@ function Form({ projects, hosts, programs }: { projects: Project[]; hosts: Host[
           </select>
         </Field>
       </div>
+      {hasBranch && (
+        <Field label="Branch" hint="The session starts from it as it is now.">
+          <input placeholder={repository.branch || "the default branch"} {...verbatim} {...bind("branch")} />
+        </Field>
+      )}
       {!project && (
         <div class="pair">
           <Field label="Name of the project">

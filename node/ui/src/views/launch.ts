@@ -26,15 +26,21 @@ export interface Wish {
   command: string;
   prompt: string;
   workspace: string;
+  branch: string;
   host: string;
 }
 
 export function launchOf(
-  { program, command, prompt, workspace, host }: Wish,
+  { program, command, prompt, workspace, branch, host }: Wish,
   project?: Project,
 ): Sparse<LaunchRunnersRequest> {
   const spec = { tty: true, host };
-  const choices = { agent: program.agent, workspace: `WORKSPACE_${workspace}` as LaunchChoices["workspace"] };
+  const choices = {
+    agent: program.agent,
+    workspace: `WORKSPACE_${workspace}` as LaunchChoices["workspace"],
+    // A node of an earlier release does not know the field.
+    ...(branch.trim() ? { branch: branch.trim() } : {}),
+  };
   if (program === SHELL) {
     // An empty command means the project's, and only without one the host's shell.
     const line = command.trim() || (project?.command.length ? 'exec "${SHELL:-sh}"' : "");

@@ -8,9 +8,12 @@ import { useQuery } from "../../state/query";
 export function Details({ row, session }: { row: Item; session?: Session }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
   const spec = session?.spec ?? data?.runner?.spec;
+  const repository = spec?.session?.repository;
   const facts = {
     Command: spec && (joinCommand(spec.command) || "the host's shell"),
-    Directory: session?.summary?.tree || spec?.workdir,
+    Directory: session?.summary?.tree || (repository ? "" : spec?.workdir),
+    Repository: repository?.url,
+    Branch: repository?.branch,
     Model: session?.summary?.model,
     Problem: session?.summary?.problem,
     Id: row.id,
