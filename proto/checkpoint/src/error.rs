@@ -36,6 +36,10 @@ pub enum Error {
          `git init --object-format={format}`"
     )]
     ObjectFormatMismatch { format: &'static str },
+    #[error("{url} cannot be reached ({why})")]
+    RemoteAway { url: String, why: String },
+    #[error("{url} refuses the login, or does not exist ({why})")]
+    RemoteRefuses { url: String, why: String },
     /// The settings file `.stratavore.yaml` cannot be read or is invalid.
     #[error("{} cannot be used: {why}; a valid file looks like `workspace: {{carry: [.env], setup: npm ci}}`", path.display())]
     InvalidSettings { path: PathBuf, why: String },

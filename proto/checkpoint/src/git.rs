@@ -5,11 +5,14 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::error::{Error, Result, WithPath};
 
@@ -117,7 +120,17 @@ impl Git {
     /// Shortens the timeout. This is for read-only calls, which are normally quick. They can still hang: a file that git
     /// opens in the repository might be a named pipe that nobody writes to.
     pub(crate) fn with_short_timeout(self) -> Self {
-        Self { timeout: Duration::from_mins(2), ..self }
+        self.with_timeout(Duration::from_mins(2))
+    }
+
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Lets a timeout end git's helpers too, which would otherwise hold its pipes open.
+    pub(crate) fn in_own_process_group(mut self) -> Self {
+        self.command.process_group(0);
+        self
     }
 
     pub(crate) fn stdin_from(mut self, file: &Path) -> Result<Self> {
@@ -172,6 +185,13 @@ impl Git {
         })
     }
 
+    /// Runs git with what `write` produces on its stdin, and discards its stdout.
+    pub(crate) fn feed(mut self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<()> {
+        self.command.stdout(Stdio::null());
+        let dir = self.dir.clone();
+        self.with_pipes(|stdin, _| stdin.map_or(Ok(()), |mut stdin| write(&mut stdin)).with_path(&dir))
+    }
+
     /// Runs git and gives the closure its stdin and stdout, for queries that depend on earlier replies.
     pub(crate) fn interact<T>(
         self,
@@ -207,6 +227,9 @@ impl Git {
             let timeout = self.timeout;
             let watchdog = scope.spawn(move || {
                 let timed_out = stderr_closed.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
+                if timed_out {
+                    kill_process_group(Pid::from_child(&child), Signal::KILL).ok();
+                }
                 (timed_out && child.kill().is_ok(), child.wait())
             });
             (work(stdin, stdout), join_thread(stderr_reader), join_thread(watchdog))

@@ -3,7 +3,7 @@
 //! own files. A checkpoint is kept as git objects in a [`Vault`], a private directory that is separate from the user's
 //! repository. It is transferred as git pack files, which the caller stores on the cluster.
 //!
-//! The crate is synchronous, runs the `git` program and uses no network. See `docs/checkpoints.md`.
+//! The crate is synchronous and runs the `git` program. Only a [`Mirror`] uses the network. See `docs/checkpoints.md`.
 //!
 //! To take a checkpoint, the module `survey` selects the files, and `state` reads the git state of each repository. `hash` stores
 //! the files as git objects. `history` then builds the packs that all sessions of a project share, and `pack` builds the
@@ -24,8 +24,10 @@ mod git;
 mod hash;
 mod history;
 mod index;
+mod inputs;
 mod linked;
 mod manifest;
+mod mirror;
 mod pack;
 mod personal;
 mod pull;
@@ -33,6 +35,7 @@ mod repository;
 mod restore;
 mod secrets;
 mod settings;
+mod shared;
 mod state;
 mod store;
 mod survey;
@@ -47,7 +50,11 @@ use serde::{Deserialize, Serialize};
 
 pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
+pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
+pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
+pub use secrets::Secrets;
 pub use settings::Settings;
+pub use shared::{Check, PackDir, SharedHistory};
 pub use vault::{Vault, would_leave_out};
 pub use worktree::{clone_for_sandbox, clone_work_tree, remote_urls, switch_to_new_branch};
 

@@ -21,12 +21,23 @@ use crate::state::RepositoryState;
 use crate::store::{Entry, Store};
 use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed, create_directory_atomically};
 use crate::vault::Need;
-use crate::{Checkpoint, Progress, Vault, config};
+use crate::{Checkpoint, Progress, SharedHistory, Vault, config};
 
 impl Vault {
     /// Recreates the work tree and its repositories at `tree`, which must be absent or empty. The directory appears atomically,
     /// and does not depend on the vault afterwards.
     pub fn restore(&self, checkpoint: &Checkpoint, tree: &Path, progress: Progress<'_>) -> Result<()> {
+        self.restore_sharing(checkpoint, tree, None, progress)
+    }
+
+    /// Like [`Self::restore`], but the repositories get no copy of what `shared` has. The vault must [share](Self::share_from) it too.
+    pub fn restore_sharing(
+        &self,
+        checkpoint: &Checkpoint,
+        tree: &Path,
+        shared: Option<&SharedHistory>,
+        progress: Progress<'_>,
+    ) -> Result<()> {
         let _lock = self.lock()?;
         let parent = || Some(tree.parent()?.canonicalize().ok()?.join(tree.file_name()?));
         let final_tree = tree
@@ -53,22 +64,28 @@ impl Vault {
                     Some(link)
                         .zip(created.iter().find(|(main, _)| main.prefix == link.main && main.link.is_none()))
                 });
-                let (repository, known) = match main {
+                let (repository, mut known) = match main {
                     Some((link, (main_state, main))) => {
                         let finally = |path: &Path| final_tree.join(path.strip_prefix(dir).unwrap_or(path));
-                        (link.create(state, main, &root, finally)?, &main_state.reach.tips[..])
+                        (link.create(state, main, &root, finally)?, main_state.reach.tips.clone())
                     }
                     // Only some settings are safe to accept from the machine that took the checkpoint.
-                    None => {
-                        (state.create_repository(&root, &config::for_other_machine(&state.config))?, &[][..])
-                    }
+                    None => (
+                        state.create_repository(&root, &config::for_other_machine(&state.config))?,
+                        Vec::new(),
+                    ),
                 };
-
-                repository_objects(&store, checkpoint, repository_number, state)?.export_pack(
-                    &state.reach,
-                    known,
-                    &repository.objects_dir(),
-                )?;
+                // A partial clone needs its objects in packs that are marked as incomplete.
+                if let Some(shared) =
+                    shared.filter(|_| main.is_none() && state.format == store.format && !state.reach.partial)
+                {
+                    known = store.shared_tips(&state.reach);
+                    if !known.is_empty() {
+                        shared.give_to(&repository.objects_dir())?;
+                    }
+                }
+                let objects = repository_objects(&store, checkpoint, repository_number, state)?;
+                objects.export_pack(&state.reach, &known, &repository.objects_dir())?;
                 if state.lfs {
                     copy_lfs(&store, checkpoint, repository_number, &repository)?;
                 }

@@ -25,17 +25,36 @@ struct Known {
 }
 
 /// Secret values, such as API keys, that must not be stored.
-pub(crate) struct Secrets {
+pub struct Secrets {
     values: BTreeSet<String>,
     known: Known,
     found: Mutex<BTreeSet<String>>,
 }
 
+impl std::fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Secrets").finish_non_exhaustive()
+    }
+}
+
 impl Secrets {
-    /// Ignores values shorter than 8 bytes, because a value like `1` or `true` would match too many files.
+    /// For a search outside of a checkpoint.
+    pub fn of(values: &[String]) -> Self {
+        Self::with(Known::default(), values)
+    }
+
+    /// Whether the file holds one of the values.
+    pub fn are_in(&self, file: &std::path::Path) -> io::Result<bool> {
+        Ok(!self.is_empty() && self.copy_and_scan(&mut fs::File::open(file)?, &mut io::sink())?.1)
+    }
+
     pub(crate) fn new(store: &Store, given: &[String]) -> Self {
         let file = fs::read(store.dir.join(KNOWN_FILE)).unwrap_or_default();
-        let known: Known = serde_json::from_slice(&file).unwrap_or_default();
+        Self::with(serde_json::from_slice(&file).unwrap_or_default(), given)
+    }
+
+    /// Ignores values shorter than 8 bytes, because a value like `1` or `true` would match too many files.
+    fn with(known: Known, given: &[String]) -> Self {
         let values = given.iter().chain(&known.in_files).map(|value| value.trim().to_owned());
         let values =
             values.filter(|value| value.len() >= 8 && !known.committed.contains(&digest(value))).collect();

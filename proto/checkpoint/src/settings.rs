@@ -4,6 +4,7 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,15 @@ pub struct Settings {
     pub carry: Vec<String>,
     /// A shell command that recreates the ignored files that a checkpoint leaves out.
     pub setup: Option<String>,
+    /// The files that decide what `setup` makes, as paths or globs. `None` stands for the usual lock files.
+    pub inputs: Option<Vec<String>>,
+    /// A cheap shell command for every start.
+    pub refresh: Option<String>,
+    /// The names of the secrets that `setup` gets when it builds an environment.
+    #[serde(default)]
+    pub secrets: Vec<String>,
+    /// How long each command may take.
+    pub timeout: Option<Duration>,
 }
 
 /// The whole settings file.
@@ -35,6 +45,14 @@ struct RawSection {
     carry: Option<Vec<String>>,
     #[serde(alias = "Setup", alias = "SETUP")]
     setup: Option<String>,
+    #[serde(alias = "Inputs", alias = "INPUTS")]
+    inputs: Option<Vec<String>>,
+    #[serde(alias = "Refresh", alias = "REFRESH")]
+    refresh: Option<String>,
+    #[serde(alias = "Secrets", alias = "SECRETS")]
+    secrets: Option<Vec<String>>,
+    #[serde(alias = "Timeout", alias = "TIMEOUT")]
+    timeout: Option<String>,
 }
 
 impl Settings {
@@ -65,10 +83,21 @@ fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
             || pattern.contains('\0')
             || pattern.split('/').any(|part| part == "..")
     };
-    match carry.iter().find(is_invalid) {
-        Some(pattern) => Err(format!("{pattern:?} under carry is not a relative path inside the tree")),
-        None => Ok(Settings { carry, setup: section.setup.filter(|setup| !setup.trim().is_empty()) }),
+    for (key, patterns) in [("carry", &carry[..]), ("inputs", section.inputs.as_deref().unwrap_or_default())]
+    {
+        if let Some(pattern) = patterns.iter().find(is_invalid) {
+            return Err(format!("{pattern:?} under {key} is not a relative path inside the tree"));
+        }
     }
+    let to_duration = |text: String| {
+        let time = humantime::parse_duration(&text.trim().to_lowercase()).ok().filter(|time| !time.is_zero());
+        time.ok_or_else(|| format!("the timeout {text:?} is not a time such as 90s or 20m"))
+    };
+    let [setup, refresh] =
+        [section.setup, section.refresh].map(|command| command.filter(|command| !command.trim().is_empty()));
+    let (secrets, timeout) =
+        (section.secrets.unwrap_or_default(), section.timeout.map(to_duration).transpose()?);
+    Ok(Settings { carry, setup, inputs: section.inputs, refresh, secrets, timeout })
 }
 
 /// Decodes UTF-8 or UTF-16. UTF-16 is recognized by its byte order mark, or by a zero among the first two bytes, which is how

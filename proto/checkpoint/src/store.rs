@@ -18,7 +18,12 @@ use crate::git::{
     Git, bytes_to_path, is_object_id, join_terminated, lossy_string, path_to_bytes, quote_for_git,
     split_at_nul, split_once,
 };
+use crate::history::{usable_tips, without_tips};
 use crate::manifest::Manifest;
+use crate::shared::PackDir;
+
+/// A link to the session's [`PackDir`], if it has one.
+const SHARED_LINK: &str = "shared";
 
 /// The hash function that a git repository uses for object ids.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -125,8 +130,9 @@ impl Store {
     pub(crate) fn add_alternate(&self, objects: &Path) -> Result<()> {
         // The file `lenders` lists the same directories as `alternates`, but unquoted and NUL-terminated.
         let before = fs::read(self.dir.join("lenders")).unwrap_or_default();
+        let shared = self.shared().0.read_link().unwrap_or_default();
         let all: BTreeSet<_> = split_at_nul(&before)
-            .chain([path_to_bytes(objects)])
+            .chain([path_to_bytes(objects), path_to_bytes(&shared)])
             .filter(|dir| bytes_to_path(dir).is_dir())
             .collect();
         if join_terminated(&all, 0) != before {
@@ -137,6 +143,21 @@ impl Store {
             self.write("lenders", &join_terminated(&all, 0))?;
         }
         Ok(())
+    }
+
+    pub(crate) fn share_from(&self, packs: &PackDir) -> Result<()> {
+        fs::remove_file(self.shared().0).ok();
+        std::os::unix::fs::symlink(&packs.0, self.shared().0).with_path(&self.dir)?;
+        self.add_alternate(&packs.0)
+    }
+
+    pub(crate) fn shared(&self) -> PackDir {
+        PackDir(self.dir.join(SHARED_LINK))
+    }
+
+    /// The sorted commits whose history is in [`Self::shared`], as far as `wanted` needs it. A walk can stop at them.
+    pub(crate) fn shared_tips(&self, wanted: &ReachableObjects) -> Vec<String> {
+        usable_tips(self.shared().descriptions().iter().flat_map(|history| &history.holds), wanted)
     }
 
     /// The full ids of those objects in `names` that exist. Searches only the directory `objects` if it is given, and otherwise
@@ -216,8 +237,9 @@ impl Store {
     /// Whether all commits of `reach` are in the store. Trees and blobs are not checked, because a git repository that has a
     /// commit is expected to have that commit's files too.
     pub(crate) fn has_commits(&self, reach: &ReachableObjects) -> bool {
-        let reach = ReachableObjects { partial: false, ..reach.clone() };
-        reach.tips.is_empty() || self.walk(self.git("rev-list --quiet"), &reach, &[]).is_ok()
+        let (known, reach) = (self.shared_tips(reach), ReachableObjects { partial: false, ..reach.clone() });
+        without_tips(&reach, &known)
+            .is_none_or(|rest| self.walk(self.git("rev-list --quiet"), &rest, &known).is_ok())
     }
 
     /// Reads the file `manifest` in a checkpoint's commit, which describes the checkpoint.

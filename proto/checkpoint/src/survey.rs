@@ -37,6 +37,7 @@ pub(crate) enum LeftOutReason {
     TooLarge,
     Unreadable,
     ForbiddenName,
+    InLayer,
     BrokenRepository,
     BeingWritten,
     WorktreeOutside,
@@ -54,6 +55,7 @@ impl LeftOutReason {
             Self::TooLarge => "over 50 MB",
             Self::Unreadable => "unreadable",
             Self::ForbiddenName => "git refuses the name",
+            Self::InLayer => "made by the setup, and no longer ignored: only its commits are saved",
             Self::BrokenRepository => "no usable repository",
             Self::BeingWritten => "written all the time, so its copy may be damaged",
             Self::WorktreeOutside => "a worktree outside the tree: only its commits are saved",
@@ -190,6 +192,11 @@ impl Listing {
 
     /// Returns `None` for a special file, such as a socket, and records that file as left out.
     fn make_entry(&mut self, path: Vec<u8>, metadata: &Metadata) -> Option<DiskEntry> {
+        if let Some(dir) = path.strip_suffix(crate::LAYER_MARKER.as_bytes()).filter(|dir| dir.ends_with(b"/"))
+        {
+            self.left_out.insert((LeftOutReason::InLayer, dir.into()));
+            return None;
+        }
         // 0o170_000 masks the file type, 0o100_000 is a regular file, and 0o100 is the owner's execute bit.
         let kind = match metadata.mode() & 0o170_000 {
             0o100_000 if metadata.mode() & 0o100 == 0 => FILE,

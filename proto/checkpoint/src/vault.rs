@@ -20,7 +20,7 @@ use crate::manifest::Manifest;
 use crate::repository::Repository;
 use crate::store::{Format, Store};
 use crate::survey::{LeftOutReason, Listing, Survey};
-use crate::{Change, Checkpoint, Pack, ReachableObjects, pack};
+use crate::{Change, Checkpoint, Pack, PackDir, ReachableObjects, pack};
 
 /// The name of a marker file in a store. While it exists, the store is allowed to use borrowed objects instead of the shared
 /// packs.
@@ -97,6 +97,12 @@ impl Vault {
             Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &store, false).ok();
         }
         store.write(BORROWING_MARKER, b"")
+    }
+
+    /// Reads the checkpoint's shared packs in `packs` from now on, instead of importing them.
+    pub fn share_from(&self, packs: &PackDir, checkpoint: &Checkpoint) -> Result<()> {
+        let _lock = self.lock()?;
+        self.open_store_for(checkpoint)?.share_from(packs)
     }
 
     /// The packs that the caller must fetch to [`Self::pack_path`] before it uses the checkpoint. Packs whose file is already
@@ -278,8 +284,10 @@ fn packs_to_import(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
     let anchors = checkpoint.line.anchors.clone().filter(|_| store.dir.join(BORROWING_MARKER).exists());
     let has_anchors = anchors
         .is_some_and(|tips| store.has_commits(&ReachableObjects { tips, ..ReachableObjects::default() }));
-    let is_here =
-        |pack: &Pack| (pack.shared && has_anchors) || store.dir.join("fetched").join(&pack.name).exists();
+    let is_here = |pack: &Pack| {
+        (pack.shared && (has_anchors || store.shared().has_objects_of(pack)))
+            || store.dir.join("fetched").join(&pack.name).exists()
+    };
     checkpoint.packs.iter().filter(|pack| !is_here(pack)).cloned().collect()
 }
 

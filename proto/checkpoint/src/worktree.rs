@@ -12,6 +12,7 @@ use crate::hash::open_content;
 use crate::index::{Index, TrackedPaths};
 use crate::manifest::TreeMetadata;
 use crate::repository::{Repository, read_regular_file};
+use crate::shared::SharedHistory;
 use crate::state::{RepositoryState, STASH_REF};
 use crate::store::Store;
 use crate::survey::{Listing, Survey};
@@ -25,9 +26,9 @@ pub fn clone_work_tree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
 }
 
 /// Like [`clone_work_tree`], but the clone has none of the source's credentials. It shares no file with the source either, since
-/// a write through a hard link would change both.
-pub fn clone_for_sandbox(source: &Path, dest: &Path, branch: &str) -> Result<()> {
-    clone_as(source, dest, branch, Sharing::Nothing)
+/// a write through a hard link would change both. The links go into `shared`, which the sandbox can only read.
+pub fn clone_for_sandbox(source: &Path, dest: &Path, branch: &str, shared: &SharedHistory) -> Result<()> {
+    clone_as(source, dest, branch, Sharing::ReadOnly(shared))
 }
 
 /// The URLs of the remotes of the repository at `tree`, without credentials. There are none if it is no repository.
@@ -45,12 +46,12 @@ pub fn remote_urls(tree: &Path) -> Result<Vec<String>> {
 
 /// What a clone has in common with its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Sharing {
+enum Sharing<'a> {
     WithSource,
-    Nothing,
+    ReadOnly(&'a SharedHistory),
 }
 
-fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing) -> Result<()> {
+fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing<'_>) -> Result<()> {
     let source = source.canonicalize().with_path(source)?;
     let enclosing = match Repository::find_enclosing(&source) {
         Err(Error::NoGit) => None,
@@ -111,7 +112,7 @@ fn clone_repository(
     mut state: RepositoryState,
     root: &Path,
     branch_ref: &str,
-    sharing: Sharing,
+    sharing: Sharing<'_>,
 ) -> Result<Repository> {
     // `state.files` holds files from `.git`, including those that record an unfinished operation. A merge is kept, since it can
     // be completed on any branch. A rebase is dropped, since completing it would switch back to the source's branch.
@@ -128,13 +129,28 @@ fn clone_repository(
     }
     let entries = match sharing {
         Sharing::WithSource => config::for_same_machine(&source.config),
-        Sharing::Nothing => config::for_other_machine(&source.config),
+        Sharing::ReadOnly(_) => config::for_other_machine(&source.config),
     };
     let clone = state.create_repository(root, &entries)?;
+    let is_whole = !source.is_partial_clone() && !source.objects_dir().join("info/alternates").exists();
+    let shared = match sharing {
+        Sharing::ReadOnly(shared) if state.prefix.0.is_empty() && is_whole => Some(shared),
+        _ => None,
+    };
     // Try three times: an attempt fails if a concurrent `git gc` moves objects into a new pack, and the next one finds that pack.
-    let link_all = || link_objects(&source.objects_dir(), &clone.objects_dir(), sharing);
+    let link_all = || match shared {
+        Some(shared) => shared.packs.link_objects_of(&source.objects_dir()),
+        None => link_objects(&source.objects_dir(), &clone.objects_dir(), sharing),
+    };
     link_all().or_else(|_| link_all()).or_else(|_| link_all())?;
     link_objects(&source.lfs_objects_dir(), &clone.lfs_objects_dir(), sharing)?;
+    if let Some(shared) = shared {
+        // This process is outside, where the directory has another path.
+        SharedHistory { seen_at: Some(shared.packs.0.clone()), ..shared.clone() }
+            .give_to(&clone.objects_dir())?;
+        state.index.write(&clone, state.head.as_deref())?;
+        return shared.give_to(&clone.objects_dir()).map(|()| clone);
+    }
     // `info/alternates` lists other directories from which git reads objects. Make its relative paths absolute, so that they work
     // from the clone. Empty lines, comments and quoted paths are copied unchanged.
     if let Some(alternates) = read_regular_file(&source.objects_dir().join("info/alternates")) {
@@ -149,7 +165,7 @@ fn clone_repository(
     state.index.write(&clone, state.head.as_deref())?;
     // Those directories do not exist inside a sandbox.
     let alternates = clone.objects_dir().join("info/alternates");
-    if sharing == Sharing::Nothing && alternates.exists() {
+    if sharing != Sharing::WithSource && alternates.exists() {
         clone.git("repack -a -q").run()?;
         fs::remove_file(&alternates).with_path(&alternates)?;
     }
@@ -157,7 +173,7 @@ fn clone_repository(
 }
 
 /// Hard-links the object files, or copies them if that fails. Objects never change, so two repositories can share the files.
-fn link_objects(from: &Path, to: &Path, sharing: Sharing) -> Result<()> {
+fn link_objects(from: &Path, to: &Path, sharing: Sharing<'_>) -> Result<()> {
     let listing = Listing::scan(from, [Path::new("")]);
     listing
         .directories
@@ -170,7 +186,7 @@ fn link_objects(from: &Path, to: &Path, sharing: Sharing) -> Result<()> {
             Sharing::WithSource => {
                 fs::hard_link(&from, &to).is_err_and(|error| error.kind() != ErrorKind::AlreadyExists)
             }
-            Sharing::Nothing => !to.exists(),
+            Sharing::ReadOnly(_) => !to.exists(),
         };
         if must_copy {
             fs::copy(&from, &to).inspect_err(|_| drop(fs::remove_file(&to))).with_path(&to)?;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use futures::{Stream, StreamExt};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWriteExt};
@@ -16,6 +17,8 @@ pub const PIECE_BYTES: u32 = 512 * 1024;
 const STALLS_MAX: u32 = 8;
 /// How many objects [`get_all`] reads at once.
 const READS_AT_ONCE: usize = 8;
+/// How many pieces of a download are under way at once.
+const PIECES_AHEAD: usize = 4;
 /// How often [`get_all`] begins again because an object was deleted after it was listed.
 const LISTINGS_MAX: usize = 16;
 
@@ -82,6 +85,17 @@ pub async fn get<R: Remote>(remote: &R, key: &StoreKey, from: u64, end: u64) -> 
         all.extend_from_slice(&read_piece(remote, key, from + all.len() as u64, end).await?);
     }
     Ok(all)
+}
+
+/// Reads the bytes `from..end` of a stream in order, and several pieces ahead.
+pub fn read_ahead<R: Remote>(
+    remote: &R,
+    key: &StoreKey,
+    from: u64,
+    end: u64,
+) -> impl Stream<Item = Result<Vec<u8>, R::Error>> {
+    let offsets = futures::stream::iter((from..end).step_by(PIECE_BYTES as usize));
+    offsets.map(move |at| get(remote, key, at, end.min(at + u64::from(PIECE_BYTES)))).buffered(PIECES_AHEAD)
 }
 
 /// Reads all objects whose file names begin with `key.file` into memory. An object that is still being written comes back incomplete.
@@ -175,8 +189,9 @@ pub async fn download<R: Remote>(remote: &R, key: &StoreKey, path: &Path, end: u
     let mut file =
         tokio::fs::OpenOptions::new().create(true).append(true).open(path).await.map_err(file_error(path))?;
     let mut offset = file.metadata().await.map_err(file_error(path))?.len();
-    while offset < end {
-        let data = read_piece(remote, key, offset, end).await?;
+    let mut pieces = read_ahead(remote, key, offset, end);
+    while let Some(data) = pieces.next().await {
+        let data = data?;
         file.write_all(&data).await.map_err(file_error(path))?;
         file.flush().await.map_err(file_error(path))?;
         offset += data.len() as u64;

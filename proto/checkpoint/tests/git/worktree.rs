@@ -49,7 +49,7 @@ fn settings_are_read_in_any_encoding_and_bad_ones_are_explained() {
     for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
         assert_eq!(
             read(&bytes).unwrap(),
-            Settings { carry: vec![".env".into()], setup: Some("npm ci".into()) }
+            Settings { carry: vec![".env".into()], setup: Some("npm ci".into()), ..Settings::default() }
         );
     }
     for empty in ["", "\u{feff}", "# later\n", "---\n", "workspace:\n", "workspace:\n  carry:\n", "other: 1"]

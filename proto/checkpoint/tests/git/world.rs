@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use stratavore_checkpoint::{
-    Checkpoint, CheckpointRequest, History, NewCheckpoint, PulledBranch, Result, Vault,
+    Checkpoint, CheckpointRequest, History, NewCheckpoint, PackDir, PulledBranch, Result, SharedHistory,
+    Vault,
 };
 
 pub(crate) const SECRET: &str = "made-up-key-0123456789";
@@ -113,14 +114,35 @@ impl World {
         self.vault.restore(self.last(), &self.at(tree), &|_| ()).unwrap();
     }
 
+    /// Restores the last checkpoint with links to the shared packs.
+    #[track_caller]
+    fn restore_as_host(&self, tree: &str) {
+        let (vault, packs) = (self.new_vault(), PackDir(self.at(&format!("{tree}-packs"))));
+        packs.create().unwrap();
+        for history in self.histories.iter().filter(|history| self.last().packs.contains(&history.pack)) {
+            packs
+                .receive(&history.pack, fs::read(self.at("store").join(&history.pack.name)).into_iter())
+                .unwrap();
+            packs.describe(history).unwrap();
+        }
+        vault.share_from(&packs, self.last()).unwrap();
+        assert!(vault.missing_packs(self.last()).iter().all(|pack| !pack.shared));
+        let shared = SharedHistory { packs, seen_at: None };
+        self.fetch(vault).restore_sharing(self.last(), &self.at(tree), Some(&shared), &|_| ()).unwrap();
+    }
+
     /// Takes a checkpoint of `from`, restores it in `to`, and asserts that files and git state are equal.
     #[track_caller]
     pub(crate) fn round_trip(&mut self, from: &str, to: &str) -> NewCheckpoint {
         let taken = self.take(from);
         self.restore(to);
-        assert_eq!(self.files(from), self.files(to));
-        if self.at(from).join(".git").exists() {
-            assert_eq!(self.git_state(from), self.git_state(to));
+        let on_host = format!("{to}-on-host");
+        self.restore_as_host(&on_host);
+        for to in [to, &on_host] {
+            assert_eq!(self.files(from), self.files(to));
+            if self.at(from).join(".git").exists() {
+                assert_eq!(self.git_state(from), self.git_state(to));
+            }
         }
         taken
     }

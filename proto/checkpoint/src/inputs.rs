@@ -1,0 +1,111 @@
+//! What a work tree says about its environment: which files decide what its setup makes, and where a layer can be mounted.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+
+use crate::error::{Result, WithPath};
+use crate::git::{Git, bytes_to_path, split_at_nul};
+use crate::repository::Repository;
+use crate::settings::Settings;
+use crate::store::{Format, Store};
+use crate::tree_writer::is_path_allowed;
+
+/// The only file of a directory over which a sandbox has a *layer*: a part of an environment, mounted as an overlay. A checkpoint
+/// cannot see what is in there.
+pub const LAYER_MARKER: &str = ".stratavore-layer";
+
+/// They count in every directory, unless `workspace.inputs` names others.
+const USUAL_INPUTS: &str = "*.lock *.lockb *.lockfile *-lock.json *-lock.yaml *.lock.json npm-shrinkwrap.json package.json \
+    pnpm-workspace.yaml .npmrc .yarnrc* .nvmrc .node-version patches/*.patch *requirements*.txt requirements/*.txt constraints*.txt \
+    pyproject.toml setup.py setup.cfg Pipfile environment.y*ml .python-version Cargo.toml rust-toolchain* go.mod go.sum go.work \
+    Gemfile composer.json pom.xml *.gradle *.gradle.kts *.versions.toml *.csproj mix.exs .tool-versions mise.toml Makefile \
+    .devcontainer/** .devcontainer.json";
+
+/// Calls `work` with a way to run git in the tree, which need not be a repository.
+fn with_git<T>(tree: &Path, work: impl FnOnce(&dyn Fn(&str) -> Git) -> Result<T>) -> Result<T> {
+    let tree = tree.canonicalize().with_path(tree)?;
+    if let Some(repository) = Repository::open_work_tree(&tree)? {
+        return work(&|arguments| repository.query(arguments));
+    }
+    let scratch = tempfile::tempdir().with_path(&tree)?;
+    let store = Store::open(scratch.path(), Format::Sha1)?;
+    work(&|arguments| {
+        Git::new(&tree, arguments).with_short_timeout().env("GIT_DIR", &store.dir).env("GIT_WORK_TREE", &tree)
+    })
+}
+
+/// A hash of the setup command and of the files that it depends on: the inputs, the carried files, the files that the command
+/// names, and the commits of submodules.
+pub fn inputs_hash(tree: &Path) -> Result<String> {
+    let settings = Settings::read(tree)?;
+    let setup = settings.setup.unwrap_or_default();
+    let patterns =
+        settings.inputs.unwrap_or_else(|| USUAL_INPUTS.split(' ').map(|name| format!("**/{name}")).collect());
+    let (listed, index) = with_git(tree, |git| {
+        let list = |arguments, patterns: &[String]| match patterns {
+            [] => Ok(Vec::new()),
+            _ => git(arguments)
+                .args(patterns.iter().map(|glob| format!(":(glob){}", glob.trim_start_matches("./"))))
+                .run(),
+        };
+        let listed = [
+            list("ls-files -zco --exclude-standard --", &patterns)?,
+            list("ls-files -zo --", &settings.carry)?,
+        ];
+        Ok((
+            listed.concat(),
+            tree.join(".gitmodules").exists().then(|| git("ls-files -zs").run()).transpose()?,
+        ))
+    })?;
+    let words = setup.split(|c: char| c.is_whitespace() || "\"';&|()=<".contains(c));
+    // Git lists nothing inside a submodule, but a pattern can name such a file.
+    let named =
+        words.chain(patterns.iter().map(String::as_str)).map(|word| word.trim_start_matches("./").as_bytes());
+    let names: BTreeSet<_> =
+        split_at_nul(&listed).chain(named).filter(|name| is_path_allowed(name)).collect();
+
+    let mut hash = Sha256::new_with_prefix(Sha256::digest(&setup));
+    for name in names {
+        let file = tree.join(bytes_to_path(name));
+        if file.is_file() {
+            hash.update([name, b"\0", file_hash(&file).with_path(&file)?.as_bytes()].concat());
+        }
+    }
+    split_at_nul(&index.unwrap_or_default())
+        .filter(|entry| entry.starts_with(b"160000 "))
+        .for_each(|entry| hash.update(entry));
+    Ok(format!("{:.32x}", hash.finalize()))
+}
+
+pub fn file_hash(file: &Path) -> io::Result<String> {
+    let mut hash = Sha256::new();
+    io::copy(&mut File::open(file)?, &mut hash)?;
+    Ok(format!("{:x}", hash.finalize()))
+}
+
+/// Makes the mount points for layers below `root`, and returns those of `dirs` that have got one. A layer must hide nothing, and in
+/// a work tree git must ignore it.
+pub fn make_mount_points(root: &Path, mut dirs: Vec<String>, is_work_tree: bool) -> Result<Vec<String>> {
+    let root = root.canonicalize().with_path(root)?;
+    dirs.retain(|name| {
+        let dir = root.join(name);
+        let is_real = |dir: &Path| dir.canonicalize().is_ok_and(|real| real == dir);
+        let is_free = |entries: fs::ReadDir| entries.flatten().all(|entry| entry.file_name() == LAYER_MARKER);
+        is_path_allowed(name.as_bytes())
+            && dir.parent().is_some_and(is_real)
+            && (fs::create_dir(&dir).is_ok() || (is_real(&dir) && dir.read_dir().is_ok_and(is_free)))
+    });
+    if is_work_tree && !dirs.is_empty() {
+        // One call for each, since git gives up at a path inside a submodule.
+        let is_ignored = |git: Git, name: &str| git.args([format!("./{name}")]).run().is_ok();
+        dirs = with_git(&root, |git| {
+            Ok(dirs.into_iter().filter(|name| is_ignored(git("check-ignore -q"), name)).collect())
+        })?;
+    }
+    dirs.iter().try_for_each(|name| fs::write(root.join(name).join(LAYER_MARKER), "")).with_path(&root)?;
+    Ok(dirs)
+}

@@ -1,0 +1,290 @@
+//! A host's copy of a project's remote repository, and the work trees that are made from it. Only this module uses the network.
+//!
+//! The copy keeps every object in a pack and drops none, so its packs can be shared like those from the store.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result, WithPath};
+use crate::git::{Git, bytes_to_path, is_object_id};
+use crate::manifest::ByteString;
+use crate::shared::{Check, PackDir, SharedHistory};
+use crate::state::RepositoryState;
+use crate::store::{Format, Store};
+use crate::survey::Listing;
+use crate::tree_writer::create_directory_atomically;
+use crate::{History, ReachableObjects};
+
+/// Holds the [`Refs`] of the last complete fetch. It is written whenever the remote confirms them.
+const REFS_FILE: &str = "refs.json";
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Each fetch adds a pack. Above this number, the small ones are joined.
+const PACKS_MAX: usize = 16;
+/// What git says when a server has answered, and will not give the repository.
+const REFUSALS: [&str; 10] = [
+    "authentication failed",
+    "could not read username",
+    "could not read password",
+    "permission denied",
+    "access denied",
+    "not found",
+    "error: 401",
+    "error: 403",
+    "host key verification",
+    "dubious ownership",
+];
+
+/// A repository on a server.
+#[derive(Clone, Default)]
+pub struct Remote {
+    pub url: String,
+    /// A user name and a token. Without them, git uses what this machine's user has.
+    pub login: Option<(String, String)>,
+    /// An HTTP proxy in place of the one in the environment.
+    pub proxy: Option<String>,
+}
+
+impl std::fmt::Debug for Remote {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Remote").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+/// The branches and tags of a remote.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refs {
+    /// Empty if the remote names none.
+    pub default_branch: String,
+    pub branches: BTreeMap<String, String>,
+    tags: BTreeMap<String, String>,
+}
+
+impl Refs {
+    /// Reads the output of `git ls-remote --symref`.
+    fn parse(listing: &str) -> Self {
+        let mut refs = Self::default();
+        for (value, name) in listing.lines().filter_map(|line| line.split_once('\t')) {
+            if let ("HEAD", Some(branch)) = (name, value.strip_prefix("ref: refs/heads/")) {
+                refs.default_branch = branch.into();
+            } else if is_object_id(value) && !name.ends_with("^{}") {
+                refs.branches
+                    .extend(name.strip_prefix("refs/heads/").map(|name| (name.into(), value.into())));
+                refs.tags.extend(name.strip_prefix("refs/tags/").map(|name| (name.into(), value.into())));
+            }
+        }
+        refs
+    }
+
+    fn format(&self) -> Format {
+        self.branches.values().next().map_or(Format::Sha1, |id| Format::of_object_id(id))
+    }
+}
+
+impl Remote {
+    fn equip(&self, git: Git) -> Git {
+        let mut git = git
+            .with_user_config()
+            .in_own_process_group()
+            .env("GIT_ALLOW_PROTOCOL", "https:http:ssh:git:file");
+        git = git.with_config("http.lowSpeedLimit", "1").with_config("http.lowSpeedTime", "120");
+        git = git.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o ServerAliveInterval=30");
+        for name in ["GIT_SSH_COMMAND", "GIT_SSL_CAINFO"] {
+            git = std::env::var_os(name).into_iter().fold(git, |git, value| git.env(name, value));
+        }
+        git = self.proxy.iter().fold(git, |git, proxy| git.with_config("http.proxy", proxy));
+        let Some((user, token)) = self.login.as_ref().filter(|_| self.url.starts_with("http")) else {
+            return git;
+        };
+        // A helper for this server only: a header would follow a redirect to any other. No helper of the user may store the token.
+        let server = Vec::from_iter(self.url.split('/').take(3)).join("/");
+        let helper = r#"!f() { printf 'username=%s\npassword=%s\n' "$LOGIN_USER" "$LOGIN_TOKEN"; }; f"#;
+        let git = git
+            .with_config("credential.helper", "")
+            .with_config(&format!("credential.{server}.helper"), helper);
+        git.env("LOGIN_USER", user).env("LOGIN_TOKEN", token)
+    }
+
+    fn explain(&self, error: Error) -> Error {
+        let why = match error {
+            Error::Git { stderr_text, .. } => stderr_text.replace("fatal: ", ""),
+            Error::GitTimedOut { .. } => "it does not answer".into(),
+            other => return other,
+        };
+        let why = self.login.iter().fold(why, |why, (_, token)| why.replace(token, "[secret]"));
+        let url = self.url.clone();
+        if REFUSALS.iter().any(|words| why.to_lowercase().contains(words)) {
+            Error::RemoteRefuses { url, why }
+        } else {
+            Error::RemoteAway { url, why }
+        }
+    }
+
+    /// Asks the server what it has now.
+    pub fn list(&self) -> Result<Refs> {
+        let git = self.equip(Git::new(Path::new("/"), "ls-remote --symref --")).with_timeout(ANSWER_TIMEOUT);
+        let listing = git.args([&self.url, "HEAD", "refs/heads/*", "refs/tags/*"]).run_to_string();
+        listing.map(|listing| Refs::parse(&listing)).map_err(|error| self.explain(error))
+    }
+}
+
+/// The directory with the copy of one remote. The caller lets one call at a time use it.
+#[derive(Debug, Clone)]
+pub struct Mirror(pub PathBuf);
+
+impl Mirror {
+    /// What the copy has, and when the remote last confirmed that.
+    pub fn refs(&self) -> Option<(Refs, SystemTime)> {
+        let file = self.0.join(REFS_FILE);
+        Some((serde_json::from_slice(&fs::read(&file).ok()?).ok()?, file.metadata().ok()?.modified().ok()?))
+    }
+
+    fn store(&self) -> Result<Store> {
+        Store::open(&self.0, self.refs().map_or(Format::Sha1, |(refs, _)| refs.format()))
+    }
+
+    /// Fetches, unless the copy has what [`Remote::list`] has found.
+    pub fn update(&self, remote: &Remote, mut current: Refs) -> Result<()> {
+        let store = Store::open(&self.0, current.format())?;
+        if !current.branches.is_empty() && self.refs().is_none_or(|(refs, _)| refs != current) {
+            fetch(&store, remote).map_err(|error| remote.explain(error))?;
+            // The remote may have moved on meanwhile.
+            let listing = store.git("for-each-ref --format=%(objectname)%09%(refname)").run_to_string()?;
+            current = Refs { default_branch: current.default_branch, ..Refs::parse(&listing) };
+        }
+        let json = serde_json::to_vec(&current).map_err(std::io::Error::from).with_path(&self.0)?;
+        store.write(&format!("../{REFS_FILE}"), &json)
+    }
+
+    /// Whether a branch that has moved from `old` to `new` has lost commits.
+    pub fn was_rewritten(&self, old: &str, new: &str) -> bool {
+        let lost = |store: Store| store.git("rev-list -1").args([old, &format!("^{new}")]).run();
+        old != new && self.store().and_then(lost).is_ok_and(|commits| !commits.is_empty())
+    }
+
+    /// Whether the copy can stand in for these shared packs.
+    pub fn has_all_of(&self, histories: &[History]) -> bool {
+        let tips = histories.iter().flat_map(|history| &history.holds).flat_map(|reach| &reach.tips);
+        let wanted = ReachableObjects { tips: tips.cloned().collect(), ..ReachableObjects::default() };
+        let (Some((refs, _)), Ok(store)) = (self.refs(), self.store()) else { return false };
+        let complete = Vec::from_iter(refs.branches.into_values());
+        histories.iter().all(|history| history.lfs.is_empty())
+            && wanted.tips.iter().all(|id| is_object_id(id))
+            && store.walk(store.git("rev-list --objects --quiet"), &wanted, &complete).is_ok()
+    }
+
+    pub fn link_into(&self, session: &PackDir) -> Result<()> {
+        session.link_objects_of(&self.store()?.dir.join("objects"))
+    }
+
+    /// Returns whether the copy was damaged. It is gone then.
+    pub fn remove_if_damaged(&self, check: Check) -> bool {
+        let is_damaged =
+            |format: Format| PackDir(self.0.join(format.name()).join("objects")).find_damage(check);
+        [Format::Sha1, Format::Sha256].into_iter().any(is_damaged) && fs::remove_dir_all(&self.0).is_ok()
+    }
+}
+
+fn fetch(store: &Store, remote: &Remote) -> Result<()> {
+    // What a killed fetch has left would stop every later one.
+    crate::vault::remove_debris(store);
+    for file in Listing::scan(&store.dir, [Path::new("")]).files {
+        if file.path.ends_with(b".lock") || file.path.ends_with(b".keep") {
+            fs::remove_file(store.dir.join(bytes_to_path(&file.path))).ok();
+        }
+    }
+    let packs = PackDir(store.dir.join("objects"));
+    let before = packs.pack_files();
+    let git = store
+        .git("fetch -q --prune --no-tags --update-head-ok --no-write-fetch-head --no-recurse-submodules --");
+    let git = remote.equip(git).with_config("fetch.unpackLimit", "1");
+    let fetched = git.args([&remote.url, "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*"]).run();
+    fetched.inspect_err(|_| crate::vault::remove_debris(store))?;
+    if before.len() >= PACKS_MAX {
+        store.git("repack -d -n -q --geometric=2 --no-write-bitmap-index").run().ok();
+        packs.remove_stray_notes(Duration::ZERO);
+    }
+    // Git has just verified the new packs.
+    for file in packs.pack_files().iter().filter(|file| !before.contains(file)) {
+        for file in [file.clone(), file.with_extension("idx")] {
+            fs::set_permissions(&file, fs::Permissions::from_mode(0o444)).with_path(&file)?;
+        }
+        packs.mark_checked(file);
+    }
+    Ok(())
+}
+
+/// What a work tree is made from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteBranch {
+    pub url: String,
+    /// One of `refs.branches`, unless the repository is empty.
+    pub name: String,
+    pub refs: Refs,
+}
+
+impl RemoteBranch {
+    pub fn commit(&self) -> Option<&String> {
+        self.refs.branches.get(&self.name)
+    }
+
+    /// Makes at `tree` what `git clone` would, but on `new_branch`. `shared` must have the mirror's packs.
+    pub fn check_out(&self, tree: &Path, new_branch: &str, shared: &SharedHistory) -> Result<()> {
+        let Self { url, name, refs } = self;
+        let full = |prefix: &str, name: &str| ByteString([prefix, name].concat().into_bytes());
+        let remote = refs.branches.iter().map(|(name, id)| (full("refs/remotes/origin/", name), id.clone()));
+        let tags = refs.tags.iter().map(|(name, id)| (full("refs/tags/", name), id.clone()));
+        // Git cannot have both the branches `a` and `a/b`.
+        let clashes = Path::new(new_branch).starts_with(name) || Path::new(name).starts_with(new_branch);
+        let local = self.commit().filter(|_| !clashes).map(|id| (full("refs/heads/", name), id.clone()));
+        let default = refs.branches.contains_key(&refs.default_branch).then(|| {
+            (full("refs/remotes/origin/", "HEAD"), full("refs/remotes/origin/", &refs.default_branch))
+        });
+        let mut state = RepositoryState {
+            prefix: ByteString::default(),
+            format: refs.format(),
+            head: self.commit().cloned(),
+            refs: remote.chain(tags).chain(local).collect(),
+            symbolic: default.into_iter().collect(),
+            files: BTreeMap::new(),
+            config: vec![
+                ("remote.origin.url".into(), url.clone()),
+                ("remote.origin.fetch".into(), "+refs/heads/*:refs/remotes/origin/*".into()),
+                (format!("branch.{name}.remote"), "origin".into()),
+                (format!("branch.{name}.merge"), format!("refs/heads/{name}")),
+            ],
+            index: Default::default(),
+            lfs: false,
+            reach: ReachableObjects::default(),
+            link: None,
+        };
+        state.set_branch(&full("refs/heads/", new_branch).0);
+        create_directory_atomically(tree, |dir| {
+            let repository = state.create_repository(dir, &state.config)?;
+            shared.give_to(&repository.objects_dir())?;
+            let write = |head| {
+                repository.git("read-tree -u --reset").with_config("checkout.workers", "0").args([head]).run()
+            };
+            state.head.as_ref().map(write).transpose().map(drop)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_gives_branches_tags_and_the_default() {
+        let (a, b) = ("a".repeat(40), "b".repeat(40));
+        let refs = Refs::parse(&format!(
+            "ref: refs/heads/dev\tHEAD\n{a}\tHEAD\n{a}\trefs/heads/dev\n--x\trefs/heads/bad\n{b}\trefs/tags/v1\n{a}\trefs/tags/v1^{{}}\n{b}\trefs/pull/1/HEAD"
+        ));
+        let (branches, tags) = ([("dev".into(), a)].into(), [("v1".into(), b)].into());
+        assert_eq!(refs, Refs { default_branch: "dev".into(), branches, tags });
+    }
+}
