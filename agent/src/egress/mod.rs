@@ -15,6 +15,7 @@ use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -60,6 +61,8 @@ pub(crate) struct Egress {
     git: git::Git,
     report: Mutex<Report>,
     has_news: Notify,
+    /// The report could not be written, as on a full disk.
+    is_unreported: AtomicBool,
 }
 
 /// Why a request is not passed on.
@@ -120,10 +123,11 @@ impl Egress {
             git: git::Git { remotes, login: git_login, branch: site.sandbox.pinned.branch.clone() },
             report: Mutex::default(),
             has_news: Notify::new(),
+            is_unreported: false.into(),
         })
     }
 
-    /// Writes the report whenever it has changed.
+    /// Writes the report whenever it has changed, and tries again while that fails.
     pub(crate) async fn keep_reporting(self: Arc<Self>) {
         loop {
             self.has_news.notified().await;
@@ -132,10 +136,24 @@ impl Egress {
         }
     }
 
-    pub(crate) fn save_report(&self) {
+    fn save_report(&self) {
         let report = self.report.lock();
-        if self.runner_dir.is_some() && report.save(&self.sessions_run).is_ok() && !report.asked.is_empty() {
+        let Some(saved) = self.runner_dir.as_ref().map(|_| report.save(&self.sessions_run)) else { return };
+        self.is_unreported.store(saved.is_err(), Ordering::Relaxed);
+        if saved.is_err() {
+            self.has_news.notify_one();
+        } else if !report.asked.is_empty() {
             wakeup::wake_host_agent(&self.sessions_run.0);
+        }
+    }
+
+    /// Writes the report for the last time.
+    pub(crate) fn close(&self) {
+        self.save_report();
+        if self.is_unreported.load(Ordering::Relaxed) && !self.report.lock().hosts.is_empty() {
+            crate::isolation::say(
+                "the host cannot write to its disk, so `sessions network` may lack the last connections",
+            );
         }
     }
 
@@ -222,6 +240,10 @@ impl Egress {
             let rules = Rules::load(&self.sessions_run);
             match rules.judge(target) {
                 Verdict::Allow => return Ok(()),
+                Verdict::NoNetwork if rules.network.is_empty() => {
+                    let why = "the host cannot store this sandbox's list; is its disk full?";
+                    return Err(Refusal::forbidden("no list", format!("{target} is refused, because {why}")));
+                }
                 Verdict::NoNetwork => {
                     let how =
                         format!("a person can run `stratavore projects set {project} --network listed`");
@@ -236,6 +258,12 @@ impl Egress {
                 }
                 Verdict::Ask if self.runner_dir.is_none() => {
                     return not_listed("not listed", "A resting session asks nobody");
+                }
+                Verdict::Ask if self.is_unreported.load(Ordering::Relaxed) => {
+                    return not_listed(
+                        "not asked",
+                        "Nobody can be asked while the host cannot write to its disk",
+                    );
                 }
                 Verdict::Ask if began.elapsed() > ANSWER_TIMEOUT => {
                     return not_listed(

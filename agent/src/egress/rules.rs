@@ -76,8 +76,10 @@ impl Rules {
         run.read_json(FILE).unwrap_or_default()
     }
 
+    /// A failure leaves no rules, since the old ones may allow what a person has just forbidden.
     pub(crate) fn save(&self, run: &RunDir) -> io::Result<()> {
         stratavore_settings::write::replace_private(&run.0.join(FILE), &serde_json::to_vec(self)?)
+            .inspect_err(|_| drop(std::fs::remove_file(run.0.join(FILE))))
     }
 
     pub(crate) fn judge(&self, target: &Target) -> Verdict<'_> {
