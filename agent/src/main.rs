@@ -9,6 +9,7 @@
 //! - The *proxy* forwards the runners' requests to the provider of an AI model.
 //! - A *worker* reads and writes a runner's files for the host agent, if that runner is isolated.
 //! - The *init* is the first process of a sandbox. The entry point that has started it stays outside, as its *warden*.
+//! - The *builder* runs a tree's setup in a sandbox, for a session or ahead of one.
 
 use std::process::ExitCode;
 
@@ -47,6 +48,12 @@ fn main() -> ExitCode {
     }
     if command == isolation::EXEC_INSIDE {
         return entrypoint::exec_in_new_session();
+    }
+    if command == isolation::BUILD {
+        return isolation::setup::builder::main();
+    }
+    if command == isolation::WARM {
+        return stratavore_agent::sessions::environments::warm_main();
     }
     if command == isolation::WORKER {
         return worker::main();

@@ -131,6 +131,8 @@ agent:
   egress_private: ""        # private addresses that sandboxes may reach, such as 10.1.0.0/16, 10.2.0.5:4873
   container_runtime: ""     # podman, docker or a path; empty: podman, or Docker where only that exists
   images_max: 10            # how many unused images that were pulled or built for sessions are kept
+  environments_bytes: 21474836480 # how much of what setups have built is kept for later sandboxes
+  environment_overlays: true # false gives each session a copy of its environment
 
 # stratavored and stratavore-agent
 log:

@@ -55,6 +55,10 @@ pub struct AgentSection {
     pub container_runtime: String,
     /// Keep at most this many of the images that were pulled or built for sessions, and none for longer than `retain_days`.
     pub images_max: u32,
+    /// Keep at most this much of the environments that setups have built, and none for longer than `retain_days`.
+    pub environments_bytes: u64,
+    /// Whether sessions get the large directories of an environment as overlays. Otherwise they get copies.
+    pub environment_overlays: bool,
 }
 
 impl Default for AgentSection {
@@ -79,6 +83,8 @@ impl Default for AgentSection {
             egress_private: String::new(),
             container_runtime: String::new(),
             images_max: 10,
+            environments_bytes: 20 * 1024 * 1024 * 1024,
+            environment_overlays: true,
         }
     }
 }

@@ -38,6 +38,9 @@ pub(super) struct Git {
     pub(super) branch: String,
 }
 
+/// The user name that goes with a token, unless the secret `GIT_USERNAME` names another.
+pub(crate) const DEFAULT_USER: &str = "x-access-token";
+
 /// The host and the path of an ssh URL, in either of git's two forms.
 fn split_ssh(url: &str) -> Option<(&str, &str)> {
     let (authority, path) = match url.split_once("://") {
@@ -50,9 +53,19 @@ fn split_ssh(url: &str) -> Option<(&str, &str)> {
     Some((authority.rsplit('@').next()?.split(':').next()?, path.trim_start_matches('/')))
 }
 
-/// An ssh remote is reached at a listed URL with the same host and path, or else over HTTPS.
 pub(crate) fn remotes(sandbox: &Sandbox) -> Vec<Remote> {
-    let written = || sandbox.pinned.remotes.iter().chain(&sandbox.listed_remotes);
+    resolve(&sandbox.pinned.remotes, &sandbox.listed_remotes)
+}
+
+/// The URL at which a token serves for an ssh remote. `None` for any other.
+pub(crate) fn over_http(url: &str, listed: &[String]) -> Option<String> {
+    let is_it = |remote: &Remote| split_ssh(url).is_some() && url.starts_with(&remote.written);
+    resolve(&[url.into()], listed).into_iter().next().filter(is_it).map(|remote| remote.url)
+}
+
+/// An ssh remote is reached at a listed URL with the same host and path, or else over HTTPS.
+fn resolve(pinned: &[String], listed: &[String]) -> Vec<Remote> {
+    let written = || pinned.iter().chain(listed);
     let over_http = |url: &str| {
         let uri =
             url.parse::<http::Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")))?;

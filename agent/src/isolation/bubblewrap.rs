@@ -4,7 +4,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::sandbox::{AGENT_HOME, OWN_PROGRAM, Walls, workspace};
+use super::sandbox::{AGENT_HOME, HISTORY, OWN_PROGRAM, Walls, history_dir, workspace};
+use super::setup::Layer;
 use super::{WORKER, own_executable};
 use crate::runner::search_path;
 
@@ -28,7 +29,7 @@ const SYSTEM_DIRS: [&str; 12] = [
 
 /// A file or directory of the host that appears inside.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Mount {
+pub(crate) struct Mount {
     pub(super) from: PathBuf,
     pub(super) to: PathBuf,
     pub(super) is_writable: bool,
@@ -108,8 +109,11 @@ impl Walls {
     }
 
     /// Runs this program with `arguments` as the first process of a sandbox.
-    pub(super) fn sandbox_command(&self, mounts: &[Mount], arguments: &[&str]) -> Command {
+    pub(super) fn sandbox_command(&self, mounts: &[Mount], layers: &[Layer], arguments: &[&str]) -> Command {
         let mut command = self.command(mounts);
+        for Layer { lower, upper, work, to } in layers {
+            command.arg("--overlay-src").arg(lower).arg("--overlay").args([upper, work, to]);
+        }
         command.args(["--proc", "/proc", "--remount-ro", "/", "--as-pid-1", OWN_PROGRAM]).args(arguments);
         command
     }
@@ -117,15 +121,27 @@ impl Walls {
     /// A worker for the directory `files`, which has the same path inside. No link, hook or setting in it leads to anything that
     /// the session's own sandbox lacks (rule X6).
     pub(crate) fn worker_command(&self, files: &Path, project: &str) -> Command {
-        let mut command =
-            self.command(&[Mount::read_only(own_executable(), OWN_PROGRAM), Mount::writable(files, files)]);
+        let history = history_dir(files);
+        let mut command = self.command(&[
+            Mount::read_only(own_executable(), OWN_PROGRAM),
+            Mount::writable(files, files),
+            Mount::read_only(&history, &history),
+        ]);
         // Files such as git's name each other by the paths that the session sees.
         command.args(["--dir", "/workspace"]);
         command.arg("--symlink").arg(files.join("tree")).arg(workspace(project));
         command.arg("--symlink").arg(files.join("agent")).arg(AGENT_HOME);
+        command.arg("--symlink").arg(history).arg(HISTORY);
         command.args([OWN_PROGRAM, WORKER]).args(self.uid.map(|uid| uid.to_string()));
         command
     }
+}
+
+/// Overlays came with 0.11, but only 0.12 is safe from a link that a sandbox puts in the way of a mount point.
+pub(super) fn mounts_layers() -> bool {
+    let output = Command::new(PROGRAM).env("PATH", search_path()).arg("--version").output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    text.trim().split([' ', '.']).filter_map(|number| number.parse::<u32>().ok()).ge([0, 12])
 }
 
 fn add_mount(command: &mut Command, mount: &Mount) {

@@ -12,11 +12,9 @@ use super::environment::Variables;
 const CONFIG_PATHS: [&str; 2] = [".devcontainer/devcontainer.json", ".devcontainer.json"];
 /// The files are kept in the session's journal.
 const FILE_BYTES_MAX: usize = 128 << 10;
-/// They run in this order at every start, because a container is new each time.
-const COMMAND_KEYS: [&str; 4] =
-    ["onCreateCommand", "updateContentCommand", "postCreateCommand", "postStartCommand"];
-const FOLLOWED_KEYS: &str =
-    "image build dockerFile context features overrideFeatureInstallOrder containerEnv remoteEnv";
+/// They build the environment, in this order.
+const COMMAND_KEYS: [&str; 3] = ["onCreateCommand", "updateContentCommand", "postCreateCommand"];
+const FOLLOWED_KEYS: &str = "image build dockerFile context features overrideFeatureInstallOrder containerEnv remoteEnv postStartCommand";
 /// These concern only an editor.
 const IGNORED_KEYS: &str = "$schema name customizations extensions settings forwardPorts portsAttributes otherPortsAttributes \
     waitFor shutdownAction userEnvProbe postAttachCommand updateRemoteUserUID overrideCommand init";
@@ -25,15 +23,16 @@ const IGNORED_KEYS: &str = "$schema name customizations extensions settings forw
 pub(crate) type Files = BTreeMap<String, String>;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct DevContainer {
+pub(crate) struct DevContainer {
     /// Empty if there is a build.
     pub(super) image: String,
     pub(super) build: Option<Build>,
     /// The keys `features` and `overrideFeatureInstallOrder`, or nothing.
     pub(super) features: serde_json::Map<String, Value>,
     pub(super) env: Variables,
-    /// Shell commands.
+    /// The shell commands that build the environment, and those for every start.
     pub(super) commands: Vec<String>,
+    pub(super) start_commands: Vec<String>,
     /// What the file asks for and does not get.
     pub(super) left_out: Vec<String>,
 }
@@ -116,6 +115,8 @@ fn interpret(json: &Value, dir: &Path, workspace: &Path) -> Result<DevContainer,
         .flat_map(|key| shell_commands(&json[key]))
         .map(|command| expand(&command))
         .collect();
+    let start_commands =
+        shell_commands(&json["postStartCommand"]).iter().map(|command| expand(command)).collect();
     let image = expand(json["image"].as_str().unwrap_or_default());
 
     let text_at = |new: &str, old: &str| json["build"][new].as_str().or_else(|| json[old].as_str());
@@ -146,7 +147,7 @@ fn interpret(json: &Value, dir: &Path, workspace: &Path) -> Result<DevContainer,
         .collect();
     left_out.sort();
     left_out.dedup();
-    Ok(DevContainer { image, build, features, env, commands, left_out })
+    Ok(DevContainer { image, build, features, env, commands, start_commands, left_out })
 }
 
 fn map_texts(value: &Value, change: &mut impl FnMut(&str) -> String) -> Value {

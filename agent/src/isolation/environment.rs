@@ -66,7 +66,10 @@ pub(super) fn remove_given(command: &mut std::process::Command) {
 
 /// The user name and the token for git servers.
 pub(super) fn git_login() -> Option<(String, String)> {
-    Some((given("GIT_USERNAME").unwrap_or_else(|| "x-access-token".into()), given(GIT_TOKEN)?.trim().into()))
+    Some((
+        given("GIT_USERNAME").unwrap_or_else(|| crate::egress::git::DEFAULT_USER.into()),
+        given(GIT_TOKEN)?.trim().into(),
+    ))
 }
 
 /// The variables that point programs at the egress proxy.
@@ -75,6 +78,15 @@ pub(super) fn proxy_variables() -> impl Iterator<Item = (String, String)> {
     let values =
         [("http_proxy", url.clone()), ("https_proxy", url), ("no_proxy", "localhost,127.0.0.1,::1".into())];
     values.into_iter().flat_map(|(name, value)| [(name.to_uppercase(), value.clone()), (name.into(), value)])
+}
+
+/// The environment inside a build: nothing of the runner, and of the launch only `given`.
+pub(super) fn for_build(given: Variables, defaults: Variables, sandbox: &Sandbox) -> Variables {
+    let own = ["LANG", "SHELL", "STRATAVORE_PROJECT"]
+        .into_iter()
+        .filter_map(|name| Some((name.into(), std::env::var(name).ok()?)));
+    let renamed = given.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value));
+    for_inside(&own.chain(renamed).collect(), defaults, sandbox)
 }
 
 /// The environment inside. `outside` is what [`for_outside`] has made, with the variables that every runner has, and `defaults` is

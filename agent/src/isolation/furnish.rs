@@ -6,26 +6,27 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use super::bubblewrap::Mount;
-use super::sandbox::{AGENT_HOME, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
+use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
 use super::warden::Site;
 use super::{find_program, own_executable};
-use crate::egress::git::Remote;
+use crate::egress::git;
 
 /// The files in which coding agents keep a login, relative to a home directory.
 const LOGIN_FILES: [&str; 2] = [".claude/.credentials.json", ".codex/auth.json"];
 
-pub(super) fn furnish(site: &Site, remotes: &[Remote]) -> io::Result<Vec<Mount>> {
+pub(super) fn furnish(site: &Site) -> io::Result<Vec<Mount>> {
     let (run, sandbox) = (&site.run, &site.sandbox);
     [run.shown(), run.shown().join("bin"), run.shown().join("programs")]
         .iter()
         .try_for_each(|dir| create_dir_with_mode(dir, 0o755))?;
     create_dir_with_mode(&run.tmp(), 0o1777)?;
-    run.show_file("gitconfig", crate::egress::git::configuration(remotes))?;
+    run.show_file("gitconfig", git::configuration(&git::remotes(sandbox)))?;
     run.show_file("bin/stratavore-agent", "")?;
     let mut mounts = vec![
         Mount::read_only(run.shown(), SHOWN),
         Mount::read_only(own_executable(), OWN_PROGRAM),
         Mount::writable(run.tmp(), "/tmp"),
+        Mount::read_only(&site.history, HISTORY),
     ];
     for (name, inside) in
         [("tree", workspace(&site.project)), ("agent", AGENT_HOME.into()), ("home", HOME.into())]

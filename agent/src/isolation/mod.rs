@@ -14,7 +14,7 @@
 
 pub(crate) mod account;
 mod bridges;
-mod bubblewrap;
+pub(crate) mod bubblewrap;
 mod build;
 pub(crate) mod devcontainer;
 pub(crate) mod door;
@@ -25,6 +25,7 @@ pub mod init;
 pub(crate) mod offer;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;
+pub mod setup;
 pub(crate) mod warden;
 mod wire;
 
@@ -49,6 +50,10 @@ pub const EXEC_SANDBOXED: &str = "session-exec-sandboxed";
 pub const EXEC_INSIDE: &str = "sandbox-exec";
 /// As the first argument, this selects the first process of a sandbox.
 pub const INIT: &str = "sandbox-init";
+/// As the first argument, this selects the program that builds an environment, inside its sandbox.
+pub const BUILD: &str = "environment-build";
+/// As the first argument, this selects a warden that only builds an environment.
+pub const WARM: &str = "environment-warm";
 /// As the first argument, this selects a worker.
 pub const WORKER: &str = "session-files";
 /// It differs from the agent's, so that a user who searches for the agent's process does not find workers.
@@ -95,7 +100,7 @@ fn find_program(name: &str) -> Option<PathBuf> {
 }
 
 /// Tells the person at the runner's terminal.
-fn say(text: &str) {
+pub(crate) fn say(text: &str) {
     use std::io::Write;
     writeln!(std::io::stderr(), "stratavore: {}", text.replace(char::is_control, " ")).ok();
 }

@@ -18,6 +18,7 @@ pub(crate) struct Offer {
     /// The error is the last word of the feature that names the cause.
     pub(crate) walls: Result<Walls, &'static str>,
     pub(crate) runtime: Result<Runtime, &'static str>,
+    has_overlays: bool,
 }
 
 impl Offer {
@@ -43,7 +44,12 @@ impl Offer {
         let walls = try_out(&walls).map(|()| walls);
         let runtime = Runtime::find(&config.container_runtime)
             .and_then(|runtime| walls.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
-        Self { walls, runtime }
+        Self { has_overlays: walls.is_ok() && super::bubblewrap::mounts_layers(), walls, runtime }
+    }
+
+    /// Whether a sandbox, or a container of `runtime`, can be asked for overlays.
+    pub(crate) fn mounts_layers(&self, runtime: Option<&Runtime>) -> bool {
+        runtime.map_or(self.has_overlays, |runtime| !runtime.is_docker)
     }
 
     pub(crate) fn features(&self) -> Vec<String> {
@@ -65,8 +71,11 @@ impl Offer {
 
 fn try_out(walls: &Walls) -> Result<(), &'static str> {
     let uid = walls.uid.map(|uid| uid.to_string()).unwrap_or_default();
-    let mut command =
-        walls.sandbox_command(&[Mount::read_only(own_executable(), OWN_PROGRAM)], &[INIT, init::PROBE, &uid]);
+    let mut command = walls.sandbox_command(
+        &[Mount::read_only(own_executable(), OWN_PROGRAM)],
+        &[],
+        &[INIT, init::PROBE, &uid],
+    );
     let message = match command.stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),

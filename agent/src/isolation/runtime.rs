@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::bubblewrap::Mount;
 use super::find_program;
 use super::sandbox::OWN_PROGRAM;
+use super::setup::Layer;
 
 /// Enough for root in a container to install packages.
 const CAPABILITIES: [&str; 7] = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID"];
@@ -72,8 +73,8 @@ impl Runtime {
     pub(super) fn run_command(
         &self,
         image: &str,
-        label: &str,
-        mounts: &[Mount],
+        (name, label): (&str, &str),
+        (mounts, layers): (&[Mount], &[Layer]),
         arguments: &[&str],
     ) -> Command {
         let mut command = self.command(&[
@@ -88,6 +89,8 @@ impl Runtime {
             "--no-healthcheck",
             "--workdir=/",
             "--shm-size=1g",
+            "--name",
+            name,
             "--label",
             label,
             "--cap-drop=ALL",
@@ -118,8 +121,21 @@ impl Runtime {
                 if *is_writable { "rw" } else { "ro" }
             ));
         }
+        for layer in layers {
+            let [lower, to, upper, work] =
+                [&layer.lower, &layer.to, &layer.upper, &layer.work].map(|dir| dir.display());
+            command.arg(format!("--volume={lower}:{to}:O,upperdir={upper},workdir={work}"));
+        }
         command.args(["--entrypoint", OWN_PROGRAM, image]).args(arguments).process_group(0);
         command
+    }
+
+    /// Makes an image of a container's own files.
+    pub(super) fn commit(&self, container: &str, image: &str) -> Result<(), String> {
+        super::images::run_with_progress(self.command(&["commit", "--pause=false", container, image]))
+            .map_err(|message| {
+                format!("what the setup has installed in the container cannot be kept ({message})")
+            })
     }
 }
 

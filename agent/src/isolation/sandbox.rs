@@ -7,6 +7,8 @@
 //!     agent/                    /workspace/.agent
 //!     home/                     /home/agent
 //!     vault/
+//! history/                      /workspace/.history, read-only
+//! layers-ID/N/                  what the session has written to a layer of its environment
 //! stays/EPOCH.run/              a [`RunDir`]
 //!     shown/                    /run/stratavore, read-only
 //!     tmp/                      /tmp
@@ -23,8 +25,10 @@ use serde::{Deserialize, Serialize};
 use stratavore_journal::Pinned;
 
 use super::runtime::Runtime;
+use super::setup::cache::Bounds;
 
 pub(crate) const AGENT_HOME: &str = "/workspace/.agent";
+pub(crate) const HISTORY: &str = "/workspace/.history";
 pub(super) const HOME: &str = "/home/agent";
 pub(super) const SHOWN: &str = "/run/stratavore";
 /// Has this program, the command line and the host's coding agents. It comes last in `PATH`.
@@ -53,6 +57,9 @@ pub(crate) struct Sandbox {
     pub(crate) allows_host_login: bool,
     /// The host's setting `egress_private`.
     pub(crate) private_addresses: String,
+    pub(crate) environment_bounds: Bounds,
+    /// Whether overlays are worth a try on this host.
+    pub(crate) mounts_layers: bool,
 }
 
 /// What bubblewrap shows of this host, and as whom.
@@ -95,13 +102,18 @@ impl Sandbox {
     }
 }
 
+/// The session's links to its project's history, beside the directory `files`.
+pub(crate) fn history_dir(files: &Path) -> PathBuf {
+    files.with_file_name("history")
+}
+
 /// The tree's path inside, which is the same on every host.
 pub(crate) fn workspace(project: &str) -> PathBuf {
     Path::new("/workspace").join(project)
 }
 
 /// The files of one life of a sandbox. The host agent and the warden talk through them, so each outlives the other's restart.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct RunDir(pub(crate) PathBuf);
 
 impl RunDir {
@@ -117,9 +129,16 @@ impl RunDir {
         self.0.join("tmp")
     }
 
+    /// Has the work directories of overlays.
+    pub(super) fn layers(&self) -> PathBuf {
+        self.0.join("layers")
+    }
+
     /// Removes what only a running sandbox needs. The rest serves `exec` after its end.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        [self.tmp(), self.shown()].iter().try_for_each(|dir| crate::sessions::force_remove_dir(dir))
+        [self.tmp(), self.shown(), self.layers()]
+            .iter()
+            .try_for_each(|dir| crate::sessions::force_remove_dir(dir))
     }
 
     /// `None` if the file is missing, or not complete yet.

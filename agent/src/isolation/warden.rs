@@ -3,7 +3,7 @@
 //!
 //! The program inside gets the runner's own terminal or pipes. No byte of them passes through the warden.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -17,17 +17,21 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Resource, Rlimit, Signal};
+use serde::{Deserialize, Serialize};
 use stratavore_adapter::questions::wakeup;
 use stratavore_proto::access::{self, Access};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::bubblewrap::Mount;
 use super::devcontainer::{self, DevContainer};
 use super::environment::{self, Variables};
 use super::images::Images;
 use super::sandbox::{OWN_PROGRAM, RunDir, SHOWN, Sandbox, workspace};
-use super::wire::{self, Exit, Order, Ready, Setup};
+use super::setup::{Layer, Provided, Recipe, Steps};
+use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 use super::{INIT, SESSION, bridges, build, door, furnish, say};
 use crate::egress::{Egress, git};
+use crate::sessions::start_log::{Phase, StartLog};
 
 /// The socket to which the first process inside connects, in [`RunDir::shown`].
 pub(super) const SOCKET: &str = "warden.sock";
@@ -42,7 +46,7 @@ const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 const IMAGE_FILE: &str = "image";
 
 /// A session's sandbox on this host.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Site {
     pub(crate) sandbox: Sandbox,
     pub(crate) project: String,
@@ -51,6 +55,8 @@ pub(crate) struct Site {
     pub(crate) subdirectory: String,
     /// The directory with `tree/`, `agent/` and `home/`.
     pub(crate) files: PathBuf,
+    pub(crate) history: PathBuf,
+    pub(crate) recipe: Recipe,
     /// The coding agent's home, as the host agent names it.
     pub(crate) agent_home: PathBuf,
     pub(crate) run: RunDir,
@@ -62,7 +68,9 @@ pub(crate) struct Site {
 }
 
 /// A sandbox whose first process is ready.
-struct Started {
+pub(super) struct Started {
+    /// Of the container, if it is one.
+    pub(super) name: String,
     control: Arc<Control>,
     ready: Ready,
     pid: i32,
@@ -98,58 +106,42 @@ impl Control {
 
 /// What runs in a sandbox.
 pub(crate) enum Program<'a> {
-    /// A session's entry point. The function is given the commands of a `devcontainer.json`, and returns the plan for inside.
-    Session(&'a dyn Fn(Vec<String>) -> Vec<u8>),
+    /// A session's entry point. The function returns the plan for inside.
+    Session(StartLog, &'a dyn Fn(Steps, StartLog) -> Vec<u8>),
     Command(Vec<String>),
 }
 
 /// Runs `program` in a new sandbox. An error says why it did not start.
 pub(crate) fn run(site: &Site, program: Program<'_>) -> Result<ExitCode, String> {
-    let failed = |error: io::Error| format!("the sandbox cannot be set up: {error}; next: stratavore doctor");
-    let remotes = git::remotes(&site.sandbox);
-    let mounts = furnish::furnish(site, &remotes).map_err(failed)?;
+    let mounts = furnish::furnish(site).map_err(failed)?;
     // Early, so that `exec` waits for an image instead of finding no sandbox.
     let door = site.run.with_socket(door::SOCKET, UnixListener::bind).map_err(failed)?;
-    let egress = Egress::new(site, remotes, environment::git_login());
-    let tasks = bridges::start_tasks(&egress).map_err(failed)?;
-    let warden = Warden { site, egress, tasks };
-
-    let socket = format!("{SHOWN}/{SOCKET}");
-    let (command, file) = match site.sandbox.runtime.clone() {
-        None => (site.sandbox.walls.sandbox_command(&mounts, &[INIT, &socket]), DevContainer::default()),
-        Some(runtime) => {
-            let images = Images { runtime, data_dir: site.data_dir.clone() };
-            let (image, file) = warden.provide_image(&images).inspect_err(|_| warden.egress.save_report())?;
-            (images.runtime.run_command(&image, &images.label(), &mounts, &[INIT, &socket]), file)
-        }
+    let warden = Warden::new(site)?;
+    let mut log = match &program {
+        Program::Session(log, _) => log.clone().kept_in(&site.run.0),
+        Program::Command(_) => StartLog::default(),
     };
-    let started = warden
-        .start(command, site.sandbox.walls.uid)
-        .map_err(|message| explain_failed_start(site, &message))?;
-    let image_env = &started.ready.env;
-    let defaults = file
-        .env
-        .iter()
-        .map(|(name, value)| (name.clone(), devcontainer::with_image_variables(value, image_env)))
-        .collect();
+    let (started, file, mut steps) = warden.open(mounts, &mut log).inspect_err(|_| warden.egress.close())?;
+    let defaults = started.defaults(&file);
     let command = match program {
         Program::Command(command) => command,
-        Program::Session(_) if !started.ready.has_shell => {
+        Program::Session(..) if !started.ready.has_shell => {
             started.finish();
             return Err(
                 "the image has no shell (/bin/sh); next: use an image that has one, such as debian:stable"
                     .into(),
             );
         }
-        Program::Session(plan) => {
+        Program::Session(_, plan) => {
+            steps.commands.extend(file.start_commands);
             print_notes(&started.ready);
-            site.run.show_file("plan.json", plan(file.commands)).map_err(failed)?;
+            site.run.show_file("plan.json", plan(steps, log)).map_err(failed)?;
             vec![OWN_PROGRAM.into(), SESSION.into(), format!("{SHOWN}/plan.json")]
         }
     };
     let exit = warden.watch(&started, door, command, defaults);
     let runtime_message = started.finish();
-    warden.egress.save_report();
+    warden.egress.close();
     match exit {
         Ok(exit) => Ok(door::end_like(exit)),
         Err(_) => {
@@ -161,6 +153,17 @@ pub(crate) fn run(site: &Site, program: Program<'_>) -> Result<ExitCode, String>
             Ok(ExitCode::FAILURE)
         }
     }
+}
+
+/// Only provides the image and the environment.
+pub(crate) fn warm(site: &Site) -> Result<(), String> {
+    furnish::furnish(site).map_err(failed)?;
+    let warden = Warden::new(site)?;
+    warden.warm(&warden.images().map(|images| warden.provide_image(&images)).transpose()?.unwrap_or_default())
+}
+
+fn failed(error: io::Error) -> String {
+    format!("the sandbox cannot be set up: {error}; next: stratavore doctor")
 }
 
 fn print_notes(ready: &Ready) {
@@ -194,16 +197,104 @@ fn explain_failed_start(site: &Site, message: &str) -> String {
     }
 }
 
-struct Warden<'a> {
-    site: &'a Site,
+pub(super) struct Warden<'a> {
+    pub(super) site: &'a Site,
     egress: Arc<Egress>,
     /// Runs the proxy and the bridges.
     tasks: tokio::runtime::Handle,
 }
 
-impl Warden<'_> {
-    /// Pulls or builds the image, and returns its name.
-    fn provide_image(&self, images: &Images) -> Result<(String, DevContainer), String> {
+impl<'a> Warden<'a> {
+    fn new(site: &'a Site) -> Result<Self, String> {
+        let egress = Egress::new(site, git::remotes(&site.sandbox), environment::git_login());
+        Ok(Self { site, tasks: bridges::start_tasks(&egress).map_err(failed)?, egress })
+    }
+
+    /// A warden for another sandbox with the same way out.
+    pub(super) fn at<'b>(&self, site: &'b Site) -> Warden<'b> {
+        Warden { site, egress: Arc::clone(&self.egress), tasks: self.tasks.clone() }
+    }
+
+    pub(super) fn images(&self) -> Option<Images> {
+        Some(Images { runtime: self.site.sandbox.runtime.clone()?, data_dir: self.site.data_dir.clone() })
+    }
+
+    /// Provides the image and the environment, and starts the sandbox with them.
+    fn open(
+        &self,
+        mut mounts: Vec<Mount>,
+        log: &mut StartLog,
+    ) -> Result<(Started, DevContainer, Steps), String> {
+        let file = self.images().map(|images| log.time(Phase::Image, |_| self.provide_image(&images)));
+        let file = file.transpose()?.unwrap_or_default();
+        let mut provided = self.provide_environment(&file, log).map_err(failed)?;
+        mounts.extend(provided.mount.take());
+        let started = log.time(Phase::Sandbox, |log| {
+            let Provided { image, layers, .. } = &provided;
+            match self.start_sandbox(image, &mounts, layers) {
+                // Whether overlays work depends on the kernel, the file system and the runtime.
+                Err(why) if !layers.is_empty() => {
+                    let started = self.start_sandbox(image, &mounts, &[])?;
+                    log.note(format!("the environment is copied, since overlays fail here: {why}"));
+                    self.site.give_up_layers(&mut provided, log).map(|()| started).map_err(failed)
+                }
+                other => other,
+            }
+        })?;
+        Ok((started, file, provided.steps))
+    }
+
+    pub(super) fn start_sandbox(
+        &self,
+        image: &str,
+        mounts: &[Mount],
+        layers: &[Layer],
+    ) -> Result<Started, String> {
+        let (walls, name) =
+            (&self.site.sandbox.walls, format!("stratavore-{}", uuid::Uuid::new_v4().simple()));
+        let arguments = [INIT, &format!("{SHOWN}/{SOCKET}")];
+        let command = match self.images() {
+            None => walls.sandbox_command(mounts, layers, &arguments),
+            Some(images) => {
+                images.runtime.run_command(image, (&name, &images.label()), (mounts, layers), &arguments)
+            }
+        };
+        let started =
+            self.start(command, walls.uid).map_err(|message| explain_failed_start(self.site, &message))?;
+        if self.site.sandbox.runtime.is_some() && started.pid > 0 {
+            super::runtime::adopt_into_own_cgroups(started.pid);
+        }
+        Ok(Started { name, ..started })
+    }
+
+    /// Runs a program that gets no input and no visitors. Of the launch's variables it has only `given`.
+    pub(super) fn run_alone(
+        &self,
+        started: &Started,
+        command: Vec<String>,
+        (file, given): (&DevContainer, Variables),
+        timeout: Duration,
+    ) -> io::Result<Exit> {
+        let (job, sandbox) = (started.new_job()?, &self.site.sandbox);
+        // Through the terminal itself, a person could type into a build that serves everybody.
+        let ((mut output, writer), nothing) = (io::pipe()?, std::fs::File::open("/dev/null")?);
+        sandbox.walls.uid.map_or(Ok(()), |uid| super::account::chown_stdio(&[writer.as_fd()], uid))?;
+        let env = environment::for_build(given, started.defaults(file), sandbox);
+        let run = Run { command, env, dirs: vec![workspace(&self.site.project)] };
+        wire::send(&job, &Request::Run(run), &[nothing.as_fd(), writer.as_fd(), writer.as_fd()])?;
+        thread::Builder::new().spawn(move || {
+            // `io::copy` would hold the lock of stderr while it waits.
+            let mut buffer = [0; 4096];
+            while let Ok(count @ 1..) = output.read(&mut buffer) {
+                io::stderr().write_all(&buffer[..count]).ok();
+            }
+        })?;
+        job.set_read_timeout(Some(timeout))?;
+        Ok(wire::receive(&job)?.0)
+    }
+
+    /// Pulls or builds the image, and puts its name into the result.
+    fn provide_image(&self, images: &Images) -> Result<DevContainer, String> {
         let (site, sandbox) = (self.site, &self.site.sandbox);
         let file = match sandbox.image.as_str() {
             "" => devcontainer::parse(&sandbox.pinned.container_files, &workspace(&site.project))?,
@@ -213,7 +304,7 @@ impl Warden<'_> {
         if let Some(image) =
             std::fs::read_to_string(&remembered).ok().filter(|image| images.id_of(image).is_some())
         {
-            return Ok((image, file));
+            return Ok(DevContainer { image, ..file });
         }
         if !file.left_out.is_empty() {
             say(&format!(
@@ -237,12 +328,13 @@ impl Warden<'_> {
         std::fs::create_dir_all(site.data_dir.join("images"))
             .and_then(|()| std::fs::write(remembered, &image))
             .ok();
-        Ok((image, file))
+        Ok(DevContainer { image, ..file })
     }
 
     /// Runs `command`, waits for its first process, and serves that one's sockets. An error continues "bubblewrap …".
     fn start(&self, mut command: Command, uid: Option<u32>) -> Result<Started, String> {
         let describe = |error: io::Error| format!("has failed: {error}");
+        std::fs::remove_file(self.site.run.shown().join(SOCKET)).ok();
         let listener =
             self.site.run.with_socket(&format!("shown/{SOCKET}"), UnixListener::bind).map_err(describe)?;
         // Given the terminal, bubblewrap gives it a name inside.
@@ -289,7 +381,7 @@ impl Warden<'_> {
         bridges::serve(listeners, &self.egress, self.site, setup.access_socket).map_err(describe)?;
         let control = Arc::new(Control { stream, sending: Mutex::default(), is_stopping: false.into() });
         *lifeline.lock() = Some(Arc::clone(&control));
-        Ok(Started { control, ready, pid, runtime })
+        Ok(Started { name: String::new(), control, ready, pid, runtime })
     }
 
     /// Runs the program inside, and lets others in meanwhile.
@@ -300,16 +392,11 @@ impl Warden<'_> {
         command: Vec<String>,
         defaults: Variables,
     ) -> io::Result<Exit> {
-        if self.site.sandbox.runtime.is_some() && started.pid > 0 {
-            super::runtime::adopt_into_own_cgroups(started.pid);
-        }
         let files = rustix::process::getrlimit(Resource::Nofile).maximum;
         rustix::process::setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).ok();
         std::fs::write(self.site.run.0.join(door::DEFAULTS_FILE), serde_json::to_vec(&defaults)?)?;
 
-        let (job, inner_end) = UnixStream::pair()?;
-        started.control.order(&Order::Serve, Some(&inner_end))?;
-        drop(inner_end);
+        let job = started.new_job()?;
         self.pass_on_signals(&started.control, job.try_clone()?)?;
         crate::shim::release_terminal();
         door::start_program(&job, self.site, command, defaults)?;
@@ -357,8 +444,19 @@ impl Warden<'_> {
 }
 
 impl Started {
+    fn new_job(&self) -> io::Result<UnixStream> {
+        let (job, inner_end) = UnixStream::pair()?;
+        self.control.order(&Order::Serve, Some(&inner_end)).map(|()| job)
+    }
+
+    /// The variables of a `devcontainer.json`.
+    fn defaults(&self, file: &DevContainer) -> Variables {
+        let complete = |value| devcontainer::with_image_variables(value, &self.ready.env);
+        file.env.iter().map(|(name, value)| (name.clone(), complete(value))).collect()
+    }
+
     /// Ends the sandbox, and returns what the runtime has said.
-    fn finish(self) -> String {
+    pub(super) fn finish(self) -> String {
         self.control.is_stopping.store(true, Ordering::Relaxed);
         self.control.order(&Order::Finish, None).ok();
         let began = Instant::now();

@@ -24,6 +24,7 @@ use stratavore_proto::v1::store_request::Verb;
 use super::core::{Entry, Event};
 use super::owner::{Access, CheckpointSource};
 use super::session_run::outcome_of;
+use super::start_log::{Phase, Progress};
 use super::{
     Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking,
     session_dir,
@@ -175,28 +176,71 @@ impl Sessions {
         Ok(serde_json::to_vec(&stored?)?)
     }
 
-    /// Downloads those of a checkpoint's packs that are not in the vault, runs `work`, and removes the downloaded packs.
+    /// Gives the vault what it lacks of a checkpoint, and runs `work`. If that fails on damaged history, it is tried once more.
     pub(super) async fn with_downloaded_packs(
         &self,
-        gateway: &GatewayClient,
+        progress: &Progress<'_>,
         (session_dir, plan): (&SessionDir, &RunPlan),
+        checkpoint: Checkpoint,
+        work: impl FnOnce(Checkpoint) -> Result<(), Error> + Clone + Send + Sync + 'static,
+    ) -> Result<(), Error> {
+        let attempt = || {
+            Box::pin(self.download_and_run(
+                progress,
+                (session_dir, &plan.project),
+                checkpoint.clone(),
+                work.clone(),
+            ))
+        };
+        match attempt().await {
+            Err(error)
+                if self.set_damage_aside(&plan.project, session_dir.shared_history().packs, &error).await =>
+            {
+                attempt().await
+            }
+            other => other,
+        }
+    }
+
+    async fn download_and_run(
+        &self,
+        progress: &Progress<'_>,
+        (session_dir, project): (&SessionDir, &str),
         checkpoint: Checkpoint,
         work: impl FnOnce(Checkpoint) -> Result<(), Error> + Send + 'static,
     ) -> Result<(), Error> {
-        let (dir, wanted) = (session_dir.clone(), checkpoint.clone());
-        let (host_vault, packs) =
-            run_blocking(move || Ok((dir.open_host_vault()?, dir.owner.missing(dir.vault_dir(), wanted)?)))
-                .await?;
-        Trees { scope: &session_dir.session, project: &plan.project }
-            .fetch(gateway, &host_vault, &packs)
+        let (dir, wanted, own) =
+            (session_dir.clone(), checkpoint.clone(), session_dir.shared_history().packs);
+        let download = async {
+            let (host_vault, missing) = run_blocking(move || {
+                Ok((dir.open_host_vault()?, dir.owner.missing(dir.vault_dir(), wanted)?))
+            })
             .await?;
+            let (lacked, packs): (Vec<_>, Vec<_>) = missing.into_iter().partition(|pack| pack.shared);
+            let shared = Vec::from_iter(checkpoint.packs.iter().filter(|pack| pack.shared).cloned());
+            let history = async {
+                if lacked.is_empty() {
+                    Ok(false)
+                } else {
+                    self.provide_history(progress, project, shared, own.clone()).await.map(|()| true)
+                }
+            };
+            let rest =
+                Trees { scope: &session_dir.session, project }.fetch(progress.gateway, &host_vault, &packs);
+            let (shares, ()) = tokio::try_join!(Box::pin(history), Box::pin(rest))?;
+            Ok::<_, Error>((host_vault, packs, shares))
+        };
+        let (host_vault, packs, shares) = progress.time(Phase::History, download).await?;
         let session_dir = session_dir.clone();
-        self.run_tree_job(move || {
+        let job = self.run_tree_job(move || {
+            if shares {
+                session_dir.owner.share_from(session_dir.vault_dir(), own, checkpoint.clone())?;
+            }
             let result = session_dir.import_packs(&host_vault, &packs).and_then(|()| work(checkpoint));
             session_dir.owner.remove_packs(session_dir.vault_dir(), packs).ok();
             result
-        })
-        .await
+        });
+        progress.time(Phase::Files, job).await
     }
 }
 
@@ -417,7 +461,7 @@ impl SessionRun {
         let rewind = move |to| session_dir.owner.rewind(session_dir.vault_dir(), to, current, tree);
         self.sessions
             .with_downloaded_packs(
-                &self.gateway,
+                &Progress::unseen(&self.sessions, &self.gateway),
                 (&self.session_dir, &self.plan),
                 target_record.checkpoint,
                 rewind,

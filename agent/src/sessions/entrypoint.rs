@@ -11,7 +11,7 @@ use std::io::Write;
 use std::os::fd::IntoRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -24,7 +24,9 @@ use stratavore_settings::dirs::CURRENT_EXE;
 
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
+use super::start_log::Phase;
 use crate::isolation::SESSION;
+use crate::isolation::setup::{delivery, run_command};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -95,9 +97,9 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
     }
 }
 
-/// Runs the setup command, if there is one, and then the coding agent.
+/// Sets the tree up, and then runs the coding agent.
 fn run_plan(
-    RunPlan { mut start, setup, container_commands, finished_with, .. }: RunPlan,
+    RunPlan { mut start, setup, recipe, steps, start_log, finished_with, .. }: RunPlan,
 ) -> Result<ExitCode, String> {
     if let Some(code) = finished_with {
         return Ok(u8::try_from(code).unwrap_or(1).into());
@@ -109,21 +111,31 @@ fn run_plan(
             name.display()
         ));
     }
-    let commands = container_commands.into_iter().map(|command| (command, "a command in devcontainer.json"));
-    for (setup, source) in
-        commands.chain(setup.map(|setup| (setup, "the `workspace.setup` command in .stratavore.yaml")))
-    {
-        print_to_stderr(&format!("stratavore: setting up: {setup}\n"));
-        let status = Command::new("/bin/sh")
-            .args(["-c", &setup])
-            .stdin(Stdio::null())
-            .stdout(std::io::stderr())
-            .status();
-        if !status.is_ok_and(|status| status.success()) {
-            print_to_stderr(&format!("stratavore: {source} has failed; the session starts anyway\n"));
+    let (mut log, marker) = (start_log.kept_in(&start.dir), SessionDir::setup_marker(&start.dir));
+    if let Some(layers) = steps.delivery {
+        let made_at = marker.metadata().and_then(|found| found.modified()).ok();
+        let delivered = log.time(Phase::Environment, |_| delivery::deliver(&start.tree, layers, made_at));
+        let failed = |error| {
+            format!(
+                "the environment cannot be copied: {error}; next: make room on the host, and resume the session"
+            )
+        };
+        delivered.map_err(failed)?.into_iter().for_each(|text| log.warn(text));
+    }
+    let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
+    let setup = setup.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
+    let refresh = recipe
+        .settings
+        .refresh
+        .iter()
+        .map(|command| (command, "the `workspace.refresh` command in .stratavore.yaml"));
+    for (command, source) in commands.chain(setup).chain(refresh) {
+        if let Err(what) = log.time(Phase::Setup, |_| run_command(command, recipe.timeout())) {
+            log.warn(format!("{source} {what}; the session starts anyway, with what it has done so far"));
         }
     }
-    fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
+    fs::remove_file(marker).ok();
+    log.complete(&mut start);
     std::env::set_current_dir(start.working_dir())
         .map_err(|error| format!("{}: {error}", start.subdirectory))?;
     if start.command.is_empty() {

@@ -13,6 +13,7 @@ mod checkpoints;
 pub mod core;
 mod egress;
 pub mod entrypoint;
+pub mod environments;
 mod exec;
 mod gateway;
 mod journal;
@@ -25,12 +26,15 @@ mod owner;
 mod prepare;
 mod pressure;
 mod programs;
+mod project_history;
 pub mod proxy;
 mod questions;
+mod repository;
 mod runner_calls;
 pub mod sandboxes;
 mod session_dir;
 mod session_run;
+pub(crate) mod start_log;
 mod upkeep;
 pub mod worker;
 
@@ -115,6 +119,7 @@ pub(crate) struct Sessions {
     ports: Mutex<BTreeMap<String, u16>>,
     /// The rank of each unfinished session run, by runner. If memory runs short, the run with the lowest rank is parked first.
     parking_ranks: Mutex<BTreeMap<String, pressure::ParkingRank>>,
+    warmed: environments::Warmed,
     /// The permits for [`Self::run_tree_job`].
     tree_jobs: Semaphore,
     /// A new run saves its [`RunPlan`] (the data that it needs to start) in the session's directory. This lock keeps the
@@ -153,6 +158,7 @@ impl Sessions {
             exec_secrets: Mutex::default(),
             ports: Mutex::default(),
             parking_ranks: Mutex::default(),
+            warmed: Mutex::default(),
             tree_jobs: Semaphore::new(TREE_JOBS_MAX),
             removal_lock: ().into(),
             session_runs: TaskTracker::new(),

@@ -23,7 +23,10 @@ use serde_json::{Value, from_value, to_value};
 use stratavore_adapter::mail::{self, Handed, Outbox};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
-use stratavore_checkpoint::{Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, Settings, Vault};
+use stratavore_checkpoint::{
+    Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, PackDir, RemoteBranch, Settings,
+    SharedHistory, Vault,
+};
 
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
@@ -98,6 +101,10 @@ jobs! {
     LONG_TIMEOUT remove(dir: PathBuf) -> ();
     LONG_TIMEOUT remove_tree(tree: PathBuf) -> ();
     LONG_TIMEOUT worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
+    LONG_TIMEOUT check_out(source: RemoteBranch, tree: PathBuf, branch: String, shared: SharedHistory) -> Vec<String>;
+    LONG_TIMEOUT inputs_hash(tree: PathBuf) -> String;
+    LONG_TIMEOUT make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Vec<String>;
+    LONG_TIMEOUT share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> ();
     LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<NewCheckpoint>;
     LONG_TIMEOUT missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
     LONG_TIMEOUT restore(target: RestoreTarget, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
@@ -167,7 +174,7 @@ pub(super) struct CheckpointSource {
 }
 
 /// Where a checkpoint is restored.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct RestoreTarget {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
@@ -175,6 +182,7 @@ pub(super) struct RestoreTarget {
     pub(super) agent: PathBuf,
     /// The new git branch on which the restored tree is put, if any.
     pub(super) branch: Option<String>,
+    pub(super) shared: SharedHistory,
 }
 
 fn open(path: &Path, access: Access) -> io::Result<File> {
@@ -310,6 +318,29 @@ fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error>
     Ok(stratavore_checkpoint::clone_work_tree(&source, &tree, &branch)?)
 }
 
+/// Returns notes for the person.
+fn check_out(
+    source: RemoteBranch,
+    tree: PathBuf,
+    branch: String,
+    shared: SharedHistory,
+) -> Result<Vec<String>, Error> {
+    source.check_out(&tree, &branch, &shared)?;
+    Ok(super::repository::unmet_wishes(&tree))
+}
+
+fn inputs_hash(tree: PathBuf) -> Result<String, Error> {
+    Ok(stratavore_checkpoint::inputs_hash(&tree)?)
+}
+
+fn make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Result<Vec<String>, Error> {
+    Ok(stratavore_checkpoint::make_mount_points(&root, dirs, is_work_tree)?)
+}
+
+fn share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> Result<(), Error> {
+    Ok(Vault::open(&vault)?.share_from(&packs, &checkpoint)?)
+}
+
 /// Takes a checkpoint, or returns `None` if nothing has changed since the last one. `histories` describes the packs of commit
 /// history that the cluster already stores for the project. The checkpoint can reuse them, so that the same commits are not
 /// uploaded again. `status_writer` receives progress messages.
@@ -333,12 +364,14 @@ fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
 }
 
 fn restore(
-    RestoreTarget { vault, tree, agent: agent_dir, branch }: RestoreTarget,
+    RestoreTarget { vault, tree, agent: agent_dir, branch, shared }: RestoreTarget,
     checkpoint: Checkpoint,
     status_writer: StatusWriter,
 ) -> Result<(), Error> {
     let vault = Vault::open(&vault)?;
-    vault.restore(&checkpoint, &tree, &|step| status_writer.report_checkpoint_step(step))?;
+    vault.restore_sharing(&checkpoint, &tree, Some(&shared), &|step| {
+        status_writer.report_checkpoint_step(step)
+    })?;
     vault.restore_agent_files(&checkpoint, &agent_dir)?;
     Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::switch_to_new_branch(&tree, &branch))?)
 }

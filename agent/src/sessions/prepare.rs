@@ -22,6 +22,8 @@ use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
 use super::core::opening::Circumstances;
 use super::journal::{self, Journal};
 use super::owner::{Access, RestoreTarget};
+use super::repository::Fetch;
+use super::start_log::{Phase, Progress};
 use super::{
     Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, mail, memory, now_ms, run_blocking,
 };
@@ -35,6 +37,7 @@ struct Preparation<'a> {
     session_dir: &'a SessionDir,
     /// Makes this run's calls to the gateway. `gateway.status_writer` writes to the runner's terminal.
     gateway: &'a GatewayClient,
+    progress: &'a Progress<'a>,
     plan: RunPlan,
     /// The records to append to the new journal.
     records: Vec<Record>,
@@ -58,11 +61,13 @@ pub(super) async fn prepare(
             .write_line(&format!("the session's last run on this host is not completely stored: {error}"));
     }
     if let Some((sandbox, run_dir)) = plan.sandbox.clone().zip(session_dir.run_dir(&plan)) {
-        let files = session_dir.writable_dir();
-        run_blocking(move || Ok(sandbox.create_files_dir(&files)?)).await?;
+        let dir = session_dir.clone();
+        run_blocking(move || dir.create_sandbox_dirs(&sandbox)).await?;
         super::egress::refresh_rules(gateway, &run_dir, Default::default()).await?;
     }
+    let progress = &Progress { sessions, gateway, log: plan.start_log.clone().into() };
     let mut preparation = Preparation {
+        progress,
         sessions,
         session_dir,
         gateway,
@@ -71,7 +76,7 @@ pub(super) async fn prepare(
         gaps: Vec::new(),
         unconfirmed_hosts: Vec::new(),
     };
-    let mut journal = preparation.fetch_conversation().await?;
+    let mut journal = progress.time(Phase::Conversation, preparation.fetch_conversation()).await?;
     if preparation.plan.after_lack_of_memory {
         preparation.show_and_record_note(
             "the session was stopped because its host ran short of memory, and is now resuming".into(),
@@ -79,8 +84,11 @@ pub(super) async fn prepare(
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     Box::pin(preparation.pin(&journal)).await?;
-    preparation.install_user_files().await?;
-    Box::pin(preparation.open(&mut journal, is_same_tree)).await?;
+    let open = async {
+        preparation.install_user_files().await?;
+        Box::pin(preparation.open(&mut journal, is_same_tree)).await
+    };
+    progress.time(Phase::Conversation, open).await?;
     let Preparation { plan, records, .. } = preparation;
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
     let has_checkpoint = session_run
@@ -89,7 +97,10 @@ pub(super) async fn prepare(
             journal.append(records).map(|()| journal.newest_checkpoint.is_some())
         })
         .await?;
-    if !has_checkpoint && let Err(error) = session_run.save_checkpoint(CheckpointReason::Start).await {
+    if !has_checkpoint
+        && let Err(error) =
+            progress.time(Phase::Checkpoint, session_run.save_checkpoint(CheckpointReason::Start)).await
+    {
         gateway
             .status_writer
             .write_line(&format!("the files are not stored, so they exist on this host only: {error}"));
@@ -102,7 +113,7 @@ pub(super) async fn prepare(
         .run_until_cancelled(sessions.meter.flush(&plan.runner))
         .await
         .ok_or(Error::RunnerEnded)?;
-    Ok(RunPlan { ready: true, ..plan })
+    Ok(RunPlan { ready: true, start_log: progress.log.lock().clone(), ..plan })
 }
 
 impl Preparation<'_> {
@@ -153,6 +164,7 @@ impl Preparation<'_> {
             tokio::fs::write(journal_path, first_record).await?;
         }
         // `person` is the user whose session this is.
+        self.plan.recipe.person.clone_from(&begin.person);
         self.plan.person = begin.person;
         // Each journal names its predecessor, and the offset up to which the predecessor belongs to the conversation. Follow that
         // chain back to the first journal, and list the predecessors in `plan.parts`.
@@ -186,6 +198,7 @@ impl Preparation<'_> {
         // `workspace` says where the tree comes from. `Path` means that the session works directly in the project's directory.
         // `Unspecified` counts as `Path`, unless the session runs under a separate Unix account (`plan.account`).
         let uses_project_dir = self.plan.sandbox.is_none()
+            && self.plan.repository.is_none()
             && (workspace == Workspace::Path
                 || (workspace == Workspace::Unspecified && self.plan.account.is_none()));
         let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
@@ -201,13 +214,23 @@ impl Preparation<'_> {
                 self.session_dir.owner.clone(),
                 SessionDir::setup_marker(&self.session_dir.coding_agent_home()),
             );
-            if run_blocking(move || Ok(owner.open(&marker, Access::Read).is_ok())).await? {
+            let is_due = run_blocking(move || Ok(owner.open(&marker, Access::Read).is_ok())).await?;
+            if is_due {
                 self.show_and_record_note("the setup of this tree was interrupted, so it runs again".into());
-                self.plan_setup().await?;
             }
-            return Ok(true);
+            return self.plan_setup(is_due).await.map(|()| true);
         }
         Box::pin(self.clear_old_tree()).await?;
+        Box::pin(self.create_tree(journal, workspace, uses_project_dir)).await?;
+        self.plan_setup(true).await.map(|()| false)
+    }
+
+    async fn create_tree(
+        &mut self,
+        journal: &Journal,
+        workspace: Workspace,
+        uses_project_dir: bool,
+    ) -> Result<(), Error> {
         // `owner` performs file operations as the Unix user that owns the session's files.
         let (project_dir, session_tree, owner) =
             (self.plan.workdir.clone(), self.session_dir.tree_dir(), self.session_dir.owner.clone());
@@ -218,10 +241,21 @@ impl Preparation<'_> {
             // Even a session's first run can have a checkpoint, for example if the session is a fork of another, or if
             // `launch --from` uploaded its files. Only the first run creates the session's git branch.
             Some(newest) => {
-                self.restore(newest.checkpoint, previous_epoch.is_none().then_some(branch)).await?
+                self.restore(newest.checkpoint, journal.previous_run.is_none().then_some(branch)).await?
             }
             None if workspace == Workspace::Scratch => {
                 run_blocking(move || owner.create_dir(session_tree)).await?
+            }
+            None if let Some(repository) = &self.plan.repository => {
+                let Self { progress, session_dir, .. } = *self;
+                let login =
+                    self.gateway.call_with_retry(Call::GitLogin(true)).await?.git_login.unwrap_or_default();
+                let listed = self.plan.sandbox.as_ref().map_or(&[][..], |sandbox| &sandbox.listed_remotes);
+                let remote = &self.sessions.remote(repository, login, listed, self.plan.account.is_some())?;
+                let fetch = Fetch { progress, session_dir, project: &self.plan.project, repository, remote };
+                if repository.is_base(&Box::pin(fetch.make_tree(&branch)).await?) {
+                    self.plan.recipe.person.clear();
+                }
             }
             None if !project_dir.is_dir() => {
                 self.gateway
@@ -241,22 +275,21 @@ impl Preparation<'_> {
             }
             None if let Some(sandbox) = self.plan.sandbox.clone() => {
                 self.sessions.check_may_copy_into_sandbox(&project_dir)?;
+                let shared = self.session_dir.shared_history();
                 let clone = move || {
-                    stratavore_checkpoint::clone_for_sandbox(&project_dir, &session_tree, &branch)?;
+                    stratavore_checkpoint::clone_for_sandbox(&project_dir, &session_tree, &branch, &shared)?;
                     Ok(sandbox.hand_over(&session_tree)?)
                 };
-                self.sessions.run_tree_job(clone).await?;
+                self.progress.time(Phase::Files, self.sessions.run_tree_job(clone)).await?;
             }
             // Work directly in the project's directory if `workspace` says so, or if a copy of the directory would contain credentials.
             None if uses_project_dir || self.sessions.check_excludes_credentials(&project_dir).is_err() => {
                 self.plan.start.tree = project_dir;
-                return Ok(false);
             }
             None => {
-                let clone_result = self
-                    .sessions
-                    .run_tree_job(move || owner.worktree(project_dir, session_tree, branch))
-                    .await;
+                let clone =
+                    self.sessions.run_tree_job(move || owner.worktree(project_dir, session_tree, branch));
+                let clone_result = self.progress.time(Phase::Files, clone).await;
                 clone_result.map_err(|error| match &self.plan.account {
                     Some(account) => Error::Failed(format!(
                         "{error}; next: let uid {} read the project's directory, or launch with --from to upload the files",
@@ -266,21 +299,40 @@ impl Preparation<'_> {
                 })?;
             }
         }
-        self.plan_setup().await.map(|()| false)
+        Ok(())
     }
 
-    /// The project's configuration file in the tree can name a shell command to run before the coding agent starts.
-    async fn plan_setup(&mut self) -> Result<(), Error> {
+    /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
+    /// that no program has worked in the tree. The project's own directory is never set up.
+    async fn plan_setup(&mut self, is_new: bool) -> Result<(), Error> {
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
-        match run_blocking(move || owner.settings(tree)).await {
-            Ok(settings) => self.plan.setup = settings.setup,
-            Err(error) => self.show_and_record_note(error.to_string()),
+        if !self.session_dir.owns_tree(&tree) {
+            return Ok(());
         }
-        let (owner, marker) =
-            (self.session_dir.owner.clone(), SessionDir::setup_marker(&self.session_dir.coding_agent_home()));
-        if self.plan.setup.is_some() {
-            run_blocking(move || Ok(owner.open(&marker, Access::Replace)?)).await?;
-        }
+        let sandbox = self.plan.sandbox.as_ref();
+        let (is_sandboxed, has_container_file) = (
+            sandbox.is_some(),
+            sandbox.is_some_and(|sandbox| sandbox.runtime.is_some() && sandbox.image.is_empty()),
+        );
+        let marker = SessionDir::setup_marker(&self.session_dir.coding_agent_home());
+        let mut recipe = self.plan.recipe.clone();
+        let read = move || {
+            let mut problem = owner.settings(tree.clone()).map(|settings| recipe.settings = settings).err();
+            let has_setup = recipe.settings.setup.is_some() || has_container_file;
+            if has_setup && is_sandboxed {
+                // Without the hash, the environment fits no other tree.
+                recipe.inputs = uuid::Uuid::new_v4().simple().to_string();
+                problem =
+                    problem.or_else(|| owner.inputs_hash(tree).map(|inputs| recipe.inputs = inputs).err());
+            }
+            recipe.is_due = has_setup && is_new;
+            recipe.is_due.then(|| owner.open(&marker, Access::Replace)).transpose()?;
+            Ok((recipe, problem))
+        };
+        let (recipe, problem) = run_blocking(read).await?;
+        problem.into_iter().for_each(|problem| self.show_and_record_note(problem.to_string()));
+        self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
+        self.plan.recipe = recipe;
         Ok(())
     }
 
@@ -314,6 +366,7 @@ impl Preparation<'_> {
         }
         // A container can leave files that only the host agent can remove. Removing follows no link.
         let owner = if self.plan.sandbox.is_some() {
+            crate::isolation::setup::forget_environment(&self.session_dir.writable_dir());
             super::Owner::default()
         } else {
             self.session_dir.owner.clone()
@@ -330,17 +383,20 @@ impl Preparation<'_> {
             ));
         }
         let (session_dir, status_writer) =
-            (self.session_dir.clone(), self.gateway.status_writer.clone_for_file_operation());
+            (self.session_dir.clone(), Arc::clone(&self.gateway.status_writer));
         // The vault is the local repository that holds the checkpoints' git objects. They are downloaded as git packs.
         let target = RestoreTarget {
             vault: session_dir.vault_dir(),
             tree: session_dir.tree_dir(),
             agent: session_dir.coding_agent_home(),
             branch,
+            shared: session_dir.shared_history(),
         };
-        let restore = move |checkpoint| session_dir.owner.restore(target, checkpoint, status_writer);
+        let restore = move |checkpoint| {
+            session_dir.owner.restore(target, checkpoint, status_writer.clone_for_file_operation())
+        };
         self.sessions
-            .with_downloaded_packs(self.gateway, (self.session_dir, &self.plan), checkpoint, restore)
+            .with_downloaded_packs(self.progress, (self.session_dir, &self.plan), checkpoint, restore)
             .await
     }
 

@@ -35,7 +35,7 @@ fn find_executable(program: &str) -> Option<Executable> {
     })
 }
 
-/// Returns the features that can be determined without running a program. Two are always present: `sessions` says that the host
+/// Returns the features that can be determined without running a program. Some are always present. For example, `sessions` says that the host
 /// agent can run coding-agent sessions, and `project-file` says that it can read a project's `.stratavore.yaml`. The other features
 /// name the installed coding agents, without their versions.
 pub(crate) fn basic_features() -> Vec<String> {
@@ -43,7 +43,7 @@ pub(crate) fn basic_features() -> Vec<String> {
         .iter()
         .map(|agent| &agent.program)
         .filter(|program| find_executable(program).is_some());
-    ["sessions", "project-file", "messages"]
+    ["sessions", "project-file", "messages", "repositories", "environments"]
         .map(str::to_owned)
         .into_iter()
         .chain(installed.map(|program| format!("program:{program}")))

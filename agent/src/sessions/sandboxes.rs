@@ -10,7 +10,7 @@ use super::session_dir::{self, RunPlan};
 use super::{Error, Owner, Sessions};
 use crate::isolation::door;
 
-use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, workspace};
+use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
 use crate::isolation::warden::{self, Program, Site};
 
 impl Sessions {
@@ -18,26 +18,11 @@ impl Sessions {
     /// place. A host that cannot provide the level fails the start (rule X2).
     pub(super) fn take_sandbox(&self, start: &mut v1::RunnerStart) -> Result<Option<(Sandbox, bool)>, Error> {
         let Some(asked) = start.sandbox.take() else { return Ok(None) };
+        let sandbox = self.describe_sandbox(&asked, (start.cpu_milli, start.memory_bytes))?;
+        let session = asked.session.ok_or_else(|| not_offered("sandbox"))?;
         (start.command, start.env, start.workdir, start.session) =
-            (asked.command, asked.env, asked.workdir, asked.session);
-        let not_offered = |level| {
-            Error::Failed(format!("this host does not offer --isolation {level}; next: stratavore doctor"))
-        };
-        let mut walls = self
-            .offer
-            .walls
-            .clone()
-            .ok()
-            .filter(|_| start.session.is_some())
-            .ok_or_else(|| not_offered("sandbox"))?;
-        let runtime = asked
-            .is_container
-            .then(|| self.offer.runtime.clone().map_err(|_| not_offered("container")))
-            .transpose()?;
-        // A container's root owns its files.
-        walls.uid = walls.uid.filter(|_| runtime.is_none());
-        let rules = asked.rules.unwrap_or_default();
-        if !rules.allows_host_login
+            (asked.command, asked.env, asked.workdir, Some(session));
+        if !sandbox.allows_host_login
             && stratavore_proxy::selects_cloud(start.env.iter().map(|var| (&var.name, &var.value)))
         {
             return Err(Error::Failed(format!(
@@ -46,10 +31,28 @@ impl Sessions {
                 start.project
             )));
         }
-        let sandbox = Sandbox {
+        Ok(Some((sandbox, asked.unattended)))
+    }
+
+    pub(super) fn describe_sandbox(
+        &self,
+        asked: &v1::SandboxStart,
+        (cpu_milli, memory_bytes): (u32, u64),
+    ) -> Result<Sandbox, Error> {
+        let mut walls = self.offer.walls.clone().map_err(|_| not_offered("sandbox"))?;
+        let runtime = asked
+            .is_container
+            .then(|| self.offer.runtime.clone().map_err(|_| not_offered("container")))
+            .transpose()?;
+        // A container's root owns its files.
+        walls.uid = walls.uid.filter(|_| runtime.is_none());
+        let rules = asked.rules.clone().unwrap_or_default();
+        Ok(Sandbox {
             walls,
-            runtime: runtime.map(|runtime| runtime.with_limits(start.cpu_milli, start.memory_bytes)),
-            image: asked.image,
+            environment_bounds: self.environment_bounds(),
+            mounts_layers: self.config.environment_overlays && self.offer.mounts_layers(runtime.as_ref()),
+            runtime: runtime.map(|runtime| runtime.with_limits(cpu_milli, memory_bytes)),
+            image: asked.image.clone(),
             has_files_of_runner: asked.has_files_of_runner,
             pinned: Default::default(),
             listed_remotes: rules.remotes,
@@ -57,19 +60,18 @@ impl Sessions {
             allows_web_tools: rules.allows_web_tools || rules.network == "open",
             allows_host_login: rules.allows_host_login,
             private_addresses: self.config.egress_private.clone(),
-        };
-        Ok(Some((sandbox, asked.unattended)))
+        })
+    }
+
+    /// Whether `dir` leads into the files of the host agent or of its accounts.
+    pub(super) fn is_private(&self, dir: &Path) -> bool {
+        let mut private = self.private_dirs().into_iter().flat_map(|private| private.canonicalize());
+        dir.canonicalize().is_ok_and(|real| private.any(|private| real.starts_with(private)))
     }
 
     /// Fails for a directory that has what no sandbox may see.
     pub(super) fn check_may_copy_into_sandbox(&self, dir: &Path) -> Result<(), Error> {
-        let real = dir.canonicalize()?;
-        let is_private = self
-            .private_dirs()
-            .iter()
-            .flat_map(|private| private.canonicalize())
-            .any(|private| real.starts_with(private));
-        if is_private || self.check_excludes_credentials(dir).is_err() {
+        if self.is_private(dir) || self.check_excludes_credentials(dir).is_err() {
             return Err(Error::Failed(format!(
                 "a sandbox works in a copy of {}, which holds a home directory or the host's own files; next: add --from DIR or --workspace scratch",
                 dir.display()
@@ -85,12 +87,32 @@ impl Sessions {
                 runtime,
                 data_dir: self.registry.data_dir().root().into(),
             };
-            images.clean_up(
-                self.config.images_max as usize,
-                std::time::Duration::from_hours(24 * u64::from(self.config.retain_days)),
+            images.clean_up(self.config.images_max as usize, self.retention());
+        }
+    }
+}
+
+fn not_offered(level: &str) -> Error {
+    Error::Failed(format!("this host does not offer --isolation {level}; next: stratavore doctor"))
+}
+
+/// Returns those of an environment's layers that have got a mount point in the session's files.
+pub(crate) fn make_mount_points(site: &Site, layers: &[String]) -> Result<Vec<String>, Error> {
+    let (owner, mut made) = (
+        Owner::for_sandbox(site.sandbox.walls.clone(), site.files.clone(), site.project.clone()),
+        Vec::new(),
+    );
+    for top in ["tree/", "home/"] {
+        let wanted =
+            Vec::from_iter(layers.iter().filter_map(|name| name.strip_prefix(top)).map(str::to_owned));
+        if !wanted.is_empty() {
+            let granted = owner.make_mount_points(site.files.join(top), wanted.clone(), top == "tree/")?;
+            made.extend(
+                wanted.iter().filter(|name| granted.contains(name)).map(|name| format!("{top}{name}")),
             );
         }
     }
+    Ok(made)
 }
 
 /// Returns what is pinned for a run, and whether the tree now describes another container. A fork inherits `earlier`, but gets the
@@ -129,6 +151,8 @@ fn site(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Site {
         session: root.file_name().unwrap_or_default().to_string_lossy().into(),
         subdirectory: plan.start.subdirectory.clone(),
         files: root.join(sandbox.dir_name()),
+        history: history_dir(&root.join(sandbox.dir_name())),
+        recipe: plan.recipe.clone(),
         agent_home: plan.start.dir.clone(),
         run: RunDir::of_plan(path),
         sessions_run: RunDir::of_plan(path),
@@ -140,13 +164,13 @@ fn site(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Site {
 
 /// Runs the session's entry point again, inside, with a plan that has the paths there.
 pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Result<ExitCode, String> {
-    let plan_inside = |commands: Vec<String>| {
+    let plan_inside = |steps, start_log| {
         let mut plan =
-            RunPlan { sandbox: None, workdir: PathBuf::new(), container_commands: commands, ..plan.clone() };
+            RunPlan { sandbox: None, workdir: PathBuf::new(), setup: None, steps, start_log, ..plan.clone() };
         (plan.start.tree, plan.start.dir) = (workspace(&plan.project), AGENT_HOME.into());
         serde_json::to_vec(&plan).unwrap_or_default()
     };
-    warden::run(&site(plan, sandbox, path), Program::Session(&plan_inside))
+    warden::run(&site(plan, sandbox, path), Program::Session(plan.start_log.clone(), &plan_inside))
 }
 
 /// The entry point of `stratavore exec` in a sandboxed session. Its arguments are the path of the newest plan, and the command.

@@ -9,6 +9,7 @@
 //! agent/               the coding agent's home directory
 //! tree/                the session's work tree
 //! vault/               the data of the checkpoints
+//! history/             links to the packs of the project's history
 //! stays/EPOCH.json     a run's plan
 //! stays/EPOCH.said     progress messages, which the runner prints while it waits for the run to be prepared
 //! stays/EPOCH.journal  a run's journal; journals of earlier runs on other hosts are copied here too
@@ -28,14 +29,18 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::{Kind, Mode, Start};
+use stratavore_checkpoint::{PackDir, SharedHistory};
 use stratavore_journal::{Point, names};
 use stratavore_proto::v1;
 
+use super::repository::Repository;
+use super::start_log::StartLog;
 use super::{Error, Owner, run_blocking};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::isolation::account::{self, Account};
-use crate::isolation::sandbox::{RunDir, Sandbox};
+use crate::isolation::sandbox::{HISTORY, RunDir, Sandbox, history_dir};
+use crate::isolation::setup::{Recipe, Steps};
 
 /// A session's paths, and the Unix user who owns its working files.
 #[derive(Debug, Clone)]
@@ -74,9 +79,16 @@ pub(super) struct RunPlan {
     /// Set if the runner is in a sandbox or container. `start` has the paths outside.
     #[serde(default)]
     pub(super) sandbox: Option<Sandbox>,
-    /// Only in the plan inside a container: the commands of its `devcontainer.json`, which run before `setup`.
+    /// Where the first tree comes from, if not from `workdir`.
     #[serde(default)]
-    pub(super) container_commands: Vec<String>,
+    pub(super) repository: Option<Repository>,
+    #[serde(default)]
+    pub(super) recipe: Recipe,
+    /// Only in the plan inside a sandbox, where they take the place of `setup`.
+    #[serde(default)]
+    pub(super) steps: Steps,
+    #[serde(default)]
+    pub(super) start_log: StartLog,
     /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
     /// the conversation (rule S2 in docs/protocol.md).
     pub(super) parts: Vec<Point>,
@@ -142,6 +154,7 @@ impl RunPlan {
             person: String::new(),
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
+        let names = request.env.iter().map(|var| var.name.clone());
         Self {
             runner: runner_key.to_string(),
             epoch,
@@ -154,7 +167,13 @@ impl RunPlan {
             person: String::new(),
             account: None,
             sandbox: None,
-            container_commands: Vec::new(),
+            repository: spec.repository.clone().map(Into::into),
+            recipe: Recipe {
+                variables: names.filter(|name| !request.secrets.contains(name)).collect(),
+                ..Recipe::default()
+            },
+            steps: Steps::default(),
+            start_log: StartLog::new(epoch),
             parts: Vec::new(),
             setup: None,
             ready: false,
@@ -210,11 +229,34 @@ impl SessionDir {
     /// Returns a copy with the paths and the owner for this run.
     pub(super) fn for_plan(&self, plan: &RunPlan) -> Self {
         let Some(sandbox) = &plan.sandbox else { return self.for_account(plan.account.as_ref()) };
+        self.for_sandbox(sandbox, &plan.project)
+    }
+
+    pub(super) fn for_sandbox(&self, sandbox: &Sandbox, project: &str) -> Self {
         let files = self.root.join(sandbox.dir_name());
         if self.owner.sandbox_dir() == Some(&files) {
             return self.clone();
         }
-        Self { owner: Owner::for_sandbox(sandbox.walls.clone(), files, plan.project.clone()), ..self.clone() }
+        Self { owner: Owner::for_sandbox(sandbox.walls.clone(), files, project.into()), ..self.clone() }
+    }
+
+    /// Creates what a sandbox and its worker mount. This blocks.
+    pub(super) fn create_sandbox_dirs(&self, sandbox: &Sandbox) -> Result<(), Error> {
+        sandbox.create_files_dir(&self.writable_dir())?;
+        Ok(self.shared_history().packs.create()?)
+    }
+
+    /// The session's links to its project's history. A confined session can read them, and not change them.
+    pub(super) fn shared_history(&self) -> SharedHistory {
+        let (dir, seen_at) = match (self.owner.account(), self.owner.sandbox_dir()) {
+            (Some(account), _) => {
+                let dir = account.published_files_dir(&self.session).join("history");
+                (dir.clone(), Some(dir))
+            }
+            (None, Some(files)) => (history_dir(files), Some(HISTORY.into())),
+            (None, None) => (history_dir(&self.tree_dir()), None),
+        };
+        SharedHistory { packs: PackDir(dir), seen_at }
     }
 
     pub(super) fn run_dir(&self, plan: &RunPlan) -> Option<RunDir> {

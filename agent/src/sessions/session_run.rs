@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -22,6 +22,7 @@ use super::core::{Action, Collected, Event, Look, Process, Run, Settings};
 use super::egress::RecordedTraffic;
 use super::journal::{Journal, SECRET_BYTES_MIN, redact, redact_record};
 use super::manage::runner_state;
+use super::start_log::StartLog;
 use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, memory, pressure, run_blocking};
 use crate::isolation::door;
 use crate::isolation::sandbox::{self, RunDir};
@@ -52,6 +53,8 @@ pub(crate) struct SessionRun {
     /// The sum of the transcripts' turns and tokens when they were last recorded for budgets.
     metered: AtomicU64,
     traffic: Mutex<RecordedTraffic>,
+    /// Whether the core has the complete [`StartLog`].
+    has_started: AtomicBool,
 }
 
 pub(super) fn outcome_of<T>(result: &Result<T, Error>) -> Result<(), String> {
@@ -97,6 +100,8 @@ impl SessionRun {
                     task: start.mode == Mode::Task,
                     activity: plan.last_state.0.clone(),
                     detail: plan.last_state.1.clone(),
+                    start: (plan.ended_ms != 0)
+                        .then(|| StartLog::read(&session_dir, &plan).to_proto(&plan, &secrets, true)),
                     ..Default::default()
                 },
             };
@@ -113,6 +118,7 @@ impl SessionRun {
                 report_lock: ().into(),
                 metered: 0.into(),
                 traffic: Mutex::default(),
+                has_started: false.into(),
                 sessions,
                 session_dir,
                 plan,
@@ -294,8 +300,13 @@ impl SessionRun {
                 caught_up.map_or_else(|error| (None, Err(error)), |asking| (Some(asking), Ok(())));
             let look =
                 Look { process, state, detail: redact(secrets, detail), until_ms, is_attached, asking };
+            let start = (!run.has_started.load(Ordering::Relaxed)).then(|| {
+                let log = StartLog::read(session_dir, plan);
+                run.has_started.store(log.is_complete, Ordering::Relaxed);
+                Event::Starting(log.to_proto(plan, secrets, has_ended))
+            });
             // Both at once, so that no report has the new state with the old number of turns.
-            let events = run.new_facts(journal).into_iter().chain([Event::Looked(look.into())]);
+            let events = run.new_facts(journal).into_iter().chain(start).chain([Event::Looked(look.into())]);
             let mut core = run.core.lock();
             events.for_each(|event| core.observe(event, run.now_ms()));
             drop(core);

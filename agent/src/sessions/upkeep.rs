@@ -61,7 +61,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
         // `config.programs` names the coding agents to look for. `Call::Programs` reports the features to the cluster, and
         // `Words` is a protobuf list of strings.
-        let features = program_versions.all_features(&sessions.config.programs).await;
+        let mut features = program_versions.all_features(&sessions.config.programs).await;
+        features.extend(sessions.environment_features().await);
         if features != reported_features
             && gateway.call_once(Call::Programs(Words { words: features.clone() })).await.is_ok()
         {
@@ -102,7 +103,11 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
         {
             let has_failed = Box::pin(sessions.evict_or_upload_resting(session_dirs)).await;
             let shared_sessions = Arc::clone(&sessions);
-            tokio::task::spawn_blocking(move || shared_sessions.clean_up_containers());
+            tokio::task::spawn_blocking(move || {
+                shared_sessions.environments().trim();
+                shared_sessions.clean_up_containers();
+            });
+            tokio::spawn(Arc::clone(&sessions).clean_up_histories());
             interval = if has_failed {
                 (interval + RETRY_INTERVAL).min(RETRY_INTERVAL_MAX)
             } else {

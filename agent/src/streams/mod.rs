@@ -101,6 +101,11 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
             Ok(()) => writer.write(Reply::Resent(true)).await,
             Err(error) => Err(error.into()),
         },
+        Some(Request::Environments(stream)) => match sessions.list_environments(stream).await {
+            Ok(reply) => writer.write(Reply::Environments(reply)).await,
+            Err(error) => Err(error.into()),
+        },
+        Some(Request::Warm(order)) => writer.write(Reply::Environments(sessions.keep_warm(order))).await,
         // Asks for a project's settings file, `.stratavore.yaml`.
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
         // Asks for the full text of a question that a coding agent has put to its user.

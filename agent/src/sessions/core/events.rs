@@ -4,7 +4,7 @@ use stratavore_adapter::Mode;
 use stratavore_adapter::mail::Asking;
 use stratavore_journal::CheckpointReason;
 use stratavore_proto::SessionState;
-use stratavore_proto::v1::{Exit, MailCall, SessionSummary};
+use stratavore_proto::v1::{Exit, MailCall, SessionStart, SessionSummary};
 
 use super::{Collected, Entry, JournalFacts};
 
@@ -105,6 +105,8 @@ pub enum Event {
     },
     /// The store has the tree from before a rewind.
     Rewound,
+    /// How far the start has got.
+    Starting(SessionStart),
 }
 
 impl Action {

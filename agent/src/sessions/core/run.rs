@@ -120,6 +120,7 @@ impl Run {
             }
             Event::MemoryShort { force } => self.parks = Some(force),
             Event::Rewound => self.settings.summary.apart = true,
+            Event::Starting(start) => self.settings.summary.start = Some(start),
         }
     }
 
@@ -194,7 +195,7 @@ impl Run {
     /// The summary as it is now.
     #[must_use]
     pub fn summary(&self, now_ms: u64) -> SessionSummary {
-        let SessionSummary { tree, port, task, apart, closed, .. } = &self.settings.summary;
+        let SessionSummary { tree, port, task, apart, closed, start, .. } = &self.settings.summary;
         SessionSummary {
             activity: self.look.state.as_activity().into(),
             detail: self.look.detail.clone(),
@@ -209,6 +210,7 @@ impl Run {
             port: *port,
             task: *task,
             apart: *apart,
+            start: start.clone(),
             ..self.journal.summary.clone()
         }
     }

@@ -1,0 +1,174 @@
+//! The program inside the sandbox of a build. It copies the session's tree, runs the commands, and removes all that they have
+//! left unchanged. What remains in the tree and in the home is the environment.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use stratavore_checkpoint::{Secrets, file_hash};
+
+use super::delivery::{Copier, walk};
+use super::{SOURCE, kill_descendants, run_command};
+use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN};
+
+pub(super) const ORDER_FILE: &str = "build.json";
+/// In the directory that is the coding agent's home in a session. It holds a `Result<Contents, String>`.
+pub(super) const RESULT_FILE: &str = "result.json";
+/// A smaller directory is copied, which spares the session a mount point.
+const LAYER_FILES_MIN: u64 = 200;
+const LAYER_BYTES_MIN: u64 = 8 << 20;
+pub(super) const LAYERS_MAX: usize = 32;
+/// What a setup may pass on from a `.git`. The rest is the state of one session's repository.
+const KEPT_OF_GIT: [&str; 5] = ["config", "hooks", "info", "lfs", "modules"];
+/// They are mounted into a container, and not part of its image.
+const MOUNTED_DIRS: [&str; 7] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/workspace", HOME];
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Order {
+    pub(super) commands: Vec<String>,
+    pub(super) timeout: Duration,
+    /// The names of the variables that are secrets.
+    pub(super) secrets: Vec<String>,
+    pub(super) is_container: bool,
+}
+
+/// What an environment holds. Its paths begin with `tree/` or `home/`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Contents {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+    /// The new directories that are worth a layer, the largest first.
+    pub(super) layers: Vec<(u64, String)>,
+    /// The files of the tree that the commands have changed, with the hash that each had before.
+    pub(super) changed: BTreeMap<String, String>,
+    pub(super) removed: Vec<String>,
+    /// The commands have written to the container's own files, as `apt-get install` does.
+    pub(super) changes_image: bool,
+    /// A file that holds a secret, or that cannot be searched for one.
+    pub(super) secret_in: Option<String>,
+}
+
+/// The entry point. It starts in the empty tree.
+#[must_use]
+pub fn main() -> ExitCode {
+    let result =
+        build().unwrap_or_else(|error| Err(format!("the files of the setup cannot be kept ({error})")));
+    let written =
+        serde_json::to_vec(&result).map(|json| fs::write(Path::new(AGENT_HOME).join(RESULT_FILE), json));
+    ExitCode::from(u8::from(!matches!(written, Ok(Ok(())))))
+}
+
+fn build() -> io::Result<Result<Contents, String>> {
+    let order: Order = serde_json::from_slice(&fs::read(Path::new(SHOWN).join(ORDER_FILE))?)?;
+    let tree = std::env::current_dir()?;
+    Copier::default().merge(Path::new(SOURCE), &tree, "tree")?;
+    let result_file = Path::new(AGENT_HOME).join(RESULT_FILE);
+    let began = changed_at(&fs::File::create(&result_file)?.metadata()?);
+    for command in &order.commands {
+        if let Err(what) = run_command(command, order.timeout) {
+            return Ok(Err(format!("the setup `{:.80}` {what}", command.trim())));
+        }
+    }
+    // A daemon would go on writing.
+    kill_descendants(1);
+
+    let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
+    let mut harvest = Harvest { contents: Contents::default(), secrets: Secrets::of(&values) };
+    harvest.keep_changes(&tree, Some(Path::new(SOURCE)), "tree")?;
+    harvest.keep_changes(Path::new(HOME), None, "home")?;
+    Path::new(AGENT_HOME).read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
+    if order.is_container {
+        walk(Path::new("/"), &mut |path, found| {
+            let is_own = !MOUNTED_DIRS.iter().any(|dir| path == Path::new(dir));
+            if is_own && changed_at(found) >= began {
+                harvest.contents.changes_image = true;
+                harvest.count(path, found);
+            }
+            is_own
+        });
+    }
+    harvest.contents.layers.sort_by(|one, other| other.cmp(one));
+    Ok(Ok(harvest.contents))
+}
+
+fn changed_at(file: &Metadata) -> (i64, i64) {
+    (file.ctime(), file.ctime_nsec())
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+}
+
+struct Harvest {
+    contents: Contents,
+    secrets: Secrets,
+}
+
+impl Harvest {
+    fn count(&mut self, path: &Path, found: &Metadata) {
+        let contents = &mut self.contents;
+        contents.files += u64::from(!found.is_dir());
+        contents.bytes += found.blocks() * 512;
+        if contents.secret_in.is_none() && found.is_file() && self.secrets.are_in(path).unwrap_or(true) {
+            contents.secret_in = Some(path.display().to_string());
+        }
+    }
+
+    /// Removes from `dir` what is the same in `source`, and describes the rest.
+    fn keep_changes(&mut self, dir: &Path, source: Option<&Path>, dir_name: &str) -> io::Result<()> {
+        let name_of = |path: &Path| format!("{dir_name}/{}", path.file_name().unwrap_or_default().display());
+        let is_state =
+            |path: &Path| dir.ends_with(".git") && !KEPT_OF_GIT.iter().any(|kept| path.ends_with(kept));
+        for entry in source.map(Path::read_dir).transpose()?.into_iter().flatten() {
+            let path = dir.join(entry?.file_name());
+            self.contents
+                .removed
+                .extend((!is_state(&path) && path.symlink_metadata().is_err()).then(|| name_of(&path)));
+        }
+        for entry in dir.read_dir()?.collect::<io::Result<Vec<_>>>()? {
+            let (path, found) = (entry.path(), entry.metadata()?);
+            let original: Option<PathBuf> = source.map(|source| source.join(entry.file_name()));
+            match original.and_then(|original| Some((original.symlink_metadata().ok()?, original))) {
+                _ if is_state(&path) => remove(&path)?,
+                Some((before, original)) if before.is_dir() && found.is_dir() => {
+                    fs::set_permissions(&path, Permissions::from_mode(found.mode() | 0o700))?;
+                    self.keep_changes(&path, Some(&original), &name_of(&path))?;
+                    fs::remove_dir(&path).ok();
+                }
+                Some((before, original)) if before.is_file() && found.is_file() => {
+                    let stamp = |file: &Metadata| (file.len(), file.mode() & 0o777, file.modified().ok());
+                    if stamp(&before) == stamp(&found) {
+                        fs::remove_file(&path)?;
+                    } else {
+                        self.contents.changed.insert(name_of(&path), file_hash(&original)?);
+                        self.count(&path, &found);
+                    }
+                }
+                Some((_, original))
+                    if found.is_symlink() && original.read_link().ok() == path.read_link().ok() =>
+                {
+                    remove(&path)?
+                }
+                _ => self.keep_new(&path, name_of(&path)),
+            }
+        }
+        Ok(())
+    }
+
+    fn keep_new(&mut self, path: &Path, name: String) {
+        let before = (self.contents.files, self.contents.bytes);
+        walk(path, &mut |path, found| {
+            self.count(path, found);
+            true
+        });
+        let (files, bytes) = (self.contents.files - before.0, self.contents.bytes - before.1);
+        if path.is_dir() && (files >= LAYER_FILES_MIN || bytes >= LAYER_BYTES_MIN) {
+            self.contents.layers.push((bytes, name));
+        }
+    }
+}

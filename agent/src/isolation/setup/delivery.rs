@@ -1,0 +1,150 @@
+//! Copies an environment into a session's tree and home. This runs inside, and can be repeated after an interruption.
+//!
+//! The kernel shares the blocks of a copied file where the file system can. A hard link would let one session write into the
+//! files of all.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::path::Path;
+use std::time::SystemTime;
+
+use stratavore_checkpoint::{LAYER_MARKER, file_hash};
+
+use super::builder::{Contents, RESULT_FILE};
+use super::{ENVIRONMENT, some_of};
+use crate::isolation::sandbox::HOME;
+
+/// Copies all but the `layers`, which are mounted. `made_at` is when the tree was written. Returns what the session must be told.
+pub(crate) fn deliver(
+    tree: &Path,
+    layers: Vec<String>,
+    made_at: Option<SystemTime>,
+) -> io::Result<Option<String>> {
+    let (environment, result_file) =
+        (Path::new(ENVIRONMENT), Path::new(ENVIRONMENT).join("agent").join(RESULT_FILE));
+    let result: Result<Contents, String> = serde_json::from_slice(&fs::read(&result_file)?)?;
+    let Contents { changed, mut removed, .. } = result.map_err(io::Error::other)?;
+    let in_tree = |name: &String| name.strip_prefix("tree/").map(|name| tree.join(name));
+    // A build tool would take what was compiled from another session's sources for up to date.
+    if made_at
+        .zip(result_file.metadata()?.modified().ok())
+        .is_some_and(|(made_at, built_at)| made_at < built_at)
+    {
+        let mounted = Vec::from_iter(layers.iter().filter_map(in_tree));
+        walk(tree, &mut |path, found| {
+            if found.is_file() {
+                File::open(path).and_then(|file| file.set_modified(SystemTime::now())).ok();
+            }
+            !path.ends_with(".git") && !mounted.iter().any(|dir| dir == path)
+        });
+    }
+    let mut copier = Copier { layers, changed, conflicts: Vec::new() };
+    copier.merge(&environment.join("tree"), tree, "tree")?;
+    copier.merge(&environment.join("home"), Path::new(HOME), "home")?;
+    removed.retain(|name| in_tree(name).is_some_and(|path| path.symlink_metadata().is_ok()));
+    let shown =
+        |name: &String| name.strip_prefix("tree/").map_or_else(|| name.replacen("home", "~", 1), Into::into);
+    let kept = Vec::from_iter(copier.conflicts.iter().chain(&removed).map(shown));
+    Ok((!kept.is_empty()).then(|| {
+        format!("the setup changes or removes {}, and this session keeps its own version", some_of(&kept))
+    }))
+}
+
+/// Calls `visit` for `top` and all below it, and enters the directories for which it returns true. No link is followed.
+pub(super) fn walk(top: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> bool) {
+    let mut unvisited = vec![top.to_owned()];
+    while let Some(path) = unvisited.pop() {
+        if path.symlink_metadata().is_ok_and(|found| visit(&path, &found) && found.is_dir()) {
+            unvisited.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Copier {
+    layers: Vec<String>,
+    /// See [`Contents::changed`].
+    changed: BTreeMap<String, String>,
+    /// The paths at which something else was in the way.
+    conflicts: Vec<String>,
+}
+
+impl Copier {
+    /// Adds the entries of `from` to `to`, with their permissions and times. It replaces no work.
+    pub(super) fn merge(&mut self, from: &Path, to: &Path, dir_name: &str) -> io::Result<()> {
+        for entry in from.read_dir()? {
+            let entry = entry?;
+            let (name, found) = (format!("{dir_name}/{}", entry.file_name().display()), entry.metadata()?);
+            let (from, to) = (entry.path(), to.join(entry.file_name()));
+            match to.symlink_metadata() {
+                _ if self.layers.contains(&name) => {}
+                Err(_) if found.is_dir() => {
+                    fs::create_dir(&to)?;
+                    self.merge(&from, &to, &name)?;
+                    fs::set_permissions(&to, found.permissions())?;
+                }
+                Err(_) if found.is_symlink() => symlink(from.read_link()?, &to)?,
+                Err(_) if found.is_file() => copy_file(&from, &found, &to)?,
+                // A socket or pipe is of no use without its process.
+                Err(_) => {}
+                // A submodule that has come along in a checkpoint.
+                Ok(_) if from.join(".git").is_file() && to.join(".git").is_dir() => {}
+                Ok(there) if there.is_dir() && found.is_dir() => {
+                    fs::remove_file(to.join(LAYER_MARKER)).ok();
+                    self.merge(&from, &to, &name)?;
+                }
+                Ok(there) if there.is_file() && found.is_file() => {
+                    let is_half_copied = there.mode() & 0o777 == 0;
+                    let hash = file_hash(&to).unwrap_or_default();
+                    if is_half_copied || self.changed.get(&name) == Some(&hash) {
+                        fs::remove_file(&to)?;
+                        copy_file(&from, &found, &to)?;
+                    } else if file_hash(&from)? != hash {
+                        self.conflicts.push(name);
+                    }
+                }
+                Ok(_) if found.is_symlink() && from.read_link().ok() == to.read_link().ok() => {}
+                Ok(_) => self.conflicts.push(name),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The file gets its permissions last, so that one without any is known to be incomplete.
+fn copy_file(from: &Path, found: &Metadata, to: &Path) -> io::Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(0o000).open(to)?;
+    io::copy(&mut File::open(from)?, &mut file)?;
+    file.set_modified(found.modified()?)?;
+    file.set_permissions(Permissions::from_mode(found.mode() & 0o777))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_completes_an_interrupted_one_and_replaces_no_work() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (from, to, names) = (from.path(), to.path(), ["new", "half", "lock", "edited"]);
+        names.iter().for_each(|name| fs::write(from.join(name), "built").unwrap());
+        [("half", "bu"), ("lock", "old"), ("edited", "work")]
+            .iter()
+            .for_each(|(name, text)| fs::write(to.join(name), text).unwrap());
+        fs::set_permissions(to.join("half"), Permissions::from_mode(0o000)).unwrap();
+        let old = file_hash(&to.join("lock")).unwrap();
+        let changed = ["tree/lock", "tree/edited"].map(|name| (name.into(), old.clone())).into();
+
+        let mut copier = Copier { changed, ..Copier::default() };
+        copier.merge(from, to, "tree").unwrap();
+        assert_eq!(
+            names.map(|name| fs::read_to_string(to.join(name)).unwrap()),
+            ["built", "built", "built", "work"]
+        );
+        assert_eq!(copier.conflicts, ["tree/edited"]);
+        let [original, copy] = [from, to].map(|dir| dir.join("new").metadata().unwrap());
+        assert_eq!((copy.modified().unwrap(), copy.nlink()), (original.modified().unwrap(), 1));
+    }
+}

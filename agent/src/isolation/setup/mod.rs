@@ -1,0 +1,116 @@
+//! Runs a tree's setup, and keeps what it has made as an *environment* for later sandboxes (rule X7 in docs/protocol.md).
+//!
+//! An environment is built in a sandbox of its own, from a copy of the session's tree, so a failure leaves that tree as it was. A
+//! session gets the large directories as *layers*, which are overlays, and copies the rest. All work on files that a setup or a
+//! session has written is done inside.
+
+pub mod builder;
+pub(crate) mod cache;
+pub(crate) mod delivery;
+mod provide;
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use rustix::process::{Signal, pidfd_send_signal};
+use serde::{Deserialize, Serialize};
+use stratavore_checkpoint::Settings;
+
+pub(crate) use self::provide::forget_environment;
+pub(super) use self::provide::{Layer, Provided};
+use super::say;
+use crate::shim::fence::descendants::descendants;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_hours(1);
+/// Where a session finds its environment, and a build the session's tree.
+const ENVIRONMENT: &str = "/workspace/.environment";
+const SOURCE: &str = "/workspace/.source";
+/// These concern the terminal, the model or the proxies. No build gets them.
+const UNRELATED_VARIABLES: [&str; 8] =
+    ["TERM", "COLORTERM", "GIT_TOKEN", "GIT_USERNAME", "ANTHROPIC_", "CLAUDE_", "OPENAI_", "CODEX_"];
+
+/// The part of a run's plan that says how its tree is set up.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Recipe {
+    pub(crate) settings: Settings,
+    /// No program has worked in the tree yet.
+    pub(crate) is_due: bool,
+    /// See [`stratavore_checkpoint::inputs_hash`].
+    pub(crate) inputs: String,
+    /// The only one whom an environment from this tree may serve. Empty if the tree is the project's base branch, just fetched.
+    pub(crate) person: String,
+    /// The names of the launch's variables that are no secrets.
+    pub(crate) variables: Vec<String>,
+}
+
+impl Recipe {
+    pub(crate) fn timeout(&self) -> Duration {
+        self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// Whether a build gets this variable of the launch. Its value is then part of the environment's key.
+    fn passes(&self, name: &str) -> bool {
+        let is_unrelated = |known: &&str| name == *known || (known.ends_with('_') && name.starts_with(known));
+        !UNRELATED_VARIABLES.iter().any(is_unrelated)
+            && self.variables.iter().chain(&self.settings.secrets).any(|given| given == name)
+    }
+}
+
+/// What a session's entry point does inside a sandbox, before it starts the program.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Steps {
+    /// Copy the environment, but for these layers.
+    pub(crate) delivery: Option<Vec<String>>,
+    pub(crate) commands: Vec<String>,
+}
+
+/// Runs a shell command in the current directory. An error continues "the command …".
+pub(crate) fn run_command(command: &str, timeout: Duration) -> Result<(), String> {
+    say(&format!("setting up: {}", command.trim()));
+    let child =
+        Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::null()).stdout(std::io::stderr()).spawn();
+    let mut child = child.map_err(|error| format!("has failed to start ({error})"))?;
+    let (ended, end) = mpsc::channel();
+    std::thread::spawn(move || ended.send(child.wait()));
+    match end.recv_timeout(timeout) {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => Err(format!("has failed ({status})")),
+        Ok(Err(error)) => Err(format!("has failed ({error})")),
+        Err(_) => {
+            own_pid().into_iter().for_each(kill_descendants);
+            Err(format!(
+                "has not ended within {} (workspace.timeout), and was stopped",
+                humantime::format_duration(timeout)
+            ))
+        }
+    }
+}
+
+/// As `/proc` has it, which can belong to an outer namespace.
+fn own_pid() -> Option<i32> {
+    fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()
+}
+
+/// A process group would be simpler, but its commands could not ask for a password at the terminal.
+fn kill_descendants(root: i32) {
+    // Stopped first, so that none starts another or leaves an orphan.
+    for signal in [Signal::STOP, Signal::STOP, Signal::KILL] {
+        let others = descendants(root).into_iter().filter(|pid| Some(*pid) != own_pid());
+        for process in others.filter_map(|pid| File::open(format!("/proc/{pid}")).ok()) {
+            pidfd_send_signal(process, signal).ok();
+        }
+    }
+}
+
+/// The first few names, for a message.
+fn some_of(names: &[String]) -> String {
+    const NAMED_MAX: usize = 5;
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

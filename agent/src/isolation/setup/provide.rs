@@ -1,0 +1,417 @@
+//! The warden's part: finds or builds the environment of a new tree, and says what to mount at each start.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::lchown;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use stratavore_checkpoint::LAYER_MARKER;
+use stratavore_journal::names;
+use stratavore_journal::progress::format_size;
+
+use super::builder::{Contents, LAYERS_MAX, ORDER_FILE, Order, RESULT_FILE};
+use super::cache::{About, Cache};
+use super::{ENVIRONMENT, SOURCE, Steps};
+use crate::isolation::bubblewrap::Mount;
+use crate::isolation::devcontainer::DevContainer;
+use crate::isolation::environment::{self, Variables};
+use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, workspace};
+use crate::isolation::warden::{Site, Warden};
+use crate::isolation::wire::Exit;
+use crate::isolation::{BUILD, furnish, say};
+use crate::sessions::force_remove_dir;
+use crate::sessions::start_log::{Phase, StartLog};
+
+/// Beside a session's files: its [`Attachment`], and the link that keeps its environment.
+const ATTACHMENT: &str = "environment";
+const PIN: &str = "pin";
+const RESULT_BYTES_MAX: u64 = 64 << 20;
+/// For copying the tree and searching the result, beyond the time of the commands.
+const BUILD_MARGIN: Duration = Duration::from_hours(1);
+
+/// What a tree has got.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Attachment {
+    /// Empty if the next start runs the setup inside the session.
+    id: String,
+    layers: Vec<String>,
+    /// The name of the directory with what the session has written to its layers.
+    changes: String,
+}
+
+/// An overlay. No sandbox can change one of the paths outside.
+#[derive(Debug, Clone)]
+pub(crate) struct Layer {
+    pub(crate) lower: PathBuf,
+    pub(crate) upper: PathBuf,
+    pub(crate) work: PathBuf,
+    pub(crate) to: PathBuf,
+}
+
+/// What a sandbox starts with.
+#[derive(Debug, Default)]
+pub(crate) struct Provided {
+    pub(crate) image: String,
+    pub(crate) mount: Option<Mount>,
+    pub(crate) layers: Vec<Layer>,
+    pub(crate) steps: Steps,
+}
+
+/// Call this when the tree in `files` is replaced.
+pub(crate) fn forget_environment(files: &Path) {
+    [ATTACHMENT, PIN].iter().for_each(|extension| drop(fs::remove_file(files.with_extension(extension))));
+}
+
+impl Site {
+    fn cache(&self) -> Cache {
+        Cache::new(&self.data_dir, self.sandbox.environment_bounds)
+    }
+
+    fn attachment(&self) -> Option<Attachment> {
+        serde_json::from_slice(&fs::read(self.files.with_extension(ATTACHMENT)).ok()?).ok()
+    }
+
+    fn attach(&self, attachment: &Attachment) -> io::Result<()> {
+        stratavore_settings::write::replace_private(
+            &self.files.with_extension(ATTACHMENT),
+            &serde_json::to_vec(attachment)?,
+        )
+    }
+
+    fn creation_commands(&self, file: &DevContainer) -> Vec<String> {
+        file.commands.iter().chain(&self.recipe.settings.setup).cloned().collect()
+    }
+
+    /// The variables of the launch that a build gets.
+    fn build_variables(&self) -> Variables {
+        let names = self
+            .recipe
+            .variables
+            .iter()
+            .chain(&self.recipe.settings.secrets)
+            .filter(|name| self.recipe.passes(name));
+        names.filter_map(|name| Some((name.clone(), environment::given(name)?))).collect()
+    }
+
+    /// For a host on which the overlays could not be mounted.
+    pub(crate) fn give_up_layers(&self, provided: &mut Provided, log: &mut StartLog) -> io::Result<()> {
+        provided.layers.clear();
+        provided.steps.delivery = Some(Vec::new());
+        if self.runner_dir.is_none() {
+            say("the session's environment cannot be mounted, so what its setup has installed is missing");
+            return Ok(());
+        }
+        if !self.recipe.is_due {
+            log.warn(
+                "the environment cannot be mounted any more, so its directories are as the setup left them"
+                    .into(),
+            );
+        }
+        self.attach(&Attachment { layers: Vec::new(), ..self.attachment().unwrap_or_default() })
+    }
+}
+
+impl Warden<'_> {
+    /// Gives a new tree its environment. `file.image` is the image that the host has, or empty.
+    pub(crate) fn provide_environment(
+        &self,
+        file: &DevContainer,
+        log: &mut StartLog,
+    ) -> io::Result<Provided> {
+        let (site, commands) = (self.site, self.site.creation_commands(file));
+        let mut provided = Provided { image: file.image.clone(), ..Provided::default() };
+        let is_new = site.attachment().is_none()
+            && site.recipe.is_due
+            && site.runner_dir.is_some()
+            && !commands.is_empty();
+        if is_new {
+            match log.time(Phase::Environment, |_| self.find_or_build(file)) {
+                Ok(About { refusal: Some(why), .. }) => {
+                    log.note(format!("the setup runs again for each session, because {why}"));
+                    site.attach(&Attachment::default())?;
+                }
+                Ok(about) => {
+                    let wanted = if site.sandbox.mounts_layers { about.layers } else { Vec::new() };
+                    let layers = crate::sessions::sandboxes::make_mount_points(site, &wanted)?;
+                    let changes = format!("layers-{}", uuid::Uuid::new_v4().simple());
+                    site.attach(&Attachment { id: about.id, layers, changes })?;
+                }
+                Err(why) => {
+                    log.warn(format!("{why}; the session starts without anything that the setup installs"));
+                    say(
+                        "next: correct the setup, then stop and resume the session; a secret that it needs goes under `workspace.secrets`",
+                    );
+                    return site.attach(&Attachment::default()).map(|()| provided);
+                }
+            }
+        }
+        let Some(attachment) = site.attachment() else { return Ok(provided) };
+        let about = site.cache().read(&attachment.id).map(|entry| entry.about);
+        let Some(about) = about.filter(|about| is_new || self.has_image_of(about)) else {
+            if site.runner_dir.is_some() {
+                self.set_up_inside(&attachment, log)?;
+                provided.steps.commands = commands;
+            }
+            return Ok(provided);
+        };
+        site.cache().pin(&about.id, &site.files.with_extension(PIN)).ok();
+        let files = site.cache().dir_of(&about.id).join("files");
+        if about.committed_with.is_some() {
+            provided.image = about.own_image();
+        }
+        provided.layers = self.prepare_layers(&attachment, &files, log)?;
+        provided.mount = Some(Mount::read_only(files, ENVIRONMENT));
+        provided.steps.delivery = site.recipe.is_due.then_some(attachment.layers);
+        Ok(provided)
+    }
+
+    /// A container is new at each start, so it needs the setup each time.
+    fn set_up_inside(&self, attachment: &Attachment, log: &mut StartLog) -> io::Result<()> {
+        if !attachment.id.is_empty() {
+            log.warn("the session's environment is gone from this host, so the setup runs again".into());
+        }
+        forget_environment(&self.site.files);
+        self.site.sandbox.runtime.as_ref().map_or(Ok(()), |_| self.site.attach(&Attachment::default()))
+    }
+
+    fn has_image_of(&self, about: &About) -> bool {
+        about.committed_with.is_none()
+            || self.images().is_some_and(|images| images.id_of(&about.own_image()).is_some())
+    }
+
+    fn prepare_layers(
+        &self,
+        attachment: &Attachment,
+        files: &Path,
+        log: &mut StartLog,
+    ) -> io::Result<Vec<Layer>> {
+        let (site, mut layers) = (self.site, Vec::new());
+        for (number, name) in attachment.layers.iter().enumerate() {
+            let (top, below) = name.split_once('/').unwrap_or_default();
+            let to = if top == "tree" { workspace(&site.project) } else { HOME.into() }.join(below);
+            if site.files.join(name).join(LAYER_MARKER).symlink_metadata().is_err() {
+                log.warn(format!(
+                    "{} was moved, and has lost what the setup had installed in it",
+                    to.display()
+                ));
+                continue;
+            }
+            let [upper, work] = [site.files.with_file_name(&attachment.changes), site.run.layers()]
+                .map(|dir| dir.join(number.to_string()));
+            for dir in [&upper, &work].into_iter().filter(|dir| !dir.exists()) {
+                create_dir_with_mode(dir, 0o755)?;
+                lchown(dir, site.sandbox.walls.uid, site.sandbox.walls.uid)?;
+            }
+            layers.push(Layer { lower: files.join(name), upper, work, to });
+        }
+        Ok(layers)
+    }
+
+    /// Builds the environment of the tree ahead of any session.
+    pub(crate) fn warm(&self, file: &DevContainer) -> Result<(), String> {
+        if self.site.creation_commands(file).is_empty() {
+            return Ok(());
+        }
+        self.find_or_build(file)?
+            .refusal
+            .map_or(Ok(()), |why| Err(format!("the environment is not kept, because {why}")))
+    }
+
+    fn key(&self, file: &DevContainer) -> io::Result<String> {
+        let Site { sandbox, project, recipe, .. } = self.site;
+        let system = match self.images() {
+            Some(images) => images.id_of(&file.image).ok_or_else(|| io::Error::other("the image is gone"))?,
+            None => {
+                fs::read_to_string("/etc/os-release").unwrap_or_default()
+                    + &std::env::var("PATH").unwrap_or_default()
+            }
+        };
+        let (commands, variables) = (self.site.creation_commands(file), self.site.build_variables());
+        let all = (project, system, sandbox.walls.uid, commands, &recipe.inputs, &file.env, variables);
+        Ok(names::with_content_hash("", &serde_json::to_vec(&all)?))
+    }
+
+    /// Sessions that want the same key wait for one build, and share its failure too.
+    fn find_or_build(&self, file: &DevContainer) -> Result<About, String> {
+        let describe = |error: io::Error| format!("the environment cannot be kept on this host ({error})");
+        let (cache, person, pin) =
+            (self.site.cache(), &self.site.recipe.person, self.site.files.with_extension(PIN));
+        let key = self.key(file).map_err(describe)?;
+        let find = || match cache.take(&key, person, &pin)? {
+            Some(about) if !self.has_image_of(&about) => cache.clear(&about.id).map(|()| None),
+            found => Ok(found),
+        };
+        if let Some(about) = find().map_err(describe)? {
+            return Ok(about);
+        }
+        if !person.is_empty() {
+            // A build from the base branch will serve this person too.
+            cache.turn_file(&key, "").and_then(await_turn).map_err(describe)?;
+        }
+        let (mut turn, failure) = cache.turn_file(&key, person).and_then(await_turn).map_err(describe)?;
+        match find().map_err(describe)? {
+            Some(about) => return Ok(about),
+            None if !failure.is_empty() => {
+                return Err(format!("in the session that this one has waited for, {failure}"));
+            }
+            None => turn.set_len(0).map_err(describe)?,
+        }
+        cache.trim();
+        let built = cache.begin().and_then(|(id, _lock)| {
+            let built = self.build(About { id, key: key.clone(), ..About::default() }, file)?;
+            built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)
+        });
+        cache.trim();
+        built.map_err(describe).flatten().inspect_err(|why| drop(turn.write_all(why.as_bytes())))
+    }
+
+    /// Completes `about`. The inner error is that of the setup.
+    fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, String>> {
+        let (began, dir, recipe) = (Instant::now(), self.site.cache().dir_of(&about.id), &self.site.recipe);
+        let site = Site {
+            sandbox: Sandbox { allows_host_login: false, ..self.site.sandbox.clone() },
+            subdirectory: String::new(),
+            files: dir.join("files"),
+            run: RunDir(dir.join("run")),
+            ..self.site.clone()
+        };
+        site.sandbox.create_files_dir(&site.files)?;
+        create_dir_with_mode(&site.files.join("tree"), 0o755)?;
+        site.sandbox.hand_over(&site.files.join("tree"))?;
+        let mut mounts = furnish::furnish(&site)?;
+        mounts.push(Mount::read_only(self.site.files.join("tree"), SOURCE));
+        let order = Order {
+            commands: site.creation_commands(file),
+            timeout: recipe.timeout(),
+            secrets: recipe.settings.secrets.clone(),
+            is_container: site.sandbox.runtime.is_some(),
+        };
+        site.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
+
+        say("building the environment, which later sessions get ready-made");
+        let warden = self.at(&site);
+        let started = match warden.start_sandbox(&file.image, &mounts, &[]) {
+            Ok(started) => started,
+            Err(why) => return Ok(Err(why)),
+        };
+        let limit = order.timeout.saturating_mul(order.commands.len() as u32).saturating_add(BUILD_MARGIN);
+        let exit = warden.run_alone(
+            &started,
+            vec![OWN_PROGRAM.into(), BUILD.into()],
+            (file, site.build_variables()),
+            limit,
+        );
+        let mut result = match exit {
+            Ok(Exit::Code(0)) => read_result(&site.files),
+            _ => Err("the setup was killed, or has filled the disk".into()),
+        };
+        about.refusal = result.as_ref().ok().and_then(|contents| refusal(contents, &site));
+        if about.refusal.is_none()
+            && result.as_ref().is_ok_and(|contents| contents.changes_image)
+            && let Some(runtime) = &site.sandbox.runtime
+        {
+            result = runtime.commit(&started.name, &about.own_image()).and(result);
+            about.committed_with = Some(runtime.clone());
+        }
+        started.finish();
+        force_remove_dir(&site.run.0)?;
+        if about.refusal.is_some() {
+            result = force_remove_dir(&site.files).map(|()| Ok(Contents::default()))?;
+        }
+        Ok(result.map(|contents| About {
+            project: site.project.clone(),
+            person: recipe.person.clone(),
+            inputs: recipe.inputs.clone(),
+            image: file.image.clone(),
+            setup: format!("{:.200}", order.commands.join("; ")),
+            files: contents.files,
+            bytes: contents.bytes,
+            build_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+            created_ms: stratavore_settings::clock::unix_ms(),
+            layers: contents
+                .layers
+                .into_iter()
+                .map(|(_, name)| name)
+                .filter(|name| can_be_layer(&site.files, name))
+                .take(LAYERS_MAX)
+                .collect(),
+            ..about
+        }))
+    }
+}
+
+/// Locks the file. Also returns the failure of the build that this has waited for, if any.
+fn await_turn(mut file: File) -> io::Result<(File, String)> {
+    let mut failure = String::new();
+    if file.try_lock().is_err() {
+        say("waiting for another session's build of the same environment");
+        file.lock()?;
+        file.read_to_string(&mut failure)?;
+    }
+    Ok((file, failure))
+}
+
+/// The setup could have written this file, or put a link or pipe in its place.
+fn read_result(files: &Path) -> Result<Contents, String> {
+    use rustix::fs::{Mode, OFlags};
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::open(files.join("agent").join(RESULT_FILE), flags, Mode::empty()).map(File::from);
+    let result = file
+        .ok()
+        .and_then(|file| serde_json::from_reader(io::BufReader::new(file.take(RESULT_BYTES_MAX))).ok());
+    result.unwrap_or_else(|| Err("the result of the setup cannot be read".into()))
+}
+
+fn refusal(contents: &Contents, site: &Site) -> Option<String> {
+    let is_too_large = contents.bytes > site.sandbox.environment_bounds.bytes;
+    let too_large = || {
+        format!("it writes {}, more than the host's agent.environments_bytes", format_size(contents.bytes))
+    };
+    contents
+        .secret_in
+        .as_ref()
+        .map(|file| format!("it writes a secret into {file:.200}"))
+        .or_else(|| is_too_large.then(too_large))
+}
+
+/// The name comes from inside, and ends up in the options of a mount.
+fn can_be_layer(files: &Path, name: &str) -> bool {
+    let is_real = |files: PathBuf| {
+        files
+            .join(name)
+            .canonicalize()
+            .is_ok_and(|real| real.is_dir() && real.as_os_str() == files.join(name).as_os_str())
+    };
+    (name.starts_with("tree/") || name.starts_with("home/"))
+        && name.chars().all(|c| c.is_alphanumeric() || "/._-@+ ".contains(c))
+        && files.canonicalize().is_ok_and(is_real)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x6_a_layer_is_a_directory_of_the_environment_and_nothing_else() {
+        let dir = tempfile::tempdir().unwrap();
+        ["tree/a/b", "tree/c,d", "agent/e"]
+            .iter()
+            .for_each(|name| fs::create_dir_all(dir.path().join(name)).unwrap());
+        std::os::unix::fs::symlink(dir.path().join("agent"), dir.path().join("tree/link")).unwrap();
+        assert!(can_be_layer(dir.path(), "tree/a/b"));
+        for name in [
+            "tree/link",
+            "tree/link/e",
+            "tree/../agent",
+            "tree/c,d",
+            "agent/e",
+            "tree/",
+            "tree/.",
+            "tree/none",
+        ] {
+            assert!(!can_be_layer(dir.path(), name), "{name}");
+        }
+    }
+}
