@@ -24,6 +24,7 @@ pub mod sandbox;
 pub mod scheduler;
 pub mod sessions;
 pub mod sides;
+pub mod start;
 pub mod status;
 pub mod waiting;
 
@@ -83,7 +84,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 34] = [
+pub const ALL: [Benchmark; 36] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -103,6 +104,8 @@ pub const ALL: [Benchmark; 34] = [
     Benchmark { name: "sandbox", run: sandbox::start },
     Benchmark { name: "container", run: sandbox::container },
     Benchmark { name: "egress", run: sandbox::downloads },
+    Benchmark { name: "start", run: |_| start::history() },
+    Benchmark { name: "environment", run: |_| start::environment() },
     Benchmark { name: "page", run: |_| page::in_a_browser() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },

@@ -36,10 +36,12 @@ const PAUSE: RangeInclusive<u64> = 5..=35;
 /// The exit code when the trial could not be held. A broken promise gives 1.
 const NOT_HELD: u8 = 2;
 
-/// The project's one commit. Its `setup` makes a start on a new host long enough to be interrupted.
-const REPOSITORY: &str =
-    "git config --global user.name Tester; git config --global user.email tester@example.invalid
-git init -qb main; echo 'workspace: {setup: sleep 3}' >.stratavore.yaml; git add .; git commit -qm first";
+/// The project's one commit. Its `setup` makes a start on a new host long enough to be interrupted. In a sandbox it installs a
+/// directory that gets its name last, so that only Stratavore can leave it incomplete.
+const REPOSITORY: &str = r#"git config --global user.name Tester; git config --global user.email tester@example.invalid
+git init -qb main; echo 'workspace:
+  setup: sleep 3; test -z "$IS_SANDBOX" || test -e ~/installed || { cd $(mktemp -dp ~ || echo /none) && seq 300 | split -l 1 && mv $PWD ~/installed; }
+' >.stratavore.yaml; git add .; git commit -qm first"#;
 
 /// The first process of the trial's namespaces. It stays, to reap the orphans of killed hosts.
 const ENCLOSURE: &str =

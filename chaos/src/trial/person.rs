@@ -136,6 +136,9 @@ impl Person {
         let row = world.row(&self.name);
         let ran_beside_itself = world.machines().witness.ran_beside_itself(&self.name);
         let ran_outside = world.machines().witness.ran_outside(&self.name);
+        if world.machines().witness.had_half_an_environment(&self.name) {
+            world.mishap(format!("a program of {} started with a part of its environment", self.name));
+        }
         let story = &mut world.evidence().sessions[self.index];
         (story.ran_beside_itself, story.ran_outside) = (ran_beside_itself, ran_outside);
         match files {

@@ -21,6 +21,7 @@ if [ "$1" != --version ]; then
   exec 9<"$0.locks/${TRIAL_SESSION:?}"
   flock -n 9 || : <"$0.marks/$TRIAL_SESSION.twice"
   [ ! -w "$0.locks" ] || : <"$0.marks/$TRIAL_SESSION.outside"
+  [ ! -e ~/installed ] || [ "$(cat ~/installed/* | wc -l)" = 300 ] || : <"$0.marks/$TRIAL_SESSION.half"
 fi
 exec "$0.real" "$@"
 "#;
@@ -48,8 +49,9 @@ impl Witness {
             open_to_all(made);
         }
         for name in sessions {
-            let [twice, outside] = ["twice", "outside"].map(|mark| marks.join(format!("{name}.{mark}")));
-            for file in [locks.join(name), twice, outside] {
+            let [twice, outside, half] =
+                ["twice", "outside", "half"].map(|mark| marks.join(format!("{name}.{mark}")));
+            for file in [locks.join(name), twice, outside, half] {
                 File::create(&file).expect("make the witness's files");
                 open_to_all(&file);
             }
@@ -73,6 +75,10 @@ impl Witness {
 
     pub(super) fn ran_outside(&mut self, session: &str) -> bool {
         self.has_mark(&format!("{session}.outside"))
+    }
+
+    pub(super) fn had_half_an_environment(&mut self, session: &str) -> bool {
+        self.has_mark(&format!("{session}.half"))
     }
 
     fn has_mark(&mut self, mark: &str) -> bool {

@@ -110,6 +110,18 @@ fn sandboxes() {
 }
 
 #[test]
+fn environments() {
+    follow("docs/environments.md", 1, |farm, _| {
+        farm.laptop(
+            r#"echo 'workspace: {setup: npm ci}' >.stratavore.yaml; echo node_modules >>.gitignore
+            mkdir left-pad; echo '{"name": "left-pad", "version": "1.0.0"}' >left-pad/package.json
+            echo '{"dependencies": {"left-pad": "file:left-pad"}}' >package.json
+            printf 'offline=true\naudit=false\nupdate-notifier=false\n' >.npmrc; npm install --package-lock-only"#,
+        );
+    });
+}
+
+#[test]
 fn the_inbox() {
     follow("docs/inbox.md", 1, |farm, page| {
         let session = farm.asking_script();

@@ -10,7 +10,7 @@ use stratavore_chaos::spawned::Spawned;
 
 use super::{Farm, words};
 
-const URL: &str = "http://git.test:3000/tester/web.git";
+pub(super) const URL: &str = "http://git.test:3000/tester/web.git";
 const SETTINGS: &str = "RUN_USER = nobody\n[server]\nHTTP_ADDR = 127.0.0.2\nHTTP_PORT = 3000\nOFFLINE_MODE = true\nDISABLE_SSH = true\n\
     [database]\nDB_TYPE = sqlite3\n[security]\nINSTALL_LOCK = true\n[cron.update_checker]\nENABLED = false\n\
     [repository]\nENABLE_PUSH_CREATE_USER = true\nDEFAULT_PUSH_CREATE_PRIVATE = true\n[log]\nLEVEL = Warn\n";
@@ -18,7 +18,7 @@ const SETTINGS: &str = "RUN_USER = nobody\n[server]\nHTTP_ADDR = 127.0.0.2\nHTTP
 /// A Gitea in the network of host-0. It has the laptop's repository as a private one, which is the laptop's `origin`.
 pub(super) struct Gitea {
     pub(super) token: String,
-    _server: Spawned,
+    pub(super) server: Spawned,
 }
 
 impl Gitea {
@@ -51,7 +51,7 @@ impl Gitea {
             .trim()
             .to_owned();
         let this =
-            Self { token, _server: Spawned::start("gitea", &mut gitea("web"), &farm.path("logs/gitea.log")) };
+            Self { token, server: Spawned::start("gitea", &mut gitea("web"), &farm.path("logs/gitea.log")) };
         eventually("Gitea to take the repository", TIMEOUT, || {
             let pushed = run(farm.at_host("git").args(["push", "-q", &this.url_with_token(), "main"]));
             if pushed.code == Some(0) { Ok(()) } else { Err(pushed) }
@@ -61,7 +61,7 @@ impl Gitea {
         this
     }
 
-    fn url_with_token(&self) -> String {
+    pub(super) fn url_with_token(&self) -> String {
         format!("http://x:{}@127.0.0.2:3000/tester/web.git", self.token)
     }
 

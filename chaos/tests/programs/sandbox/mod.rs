@@ -3,11 +3,14 @@
 
 mod agents;
 mod egress;
+mod environments;
 mod escapes;
 mod git;
+mod history;
 mod images;
 mod inside;
 mod plain;
+mod repositories;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, UdpSocket};
@@ -30,6 +33,8 @@ use super::roles::words;
 /// The operator lists the first address, and not the second.
 const HOSTS: &str =
     "127.0.0.1 localhost\n127.0.0.2 listed.test asked.test other.test git.test\n127.0.0.3 sneaky.test\n";
+
+const WAITS: &str = "echo has started; exec sleep 3000";
 
 /// A farm with the project `web`, whose list is empty.
 struct Farm {
@@ -144,6 +149,56 @@ impl Farm {
     fn idle(&self, name: &str, flags: &str) {
         self.cli(&words(&format!("launch web -d --name {name} --from . {flags} -- sleep 3000"))).ok();
         self.await_session(name, "running", |session| session["state"] == "running");
+    }
+
+    /// Launches a session that only waits. `line` begins with the project. Returns the notes of its start, once that is complete.
+    #[track_caller]
+    fn started(&self, name: &str, line: &str) -> String {
+        let line = format!("launch {line} -d --name {name} -- sh -c");
+        self.cli(&[&words(&line)[..], &[WAITS]].concat()).ok();
+        self.await_start(name)
+    }
+
+    /// For a session that runs [`WAITS`].
+    #[track_caller]
+    fn await_start(&self, name: &str) -> String {
+        self.await_session(name, "started", |session| {
+            let output = self.cli(&["logs", session["runner"].as_str().unwrap_or(name)]).stdout;
+            output.trim_end().ends_with("has started")
+        });
+        let is_complete = |session: &Value| {
+            let has_phase = |name| {
+                session["start"]["phases"]
+                    .as_array()
+                    .is_some_and(|all| all.iter().any(|phase| phase["name"] == name))
+            };
+            let last =
+                if text(session, "tree").starts_with("/workspace/") { "sandbox" } else { "conversation" };
+            has_phase(last) && session["start"]["waits_for"].is_null()
+        };
+        self.await_session(name, "reported", |session| session["state"] == "running" && is_complete(session))
+            ["start"]["notes"]
+            .to_string()
+    }
+
+    #[track_caller]
+    fn assert_prints(&self, line: &str, parts: &[&str]) {
+        let ran = self.cli(&words(line)).ok();
+        assert!(parts.iter().all(|part| ran.stdout.contains(part)), "{parts:?}: {ran}");
+    }
+
+    /// Runs a script in the data directory of host-0.
+    #[track_caller]
+    fn on_host(&self, script: &str) -> String {
+        self.laptop(&format!("cd {}/host-0; {script}", self.disk(0).display()))
+    }
+
+    /// The megabytes that host-0 has for sessions, with each file counted once.
+    fn megabytes(&self) -> u64 {
+        self.on_host("du -scm sessions projects environments 2>/dev/null | tail -n 1 | cut -f1")
+            .trim()
+            .parse()
+            .unwrap()
     }
 
     /// Runs a script beside a session. Its stderr is part of the result.

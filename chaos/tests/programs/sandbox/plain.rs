@@ -41,4 +41,46 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
     assert_eq!(farm.beside("a", "cat fetched"), "hello\n");
     farm.cli(&words("sessions export a exported")).ok();
     assert_eq!(std::fs::read_to_string(farm.work().join("exported/tree/fetched")).unwrap(), "hello\n");
+
+    farm.laptop("rm -r exported; git init -q; git config user.name Tester; git config user.email tester@example.invalid");
+    farm.laptop(super::environments::SETUP);
+    let [first, second] = ["b", "c"].map(|name| {
+        let script = "cat deps/stamp; echo mine >deps/stamp; stat -fc %T deps; git log --format=%s";
+        drop(farm.launch(
+            "web",
+            &words(&format!("--name {name} --no-tty --from . --isolation sandbox")),
+            &["sh", "-c", script],
+        ));
+        farm.await_session(name, "closed", |session| session["closed"] == true);
+        farm.cli(&["logs", name]).ok().stdout
+    });
+    assert!(first == second && first.ends_with("\noverlayfs\nsetup\n"), "{first}{second}");
+}
+
+#[test]
+fn x4_on_a_full_disk_a_refusal_says_that_nobody_is_asked_and_an_old_list_ends() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("not tested: a small disk needs root");
+    }
+    let mut farm = SessionFarm::around(Plan::default().agents(0).start());
+    let disk = stratavore_chaos::tmpfs::Tmpfs::mount(&farm.path("disk"), 64).unwrap();
+    farm.join_agent("host", &disk.path().join("host"));
+    farm.start_agent(0);
+    farm.project("web");
+    farm.running("web", &words("--name a --workspace scratch --isolation sandbox"), &["sleep", "3000"]);
+    let fetch = || farm.beside("a", "curl -s 127.0.0.2:1");
+    farm.beside("a", "true");
+
+    // Filled each time, since the host agent gives up its reserve.
+    let await_refusal = |why: &str| {
+        stratavore_chaos::eventually::eventually(why, stratavore_chaos::sessions::TIMEOUT, || {
+            disk.fill();
+            Some(fetch()).filter(|said| !said.contains(why)).map_or(Ok(()), Err)
+        });
+    };
+    await_refusal("Nobody can be asked");
+    farm.cli(&words("projects set web --disallow @npm")).ok();
+    await_refusal("cannot store this sandbox's list");
+    disk.free();
+    farm.await_session("a", "asking", |_| farm.cli(&["inbox"]).stdout.contains("127.0.0.2:1"));
 }

@@ -1,0 +1,119 @@
+//! Projects that are a git URL, against a real Gitea.
+
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::ran::run;
+use stratavore_chaos::sessions::{CLAUDE, TIMEOUT};
+
+use super::environments::{SETUP, stamp};
+use super::git::{Gitea, URL};
+use super::history::{IS_WHOLE, LONG_HISTORY};
+use super::{Farm, WAITS, words};
+use crate::roles::person;
+
+/// The project `app` is the repository, and only the project has the token.
+fn project(farm: &Farm) -> Gitea {
+    let gitea = Gitea::start(farm);
+    farm.cli(&["new", "app", "--repo", URL, "--max-runners", "20"]).ok();
+    farm.cli(&words("secrets remove GIT_TOKEN")).ok();
+    set_token(farm, &gitea.token);
+    gitea
+}
+
+fn set_token(farm: &Farm, token: &str) {
+    std::fs::write(farm.path("token"), token).unwrap();
+    let mut command = farm.cli_command(&words("secrets set GIT_TOKEN --project app"));
+    assert!(
+        command.stdin(std::fs::File::open(farm.path("token")).unwrap()).output().unwrap().status.success()
+    );
+}
+
+fn push(farm: &Farm, gitea: &Gitea, refspec: &str) {
+    run(farm.at_host("git").args(["push", "-q", &gitea.url_with_token(), refspec])).ok();
+}
+
+#[track_caller]
+fn assert_fails(farm: &Farm, name: &str, flags: &str, cause: &[&str]) {
+    farm.cli(&words(&format!("launch app -d --name {name} {flags} -- true"))).ok();
+    let session = farm
+        .await_session(name, "failed", |session| session["state"] == "failed" && session["live"] == false);
+    farm.assert_prints(&format!("logs {name}"), cause);
+    assert_eq!(farm.on_host(&format!("find sessions/{} -name tree", session["id"].as_str().unwrap())), "");
+}
+
+#[test]
+fn a_launch_starts_from_the_branch_as_it_is_now_or_says_why_not() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop(LONG_HISTORY);
+    let mut gitea = project(&farm);
+    assert_eq!(farm.started("a", "app"), "[]");
+    assert_eq!(
+        farm.beside("a", "git status -sb; git remote get-url origin"),
+        format!("## stratavore/a\n{URL}\n")
+    );
+
+    farm.laptop("echo second >README; git commit -qam second");
+    push(&farm, &gitea, "main:next");
+    farm.started("b", "app --branch next --isolation sandbox");
+    assert_eq!(farm.beside("b", "cat README; git fetch -q; git push -q origin HEAD"), "second\n");
+    assert!(!farm.attempt("b", "env; grep -r . .git/config /workspace/.history/info").contains(&gitea.token));
+    assert_eq!(farm.on_host(&format!("grep -rl {} projects sessions || true", gitea.token)), "");
+
+    farm.laptop("echo rewritten >README; git commit -qa --amend -m rewritten");
+    push(&farm, &gitea, "+main:next");
+    assert!(farm.started("c", "app --branch next").contains("next was force-pushed"));
+    assert_eq!(farm.beside("c", "cat README"), "rewritten\n");
+    push(&farm, &gitea, ":next");
+    assert_fails(&farm, "deleted", "--branch next", &["has no branch next", "main"]);
+    farm.cli(&words("fork b --name d --detach")).ok();
+    farm.await_start("d");
+    assert_eq!(farm.beside("d", &format!("cat README; {IS_WHOLE}")), "second\n10000000\n");
+    assert!((10..15).contains(&farm.megabytes()), "{}", farm.on_host("du -am . | sort -n | tail -n 30"));
+
+    farm.on_host("echo damage | dd of=$(ls -S projects/app/mirror-*/sha1/objects/pack/*.pack | head -n 1) bs=1 seek=5000000 conv=notrunc");
+    assert!(farm.started("e", "app").contains("was damaged"));
+    assert_eq!(farm.beside("e", IS_WHOLE), "10000000\n");
+
+    set_token(&farm, "revoked-0123456789");
+    assert_fails(
+        &farm,
+        "revoked",
+        "--branch main",
+        &["refuses the login", "secrets set GIT_TOKEN --project app"],
+    );
+    gitea.server.kill9();
+    assert_fails(&farm, "unknown", "--branch other", &["no copy of the branch", "cannot be reached"]);
+    drop(farm.launch("app", &["--name", "old"], &[&CLAUDE[..], &["-p", "say done"]].concat()));
+    assert!(farm.request_with("say done").contains("copy of main, which is"));
+    farm.await_session("old", "closed", |session| session["closed"] == true);
+    farm.assert_prints("describe old", &["copy of main, which is", "cannot be reached"]);
+}
+
+#[test]
+fn x7_the_base_branchs_environment_is_kept_ready_for_all_and_any_other_serves_one_person() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop(SETUP);
+    let gitea = project(&farm);
+    person(&farm, "bob", "--as developer --project app");
+    let bob_starts = |name: &str, flags: &str| {
+        let line = format!("launch app -d --name {name} {flags} -- sh -c");
+        run(&mut farm.cli_command_as(&farm.path("bob.yaml"), &[&words(&line)[..], &[WAITS]].concat())).ok();
+        farm.await_start(name);
+        stamp(&farm, name)
+    };
+    farm.cli(&words("projects set app --isolation sandbox")).ok();
+    push(&farm, &gitea, "main:next");
+    farm.started("own", "app --branch next");
+    let bobs = bob_starts("bobs", "--from .");
+    assert_ne!(bobs, stamp(&farm, "own"));
+
+    farm.cli(&words("projects set app --keep-warm 1")).ok();
+    eventually("the base branch's environment", TIMEOUT, || {
+        let listed = farm.cli(&words("environments -o json")).ok();
+        if listed.items("EnvironmentList").len() == 3 { Ok(()) } else { Err(listed) }
+    });
+    farm.started("base", "app");
+    let base = stamp(&farm, "base");
+    assert!(base != bobs && base != stamp(&farm, "own"));
+    assert_eq!(bob_starts("again", "--from ."), base);
+    assert!(!farm.cli(&words("logs base")).stdout.contains("building"));
+}
