@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use stratavore_adapter::Kind;
 use stratavore_proto::SessionState;
-use stratavore_proto::v1::{RunnerState, SessionSummary};
+use stratavore_proto::v1::{RunnerState, SessionStart, SessionSummary};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -101,6 +101,7 @@ async fn prepare_and_run(
         let summary = SessionSummary {
             activity,
             detail: plan.failed.clone().unwrap_or_default(),
+            start: Some(SessionStart { notes: Vec::from_iter(plan.failed.clone()), ..Default::default() }),
             closed: true,
             ..Default::default()
         };

@@ -71,7 +71,8 @@ fn build() -> io::Result<Result<Contents, String>> {
     let began = changed_at(&fs::File::create(&result_file)?.metadata()?);
     for command in &order.commands {
         if let Err(what) = run_command(command, order.timeout) {
-            return Ok(Err(format!("the setup `{:.80}` {what}", command.trim())));
+            let more = if command.trim().chars().count() > 80 { "…" } else { "" };
+            return Ok(Err(format!("the setup `{:.80}{more}` {what}", command.trim())));
         }
     }
     // A daemon would go on writing.

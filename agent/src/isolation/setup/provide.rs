@@ -134,7 +134,9 @@ impl Warden<'_> {
                 }
                 Ok(about) => {
                     let wanted = if site.sandbox.mounts_layers { about.layers } else { Vec::new() };
-                    let layers = crate::sessions::sandboxes::make_mount_points(site, &wanted)?;
+                    let layers = log.time(Phase::Environment, |_| {
+                        crate::sessions::sandboxes::make_mount_points(site, &wanted)
+                    })?;
                     let changes = format!("layers-{}", uuid::Uuid::new_v4().simple());
                     site.attach(&Attachment { id: about.id, layers, changes })?;
                 }

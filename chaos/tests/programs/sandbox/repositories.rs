@@ -36,7 +36,7 @@ fn assert_fails(farm: &Farm, name: &str, flags: &str, cause: &[&str]) {
     farm.cli(&words(&format!("launch app -d --name {name} {flags} -- true"))).ok();
     let session = farm
         .await_session(name, "failed", |session| session["state"] == "failed" && session["live"] == false);
-    farm.assert_prints(&format!("logs {name}"), cause);
+    ["logs", "describe"].iter().for_each(|command| farm.assert_prints(&format!("{command} {name}"), cause));
     assert_eq!(farm.on_host(&format!("find sessions/{} -name tree", session["id"].as_str().unwrap())), "");
 }
 
@@ -61,6 +61,9 @@ fn a_launch_starts_from_the_branch_as_it_is_now_or_says_why_not() {
     farm.laptop("echo rewritten >README; git commit -qa --amend -m rewritten");
     push(&farm, &gitea, "+main:next");
     assert!(farm.started("c", "app --branch next").contains("next was force-pushed"));
+    farm.cli(&words("launch app --branch next --name later --at 3s -- cat README")).ok();
+    farm.await_session("later", "closed", |session| session["closed"] == true);
+    farm.assert_prints("logs later", &["rewritten"]);
     assert_eq!(farm.beside("c", "cat README"), "rewritten\n");
     push(&farm, &gitea, ":next");
     assert_fails(&farm, "deleted", "--branch next", &["has no branch next", "main"]);
