@@ -1,7 +1,7 @@
 // A telephone, admitted by the link of a QR code, starts a shell and reads awkward diffs until it is removed.
 
 import assert from "node:assert/strict";
-import { cli, enter, follow, items, NARROW, press, scenario, sees, shows, until, visit } from "./browser.mjs";
+import { cli, enter, follow, inspect, items, NARROW, press, scenario, sees, shows, until, visit } from "./browser.mjs";
 
 await scenario(async () => {
   const { url } = JSON.parse(await cli("ui --phone -o json"));
@@ -32,6 +32,18 @@ await scenario(async () => {
   await sees(page, "This diff is too long for the page");
   await sees(page, "6 files");
   assert.ok((await page.locator(".diff div").count()) < 2000);
+
+  const make =
+    "git init -qb next ~/r; cd ~/r; git -c user.name=T -c user.email=t@example.invalid commit -qm its-tip --allow-empty; pwd";
+  await cli("new app --branch main --repo", (await cli("exec web-1 -- sh -c", make)).trim());
+  await follow(page, "New session");
+  await page.getByLabel("Project").first().selectOption("app");
+  await page.getByLabel("Shell").check();
+  await page.getByRole("textbox", { name: "Branch" }).fill("next");
+  await inspect(page, "new-from-repository");
+  await press(page, "Start session");
+  await enter(page, "git --no-pager log --format=%s");
+  await shows(page, "its-tip");
 
   const [{ id }] = await items("users devices");
   await cli(`users devices --remove ${id}`);

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
 mod bad_input;
+mod inputs;
+mod mirror;
 mod pull;
 mod speed;
 mod states;

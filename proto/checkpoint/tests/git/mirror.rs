@@ -1,0 +1,44 @@
+//! Work trees from the copy of a remote.
+
+use stratavore_checkpoint::{Mirror, PackDir, Remote, RemoteBranch, SharedHistory};
+
+use crate::world::World;
+
+fn start(world: &World, from: &str, tree: &str) {
+    let (mirror, url) = (Mirror(world.at(&format!("{from}-mirror"))), world.at(from).display().to_string());
+    let remote = Remote { url: url.clone(), ..Remote::default() };
+    mirror.update(&remote, remote.list().unwrap()).unwrap();
+    let shared = SharedHistory { packs: PackDir(world.at(&format!("{tree}-packs"))), seen_at: None };
+    mirror.link_into(&shared.packs).unwrap();
+    let source = RemoteBranch { url, name: "main".into(), refs: mirror.refs().unwrap().0 };
+    source.check_out(&world.at(tree), "stratavore/s", &shared).unwrap();
+}
+
+#[test]
+fn many_fetches_leave_few_packs_and_every_earlier_tree_whole() {
+    let world = World::new("git init -q; touch count; save first; git tag -am one v1; git branch topic");
+    for number in 0..20 {
+        world.sh("a", &format!("echo {number} >count; git add .; git commit -q --amend -m {number}"));
+        start(&world, "a", &format!("tree{number}"));
+    }
+    // What a killed fetch leaves, and a branch that has become a directory.
+    world.sh("a", "touch ../a-mirror/sha1/refs/heads/main.lock; git branch -m topic topic/new; git commit -q --allow-empty -m last");
+    start(&world, "a", "last");
+    assert!(world.sh("last", "ls .git/objects/pack/*.pack").lines().count() < 10);
+    for (tree, count) in [("tree0", 0), ("last", 19)] {
+        assert_eq!(
+            world.sh(tree, "git fsck --no-dangling; git status -s; git tag; cat count").trim(),
+            format!("v1\n{count}")
+        );
+    }
+}
+
+#[test]
+fn an_empty_repository_and_one_with_sha256_give_trees_too() {
+    let world = World::new("git init -qb main --object-format=sha256 ../b");
+    start(&world, "b", "empty");
+    assert_eq!(world.sh("empty", "git branch --show-current; ls").trim(), "stratavore/s");
+    world.sh("b", "touch file; git add .; git commit -qm first");
+    start(&world, "b", "full");
+    assert_eq!(world.sh("full", "git fsck; git rev-parse --show-object-format; ls").trim(), "sha256\nfile");
+}
