@@ -39,16 +39,19 @@ pub fn reports(effort: Effort) -> Vec<Figure> {
     let reporters = runtime.block_on(set_up).expect("the agents to start in time").expect("start the agents");
     let peer = etcd(&runtime);
     let span = Span::seconds(effort.seconds(2));
-    let (mut mine, mut theirs) = (Runs::default(), Runs::default());
+    let (mut mine, mut fewer, mut theirs) = (Runs::default(), Runs::default(), Runs::default());
     for _ in 0..REPETITIONS {
         mine.run(&runtime, &farm.node_pids(), reporters.clone(), span);
+        // All agents together have six times as many writes waiting as etcd has, and so a longer queue.
+        fewer.run(&runtime, &farm.node_pids(), reporters[..PEER_CLIENTS / RUNNERS as usize].to_vec(), span);
         if let Some(peer) = &peer {
-            // The etcd run is shorter than a lease, so the waiting agents do not lose their leases.
+            // These two runs are shorter than a lease, so the waiting agents do not lose their leases.
             let writers = etcd_writers(peer, &runtime, peer.leader(&runtime), PEER_CLIENTS);
             theirs.run(&runtime, &peer.pids(), writers, span);
         }
     }
-    compared("batched", &mine, &theirs, Targets { rate: ">= 8x", p50: "", p99: "" })
+    let at_equal_load = compared("batched_512", &fewer, &theirs, Targets { rate: "", p50: "", p99: "<= 1x" });
+    [compared("batched", &mine, &theirs, Targets { rate: ">= 8x", p50: "", p99: "" }), at_equal_load].concat()
 }
 
 /// Connects agents to all nodes and starts their runners.

@@ -130,7 +130,7 @@ pub fn container(effort: Effort) -> Vec<Figure> {
     let store = farm.path("podman");
     fs::create_dir(&store).expect("make a directory for images");
     let podman = Podman::new(&store);
-    let image = podman.import_base();
+    let image = podman.import("clock", "sh date git", "");
     farm.environment.extend(podman.environment());
     start_host(&mut farm);
     let bare = || {
