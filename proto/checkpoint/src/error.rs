@@ -10,6 +10,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     #[error("checkpoints need the program git, which is not on the PATH; install git 2.39 or newer")]
     NoGit,
+    #[error("git {found} is too old for trial merges; install git 2.39 or newer")]
+    OldGit { found: String },
     #[error("{} is not in a git repository; change to a repository, or run `git init` in that directory", path.display())]
     NoRepository { path: PathBuf },
     #[error("{} is a bare repository and has no files to work on; use a clone of it", path.display())]
@@ -40,6 +42,10 @@ pub enum Error {
     RemoteAway { url: String, why: String },
     #[error("{url} refuses the login, or does not exist ({why})")]
     RemoteRefuses { url: String, why: String },
+    #[error("the push to {branch} is refused ({why}); check the repository's rules for that branch")]
+    PushRefused { branch: String, why: String },
+    #[error("the branch {branch}, or the node's copy of it, has changed since the work was examined")]
+    PushOutdated { branch: String },
     /// The settings file `.stratavore.yaml` cannot be read or is invalid.
     #[error("{} cannot be used: {why}; a valid file looks like `workspace: {{carry: [.env], setup: npm ci}}`", path.display())]
     InvalidSettings { path: PathBuf, why: String },

@@ -31,7 +31,7 @@ pub(crate) struct Index {
     /// Paths added with `git add --intent-to-add`.
     intended: BTreeSet<ByteString>,
     /// Paths with the `assume-unchanged` flag.
-    assumed: BTreeSet<ByteString>,
+    pub(crate) assumed: BTreeSet<ByteString>,
     /// Paths with the `skip-worktree` flag.
     pub(crate) skipped: BTreeSet<ByteString>,
 }

@@ -3,7 +3,8 @@
 //! own files. A checkpoint is kept as git objects in a [`Vault`], a private directory that is separate from the user's
 //! repository. It is transferred as git pack files, which the caller stores on the cluster.
 //!
-//! The crate is synchronous and runs the `git` program. Only a [`Mirror`] uses the network. See `docs/checkpoints.md`.
+//! The crate is synchronous and runs the `git` program. Only a [`Mirror`] and a [`Workbench`] use the network.
+//! See `docs/checkpoints.md`.
 //!
 //! To take a checkpoint, the module `survey` selects the files, and `state` reads the git state of each repository. `hash` stores
 //! the files as git objects. `history` then builds the packs that all sessions of a project share, and `pack` builds the
@@ -42,6 +43,7 @@ mod survey;
 mod take;
 mod tree_writer;
 mod vault;
+mod workbench;
 mod worktree;
 
 use std::path::{Path, PathBuf};
@@ -53,9 +55,10 @@ pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
 pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
 pub use secrets::Secrets;
-pub use settings::Settings;
+pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
 pub use vault::{Vault, would_leave_out};
+pub use workbench::{Conflicts, Contender, Examination, Pairing, Target, Workbench};
 pub use worktree::{clone_for_sandbox, clone_work_tree, remote_urls, switch_to_new_branch};
 
 /// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.

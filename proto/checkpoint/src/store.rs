@@ -85,11 +85,18 @@ pub(crate) struct Store {
     /// The directory for temporary files.
     pub(crate) scratch: PathBuf,
     pub(crate) format: Format,
+    /// On a node, git gets one core and less memory and time.
+    pub(crate) is_on_node: bool,
 }
 
 impl Store {
     pub(crate) fn open(vault: &Path, format: Format) -> Result<Self> {
-        let store = Self { dir: vault.join(format.name()), scratch: vault.join("scratch"), format };
+        let store = Self {
+            dir: vault.join(format.name()),
+            scratch: vault.join("scratch"),
+            format,
+            is_on_node: false,
+        };
         fs::create_dir_all(&store.scratch).with_path(vault)?;
         if !store.dir.join("HEAD").metadata().is_ok_and(|head| head.len() > 0) {
             // `fetched` gets an empty marker file for each pack that has been imported.
@@ -109,7 +116,16 @@ impl Store {
     }
 
     pub(crate) fn git(&self, arguments: &str) -> Git {
-        Git::new(&self.dir, arguments).env("GIT_DIR", &self.dir)
+        self.git_in(&self.dir, arguments)
+    }
+
+    pub(crate) fn git_in(&self, dir: &Path, arguments: &str) -> Git {
+        let git = Git::new(dir, arguments).env("GIT_DIR", &self.dir);
+        if !self.is_on_node {
+            return git;
+        }
+        let git = git.with_config("pack.threads", "1").with_config("core.bigFileThreshold", "64m");
+        git.in_own_process_group().with_timeout(std::time::Duration::from_mins(10))
     }
 
     pub(crate) fn create_temporary_file(&self, content: &[u8]) -> Result<TempPath> {

@@ -126,7 +126,7 @@ impl Vault {
     }
 
     /// Opens the store that has the checkpoint's object format, after checking that the ids in the checkpoint are well-formed.
-    fn open_store_for(&self, checkpoint: &Checkpoint) -> Result<Store> {
+    pub(crate) fn open_store_for(&self, checkpoint: &Checkpoint) -> Result<Store> {
         let ids =
             checkpoint.packs.iter().map(|pack| &pack.name).chain([&checkpoint.commit, &checkpoint.tree]);
         // The *lineage* is the data that each checkpoint passes to the next. Its `within` is set if the session works in a
@@ -164,7 +164,7 @@ impl Vault {
         Ok((store, manifest))
     }
 
-    fn import_pack(&self, store: &Store, pack: &Pack) -> Result<()> {
+    pub(crate) fn import_pack(&self, store: &Store, pack: &Pack) -> Result<()> {
         let file = self.pack_path(pack);
         let discard_pack = || {
             fs::remove_file(&file).ok();
@@ -278,7 +278,7 @@ pub(crate) fn find_user_repository(dir: &Path) -> Result<Repository> {
 }
 
 /// The checkpoint's packs that the store has not imported, except for shared packs that borrowing makes unnecessary.
-fn packs_to_import(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
+pub(crate) fn packs_to_import(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
     // A checkpoint lists a few *anchor* commits. If a borrowed repository has them all, the work tree and `HEAD` can be restored
     // without the shared packs.
     let anchors = checkpoint.line.anchors.clone().filter(|_| store.dir.join(BORROWING_MARKER).exists());

@@ -5,6 +5,8 @@
 mod bad_input;
 mod inputs;
 mod mirror;
+mod overlaps;
+mod publish;
 mod pull;
 mod speed;
 mod states;

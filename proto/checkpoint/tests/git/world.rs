@@ -7,7 +7,7 @@ use std::process::Command;
 
 use stratavore_checkpoint::{
     Checkpoint, CheckpointRequest, History, NewCheckpoint, PackDir, PulledBranch, Result, SharedHistory,
-    Vault,
+    Vault, Workbench,
 };
 
 pub(crate) const SECRET: &str = "made-up-key-0123456789";
@@ -85,6 +85,17 @@ impl World {
         self.histories.extend(taken.history.clone());
         self.base = serde_json::from_str(&serde_json::to_string(&taken.checkpoint).unwrap()).unwrap();
         taken
+    }
+
+    /// Takes a checkpoint, and gives it to a node.
+    #[track_caller]
+    pub(crate) fn take_into(&mut self, tree: &str, bench: &Workbench) -> Checkpoint {
+        let checkpoint = self.take(tree).checkpoint;
+        for pack in bench.missing_packs(&checkpoint).unwrap() {
+            fs::copy(self.at("store").join(&pack.name), bench.vault().pack_path(&pack)).unwrap();
+        }
+        bench.take_in(&checkpoint).unwrap();
+        checkpoint
     }
 
     pub(crate) fn last(&self) -> &Checkpoint {

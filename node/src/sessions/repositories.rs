@@ -1,0 +1,265 @@
+//! Git's work on a node (rule G2): one [`Workbench`] for each project, used by one job at a time, on a thread of low priority.
+//!
+//! A workbench is only a cache. It is emptied when it is too large, may be damaged, has files of a deleted session, or lies unused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use stratavore_checkpoint::{Checkpoint, Error, Examination, Remote, Target, Workbench};
+use stratavore_journal::progress::format_size;
+use stratavore_journal::trees::Trees;
+use stratavore_model::{ProjectName, State};
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use uuid::Uuid;
+
+use super::Sessions;
+use super::trail::Trail;
+use crate::error::ApiError;
+
+const BYTES_MAX: u64 = 4_000_000_000;
+const CHECKPOINT_BYTES_MAX: u64 = BYTES_MAX / 2;
+/// The Raft log is on the same disk.
+const FREE_BYTES_MIN: u64 = 500_000_000;
+/// A lasting fault must not make the node fetch everything over and over.
+const REFILL_PAUSE: Duration = Duration::from_mins(10);
+const UNUSED_MAX: Duration = Duration::from_hours(6);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const NICENESS: i32 = 10;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum GitFailure {
+    /// It may work later. After a push, examine again first.
+    #[error("{0}")]
+    Passing(String),
+    /// A person has to change something.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<Error> for GitFailure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::PushRefused { .. } => Self::Refused(error.to_string()),
+            Error::NoGit => {
+                Self::Passing("the leading node has no git; install git 2.39 or newer on every node".into())
+            }
+            Error::OldGit { .. } => Self::Passing(format!("the leading node's {error} on every node")),
+            Error::Damaged { why } => {
+                Self::Passing(format!("the node's copy of the work is incomplete ({why})"))
+            }
+            _ => Self::Passing(error.to_string()),
+        }
+    }
+}
+
+impl From<ApiError> for GitFailure {
+    fn from(error: ApiError) -> Self {
+        Self::Passing(format!("the checkpoint cannot be read: {error}"))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Repositories {
+    dir: PathBuf,
+    caches: parking_lot::Mutex<BTreeMap<ProjectName, Arc<Mutex<Cache>>>>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    dir: PathBuf,
+    bench: Option<Workbench>,
+    /// The sessions whose files it may have.
+    sessions: BTreeSet<Uuid>,
+    may_be_damaged: bool,
+    refilled_at: Option<Instant>,
+    used_at: Option<Instant>,
+}
+
+/// The sole use of a project's workbench. Git's thread shares it, so a cancelled job keeps the next one out until git has ended.
+#[derive(Clone)]
+pub(super) struct Job {
+    project: ProjectName,
+    cache: Arc<parking_lot::Mutex<OwnedMutexGuard<Cache>>>,
+}
+
+impl Repositories {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        let dir = data_dir.join("repositories");
+        std::fs::remove_dir_all(&dir).ok();
+        Self { dir, caches: parking_lot::Mutex::default() }
+    }
+
+    pub(super) async fn begin_job(&self, project: &ProjectName) -> Result<Job, GitFailure> {
+        let new = || Arc::new(Mutex::new(Cache { dir: self.dir.join(project.as_str()), ..Cache::default() }));
+        let cache = Arc::clone(self.caches.lock().entry(project.clone()).or_insert_with(new));
+        let (mut cache, project) = (cache.lock_owned().await, project.clone());
+        in_background(move || cache.prepare().map(|()| Job { project, cache: Arc::new(cache.into()) }))
+            .await?
+    }
+}
+
+impl Cache {
+    fn prepare(&mut self) -> Result<(), GitFailure> {
+        self.used_at = Some(Instant::now());
+        let is_too_large = self.bench.as_ref().is_some_and(|bench| bench.bytes() > BYTES_MAX);
+        if (is_too_large || self.may_be_damaged)
+            && self.refilled_at.is_none_or(|at| at.elapsed() > REFILL_PAUSE)
+        {
+            self.refilled_at = self.used_at;
+            self.empty();
+        } else if is_too_large {
+            let limit = format_size(BYTES_MAX);
+            return Err(GitFailure::Passing(format!(
+                "the project's history and checkpoints exceed the {limit} that a node keeps"
+            )));
+        }
+        self.check_room(0).inspect_err(|_| self.empty())
+    }
+
+    fn check_room(&self, bytes: u64) -> Result<(), GitFailure> {
+        let disk = self.dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+        if disk.is_some_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN + bytes) {
+            let needed = format_size(FREE_BYTES_MIN + bytes);
+            return Err(GitFailure::Passing(format!(
+                "git needs {needed} free on the leading node's disk; make room there"
+            )));
+        }
+        Ok(())
+    }
+
+    fn empty(&mut self) {
+        (self.bench, self.sessions, self.may_be_damaged) = Default::default();
+        std::fs::remove_dir_all(&self.dir).ok();
+    }
+}
+
+impl Job {
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Workbench) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, GitFailure> {
+        let cache = Arc::clone(&self.cache);
+        let run = move || {
+            let mut cache = cache.lock();
+            let bench = cache.bench.take().map_or_else(|| Workbench::create(&cache.dir), Ok)?;
+            work(cache.bench.insert(bench))
+        };
+        in_background(run).await?.map_err(|error| self.note_failure(error))
+    }
+
+    pub(super) fn note_failure(&self, error: Error) -> GitFailure {
+        self.cache.lock().may_be_damaged |= matches!(
+            error,
+            Error::Git { .. } | Error::File { .. } | Error::Damaged { .. } | Error::DiskFull { .. }
+        );
+        error.into()
+    }
+
+    /// Downloads what the workbench lacks of a checkpoint.
+    pub(super) async fn take_in(
+        &self,
+        sessions: &Sessions,
+        session: Uuid,
+        checkpoint: &Arc<Checkpoint>,
+    ) -> Result<(), GitFailure> {
+        let bytes = checkpoint.packs.iter().fold(0, |sum, pack| pack.bytes.saturating_add(sum));
+        if bytes > CHECKPOINT_BYTES_MAX {
+            let [size, limit] = [bytes, CHECKPOINT_BYTES_MAX].map(format_size);
+            return Err(GitFailure::Refused(format!(
+                "the session's files and their history take {size}, and a node works on at most {limit}; fetch the work with `stratavore pull`"
+            )));
+        }
+        self.cache.lock().sessions.insert(session);
+        let (asked, fetched) = (Arc::clone(checkpoint), Arc::clone(checkpoint));
+        let (vault, packs) =
+            self.run(move |bench| Ok((bench.vault().clone(), bench.missing_packs(&asked)?))).await?;
+        if packs.is_empty() {
+            return Ok(());
+        }
+        // A pack is there twice while git imports it.
+        self.cache.lock().check_room(packs.iter().map(|pack| 2 * pack.bytes).sum())?;
+        let scope = session.to_string();
+        Box::pin(Trees { scope: &scope, project: self.project.as_str() }.fetch(sessions, &vault, &packs))
+            .await?;
+        self.run(move |bench| bench.take_in(&fetched)).await
+    }
+}
+
+/// Runs `work` on a new thread. On Linux a priority belongs to the thread and what it starts, and could not be raised again in a pool.
+pub(super) async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, GitFailure> {
+    let (done, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("git".into()).spawn(move || {
+        rustix::process::nice(NICENESS).ok();
+        done.send(work()).ok();
+    });
+    thread.map_err(|error| GitFailure::Passing(format!("the node cannot start a thread: {error}")))?;
+    result.await.map_err(|_| GitFailure::Passing("git's thread has failed; see the node's log".into()))
+}
+
+impl Sessions {
+    /// Examines the session's newest stored checkpoint.
+    pub(crate) async fn examine(
+        &self,
+        project: &ProjectName,
+        session: Uuid,
+        target: Target,
+        secrets: Vec<String>,
+    ) -> Result<Examination, GitFailure> {
+        let (job, mut trail) = (self.repositories.begin_job(project).await?, Trail::default());
+        Box::pin(trail.follow(self, session)).await?;
+        let Some(checkpoint) = trail.newest else {
+            return Ok(Examination::Refused(
+                "the session has no stored checkpoint; `stratavore sessions show` says why".into(),
+            ));
+        };
+        job.take_in(self, session, &checkpoint).await?;
+        job.run(move |bench| bench.examine(&checkpoint, &target, &secrets)).await
+    }
+
+    /// Pushes what [`Self::examine`] has just found ready.
+    pub(crate) async fn push(
+        &self,
+        project: &ProjectName,
+        target: Target,
+        commit: String,
+        over: Option<String>,
+    ) -> Result<(), GitFailure> {
+        let job = self.repositories.begin_job(project).await?;
+        job.run(move |bench| bench.push(&target, &commit, over.as_deref())).await
+    }
+
+    /// See [`Workbench::conflicts`].
+    pub(crate) async fn conflicts(
+        &self,
+        project: &ProjectName,
+        remote: Remote,
+        base: String,
+        branches: Vec<String>,
+    ) -> Result<BTreeMap<String, Vec<String>>, GitFailure> {
+        let job = self.repositories.begin_job(project).await?;
+        job.run(move |bench| bench.conflicts(&remote, &base, &branches)).await
+    }
+
+    /// Runs on every node, since one that has led still has its workbenches (rule S3).
+    pub(super) async fn sweep_repositories(&self) {
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            let caches = self.repositories.caches.lock().clone();
+            for (project, cache) in caches {
+                let mut cache = cache.lock_owned().await;
+                let has_deleted_files = |state: &State| {
+                    state.project(&project).is_none()
+                        || cache.sessions.iter().any(|id| state.session(*id).is_none_or(|row| row.deleted))
+                };
+                let is_unused = cache.used_at.is_none_or(|at| at.elapsed() > UNUSED_MAX);
+                if cache.bench.is_some() && (is_unused || self.raft.read(has_deleted_files)) {
+                    in_background(move || cache.empty()).await.ok();
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! What a node pushes, and what it refuses to (rule G2).
+
+use stratavore_checkpoint::{Error, Examination, Remote, Target, Workbench};
+
+use crate::world::{SECRET, SMALL, World};
+
+/// A session in `a`, the server in `remote`, and a person's clone in `person`.
+struct Scene {
+    world: World,
+    bench: Workbench,
+    target: Target,
+}
+
+impl Scene {
+    fn new(script: &str) -> Self {
+        let mut world = World::new(&format!(
+            "{SMALL}; {script}; git clone -q --bare . ../remote; git clone -qn ../remote ../person; git tag start"
+        ));
+        world.take("a");
+        let remote = Remote { url: world.at("remote").display().to_string(), ..Remote::default() };
+        let target =
+            Target { remote, branch: "stratavore/s".into(), base: "main".into(), pushed: String::new() };
+        Self { bench: Workbench::create(&world.at("bench")).unwrap(), world, target }
+    }
+
+    #[track_caller]
+    fn after(&mut self, script: &str) -> Examination {
+        self.world.sh("a", &format!("{script}; mkdir -p ../agent; echo >>../agent/plans"));
+        let checkpoint = self.world.take_into("a", &self.bench);
+        self.bench
+            .examine(&checkpoint, &self.target, &[SECRET.into(), "1".into(), "with/a/slash".into()])
+            .unwrap()
+    }
+
+    #[track_caller]
+    fn ready(&mut self, script: &str) -> (String, Option<String>) {
+        match self.after(script) {
+            Examination::Ready { commit, over, .. } => (commit, over),
+            other => panic!("{script}: {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn publish(&mut self, script: &str) -> String {
+        let (commit, over) = self.ready(script);
+        self.bench.push(&self.target, &commit, over.as_deref()).unwrap();
+        assert_eq!(self.world.sh("remote", "git rev-parse stratavore/s"), commit);
+        self.target.pushed.clone_from(&commit);
+        commit
+    }
+
+    #[track_caller]
+    fn refuses(&mut self, script: &str, words: &str) {
+        let found = self.after(script);
+        assert!(
+            matches!(&found, Examination::Refused(why) if why.contains(words) && !why.contains(SECRET)),
+            "{script}: {found:?}"
+        );
+        self.world.sh("a", "git reset -q --hard start; git clean -qffd");
+    }
+
+    fn person(&self, branch: &str, script: &str) {
+        self.world.sh("person", &format!("git fetch -q; git reset -q --hard origin/{branch}; {script}; git push -qf origin HEAD:{branch}"));
+    }
+}
+
+#[test]
+fn g2_what_a_person_does_to_the_branch_is_never_undone() {
+    let mut scene = Scene::new(":");
+    assert_eq!(scene.after(":"), Examination::Empty);
+    assert_eq!(scene.after("echo 2 >f"), Examination::Uncommitted);
+    let first = scene.publish("save second");
+    scene.bench.push(&scene.target, &first, None).expect("a push whose answer was lost can be repeated");
+    scene.target.pushed.clear();
+    assert_eq!(scene.after(":"), Examination::UpToDate { commit: first.clone() });
+
+    let (commit, over) = scene.ready("echo 3 >f; save third");
+    scene.target.pushed = first;
+    scene.person("stratavore/s", "touch theirs; save theirs");
+    assert!(matches!(
+        scene.bench.push(&scene.target, &commit, over.as_deref()),
+        Err(Error::PushOutdated { .. })
+    ));
+    assert_eq!(scene.after(":"), Examination::Behind);
+    let theirs = scene.world.sh("person", "git rev-parse HEAD");
+    assert!(matches!(
+        scene.bench.push(&scene.target, &commit, Some(&theirs)),
+        Err(Error::PushRefused { .. })
+    ));
+    assert_eq!(
+        scene.after("git pull -q --no-rebase --no-commit -s ours ../remote stratavore/s"),
+        Examination::Uncommitted
+    );
+    let merged = scene.publish("save merge");
+
+    scene.person("stratavore/s", "git reset -q --hard HEAD^");
+    assert_eq!(scene.after(":"), Examination::UpToDate { commit: merged });
+    assert_eq!(scene.after("echo 4 >f; save fourth"), Examination::Behind);
+}
+
+#[test]
+fn g2_only_a_branch_of_the_cluster_is_pushed_and_a_refusal_is_told_from_an_outage() {
+    let mut scene = Scene::new("git branch stratavore/s");
+    assert_eq!(scene.after("echo 2 >f; save second"), Examination::Taken);
+    let (commit, _) = scene.ready("git -C ../remote branch -D stratavore/s");
+    let push = |branch: &str| {
+        scene
+            .bench
+            .push(&Target { branch: branch.into(), ..scene.target.clone() }, &commit, None)
+            .unwrap_err()
+    };
+    for branch in ["other", "stratavore/../other", "stratavore/a:b"] {
+        assert!(matches!(push(branch), Error::PushRefused { .. }));
+    }
+    scene.world.sh("remote", "mkdir -p hooks; printf '#!/bin/sh\necho it is protected; exit 1' >hooks/pre-receive; chmod +x hooks/*");
+    assert!(
+        matches!(push("stratavore/internal"), Error::PushRefused { why, .. } if why.contains("it is protected"))
+    );
+    scene.world.sh("", "mv remote away");
+    assert!(matches!(push("stratavore/s"), Error::RemoteAway { .. }));
+    scene.refuses("mv ../away ../remote; git checkout -q --orphan new; save new", "no history in common");
+    assert!(
+        matches!(scene.after("mv .git ../git"), Examination::Refused(why) if why.contains("not a git repository"))
+    );
+}
+
+#[test]
+fn g2_every_new_commit_is_searched_for_secrets() {
+    let mut scene = Scene::new("echo ghp_$(seq -s '' 40 57) >fixture; save fixture");
+    for (script, words) in [
+        ("echo $SECRET >new", "new (holds a secret) is left out"),
+        ("echo $SECRET >f; save one; echo 2 >f; save two", "f in commit"),
+        ("echo 2 >f; save $SECRET", "the message"),
+        ("touch $SECRET; save one", "the name of a file"),
+        ("mkdir -p with/a; touch with/a/slash; save one", "the name of a file"),
+        ("(head -c 1048570 /dev/urandom; echo $SECRET) >binary; save one", "binary in commit"),
+        (
+            "touch x; save x; git reset -q --hard start; git merge -q --no-ff --no-commit ORIG_HEAD; echo $SECRET >f; save m",
+            "f in commit",
+        ),
+        ("echo ghp_$(seq -s '' 10 27) >f; save one", "a GitHub token"),
+        ("printf -- '-----BEGIN %s KEY-----\n%s\n' PRIVATE $(seq -s '' 10 41) >f; save one", "a private key"),
+    ] {
+        scene.refuses(script, words);
+    }
+    scene.publish("echo 1 AKIAIOSFODNN7EXAMPLE >>fixture; save harmless");
+}
+
+#[test]
+fn g2_carried_files_stay_out() {
+    let mut scene = Scene::new(
+        "echo 'workspace: {carry: [\".env*\"]}' >.stratavore.yaml; printf '.env*\n!.env.sample' >.gitignore
+        echo PASSWORD=mine >.env; echo $SECRET >.env.key; save rules",
+    );
+    assert_eq!(scene.after(":"), Examination::Empty);
+    scene.refuses("cp .env notes; save copy", "only carries");
+    scene.refuses("echo more >>.env; git add -f .env; save forced", "only carries");
+    scene.refuses("echo new >.env.later; git add -f .env.later; save forced", "only carries");
+    scene.publish("echo PASSWORD= >.env.sample; save sample");
+}
+
+#[test]
+fn g2_files_of_filters_are_not_published_in_clear_and_conversions_are_no_changes() {
+    let mut scene = Scene::new(
+        r#"git lfs install --local --skip-repo; git config filter.git-crypt.clean "printf '\0GITCRYPT\0twelve bytes'; tr a-z b-za"
+        git config filter.git-crypt.smudge 'tail -c +23 | tr b-za a-z'
+        printf '*.key filter=git-crypt\n*.bin filter=lfs\n*.bat text eol=crlf\n' >.gitattributes
+        echo clear >a.key; echo large >a.bin; printf 'a\r\n' >a.bat; save filters"#,
+    );
+    assert_eq!(scene.after(":"), Examination::Empty);
+    for file in ["a.key", "a.bat", "a.bin"] {
+        assert_eq!(scene.after(&format!("git checkout -q .; echo more >>{file}")), Examination::Uncommitted);
+    }
+    scene.refuses("save pointer", "Git LFS");
+    scene.refuses(
+        "echo other >b.key; git -c filter.git-crypt.clean=cat add b.key; git commit -qm clear",
+        "in clear",
+    );
+    scene.refuses("sed -i 1d .gitattributes; echo more >>a.key; save clear", "in clear");
+    scene.publish("echo secret >a.key; printf 'b\\r\\n' >>a.bat; save encrypted");
+}
+
+#[test]
+fn g2_work_in_a_submodule_is_not_dropped_silently() {
+    let mut scene = Scene::new("git clone -q . ../library; git submodule -q add ~/library sub; save sub");
+    assert_eq!(scene.after(":"), Examination::Empty);
+    scene.refuses("echo 2 >sub/f", "sub/ is a repository of its own");
+    assert_eq!(scene.after("(cd sub; save inner)"), Examination::Uncommitted);
+    scene.refuses("save outer", "only the session has");
+    scene.publish("git -C sub push -q origin HEAD:refs/heads/new; save outer");
+}
+
+#[test]
+fn g2_only_the_sessions_own_changes_of_ci_are_named() {
+    let mut scene = Scene::new(
+        "mkdir -p .github/workflows; touch .github/workflows/ci.yml Jenkinsfile .drone.yml; save ci",
+    );
+    scene.person("main", "echo 2 >.drone.yml; echo 2 >f; save theirs");
+    let found = scene.after(
+        "echo 2 | tee .github/workflows/ci.yml .github/CODEOWNERS; save one; rm Jenkinsfile; save two",
+    );
+    let Examination::Ready { ci_files, messages, .. } = found else { panic!("{found:?}") };
+    let blob = scene.world.sh("a", "git rev-parse HEAD:.github/workflows/ci.yml");
+    assert_eq!(ci_files, [(".github/workflows/ci.yml".into(), blob), ("Jenkinsfile".into(), String::new())]);
+    assert_eq!(messages, ["one", "two"]);
+
+    scene.publish("echo 3 >f; save three");
+    let conflicts =
+        scene.bench.conflicts(&scene.target.remote, "main", &["stratavore/s".into(), "gone".into()]);
+    assert_eq!(conflicts.unwrap(), [("stratavore/s".into(), vec!["f".into()])].into());
+    let found = scene.after("git pull -q --no-rebase -X ours ../remote main");
+    assert!(matches!(&found, Examination::Ready { ci_files, .. } if ci_files.is_empty()), "{found:?}");
+}
+
+#[test]
+fn g2_many_checkpoints_leave_few_packs() {
+    let mut scene = Scene::new(":");
+    for number in 0..66 {
+        scene.world.sh("a", &format!("echo {number} >f"));
+        scene.world.take_into("a", &scene.bench);
+    }
+    assert!(scene.world.sh("bench", "find . -name '*.pack'").lines().count() < 10);
+    scene.publish("save all");
+}
