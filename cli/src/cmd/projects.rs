@@ -79,6 +79,9 @@ struct SetArgs {
     /// The time zone of the project's spending budgets and of schedules created from now on, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
+    /// Tell the project's coding agents when their changes conflict with another session's, or with the base branch.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    tell_overlaps: Option<bool>,
     /// The least isolation of the project's runners. A launch or a host can ask for more.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
@@ -179,6 +182,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         // `send_request` below fills this in.
         request_id: String::new(),
         weight: args.weight,
+        tells_overlaps: args.tell_overlaps,
         time_zone: args.time_zone.clone(),
         isolation: isolation::to_proto(args.isolation),
         sandbox: args.sandbox.to_proto(),
@@ -199,6 +203,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         && args.isolation.is_none()
         && request.sandbox.is_none()
         && request.repository.is_none()
+        && request.tells_overlaps.is_none()
         && !request.sets_command
     {
         return Err(Failure::usage("there is nothing to change")
@@ -217,6 +222,13 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
     {
         return Err(Failure::new(Exit::Generic, "the settings for sandboxes were not stored")
             .cause("the node runs a release that has no sandboxes")
+            .advise("update the nodes"));
+    }
+    if args.tell_overlaps == Some(true)
+        && response.project.as_ref().is_some_and(|project| !project.tells_overlaps)
+    {
+        return Err(Failure::new(Exit::Generic, "--tell-overlaps was not stored")
+            .cause("the node runs a release that does not look for overlaps")
             .advise("update the nodes"));
     }
     // These settings appear only in the verbose table.

@@ -37,6 +37,8 @@ pub(crate) struct ProjectJson {
     sandbox: Option<SandboxJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<RepositoryJson>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    tells_overlaps: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -63,6 +65,7 @@ impl From<&v1::Project> for ProjectJson {
             max_runners: project.max_runners,
             weight: project.weight.max(1),
             runners: project.runners,
+            tells_overlaps: project.tells_overlaps,
             agent: project.agent.clone(),
             time_zone: project.time_zone.clone(),
             description: project.description.clone(),
@@ -98,6 +101,8 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
     if verbose {
         headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION", "NETWORK", "IMAGE"]);
     }
+    let has_overlaps = projects.iter().any(|project| project.tells_overlaps);
+    headers.extend(has_overlaps.then_some("OVERLAPS"));
     headers.push("COMMAND");
     let mut table = Table::new(&headers).never_truncate(verbose);
     for project in projects {
@@ -124,6 +129,7 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
             let network = format!("{network} {}", allowed.join(","));
             row.extend([network.trim(), &image].map(|text| if text.is_empty() { "-" } else { text }.into()));
         }
+        row.extend(has_overlaps.then(|| if project.tells_overlaps { "told" } else { "-" }.into()));
         row.push(command.into());
         table.add_row(row);
     }

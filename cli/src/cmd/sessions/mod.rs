@@ -6,6 +6,7 @@ mod export;
 mod import;
 mod messages;
 mod network;
+mod overlaps;
 
 use std::process::ExitCode;
 
@@ -71,6 +72,9 @@ enum Action {
     /// List the hosts that a session's sandbox has reached, or was refused.
     #[command(after_help = "Example:\n  stratavore sessions network web-1")]
     Network(network::NetworkArgs),
+    /// List the live sessions whose changes conflict with each other, or with their project's base branch.
+    #[command(after_help = "Example:\n  stratavore sessions overlaps web")]
+    Overlaps(overlaps::OverlapsArgs),
     /// Show how a session has changed its files.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
@@ -95,11 +99,13 @@ enum Action {
 
 pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
     let action_from_show_flag = args.show.map(|session| Action::Show { session, transcript: false });
+    let project = args.filter.project.clone();
     match args.action.or(action_from_show_flag).unwrap_or(Action::List(args.filter)) {
         Action::List(filter) => list(app, filter).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
         Action::Messages(args) => messages::run(app, args).await?,
         Action::Network(args) => network::run(app, args).await?,
+        Action::Overlaps(args) => overlaps::run(app, args, project).await?,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,
