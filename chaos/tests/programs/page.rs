@@ -72,6 +72,12 @@ fn an_open_page_outlives_a_leader_an_outage_and_thousands_of_runners() {
 }
 
 #[test]
+fn overlaps_and_pulls_are_shown_and_their_texts_stay_text() {
+    let farm = crate::overlaps::two_that_overlap();
+    drive(&farm, &farm.endpoints(), "work", &[]);
+}
+
+#[test]
 fn a_telephone_starts_a_shell_and_reads_awkward_diffs_until_it_is_removed() {
     let (farm, _) = stratavore_chaos::rest::farm_with_web(Plan::default());
 

@@ -14,9 +14,10 @@ const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TokensArgs {
-    /// Group the bill by this comma-separated list of fields. Each group is printed as one line.
+    /// Group the bill by this comma-separated list of fields. Each group is printed as one line. With pr, the bill has only the
+    /// work on pull requests.
     #[arg(long, value_delimiter = ',', default_value = "project")]
-    #[arg(value_parser = ["project", "person", "model", "host", "account", "day"])]
+    #[arg(value_parser = ["project", "person", "model", "host", "account", "day", "pr"])]
     by: Vec<String>,
     /// Start with this day (UTC): a date such as 2026-01-01, or 7d for seven days ago.
     #[arg(long, value_name = "TIME", value_parser = parse_day)]
@@ -50,6 +51,11 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
     }
     if args.since.into_iter().chain(args.until).any(|time| time % DAY_MS != 0) {
         view::print_message("the bill is kept per UTC day: every day that the range touches counts in full");
+    }
+    if request.by.iter().any(|name| name == "pr") {
+        view::print_message(
+            "by pull request, a run counts on its last day, and is kept for 32 days after that",
+        );
     }
     if bill.incomplete {
         view::print_message(

@@ -12,6 +12,7 @@ use super::start::Beginning;
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table, format_fields};
 use super::time;
+use super::work::{self, WorkJson};
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter::{LogFilter, one_line};
@@ -64,6 +65,8 @@ pub(crate) struct SessionJson {
     active_at: Option<String>,
     #[serde(flatten)]
     beginning: Beginning,
+    #[serde(flatten)]
+    work: WorkJson,
 }
 
 #[derive(Debug, Serialize)]
@@ -143,6 +146,7 @@ impl From<&Session> for SessionJson {
             created_at: time::format_rfc3339(session.created_at_unix_ms),
             active_at: time::format_rfc3339(session.active_at_unix_ms),
             beginning: Beginning::new(session.spec.as_ref(), report.start),
+            work: session.into(),
         }
     }
 }
@@ -195,16 +199,20 @@ pub(crate) struct ExportedDirectoryJson {
 
 pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
     super::print_list(output, "SessionList", sessions.iter().map(SessionJson::from).collect(), || {
-        let mut table = Table::new(&[
+        let has_work = sessions.iter().any(|session| !work::brief(session).is_empty());
+        let mut headers = vec![
             "NAME", "ID", "STATE", "HOST", "ACTIVE", "TURNS", "FILES", "TOKENS", "PROJECT", "AGENT", "MODEL",
-            "BY", "LAST",
-        ])
-        .with_wide_only_columns(&["PROJECT", "AGENT", "MODEL", "BY"]);
+            "BY",
+        ];
+        headers.extend(has_work.then_some("WORK").into_iter().chain(["LAST"]));
+        let mut table = Table::new(&headers)
+            .optional_columns(if has_work { &["ID", "TURNS", "TOKENS", "FILES"] } else { &[] })
+            .with_wide_only_columns(&["PROJECT", "AGENT", "MODEL", "BY"]);
         for session in sessions {
             let report = latest_report(session);
             let tokens =
                 report.input_tokens.saturating_add(report.output_tokens).saturating_add(report.cache_tokens);
-            table.add_row(vec![
+            let mut row = vec![
                 session.name.as_str().into(),
                 short_id(session).into(),
                 state_cell(session),
@@ -217,8 +225,12 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
                 session_launch_settings(session).agent.into(),
                 non_empty(&report.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 session.created_by.as_str().into(),
-                status_line(session).into(),
-            ]);
+            ];
+            row.extend(has_work.then(|| {
+                non_empty(&work::brief(session)).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from)
+            }));
+            row.push(status_line(session).into());
+            table.add_row(row);
         }
         table
     })
@@ -239,6 +251,7 @@ pub(crate) fn status_line(session: &Session) -> String {
     };
     [
         session.excerpt.clone(),
+        work::why_stuck(session),
         state_detail(session),
         report.problem,
         undelivered,
@@ -351,6 +364,7 @@ pub(crate) fn details_text(session: &Session) -> String {
     format_fields(
         &rows
             .into_iter()
+            .chain(work::rows(session))
             .chain(Beginning::new(session.spec.as_ref(), report.start).rows())
             .filter(|(_, text)| !text.is_empty())
             .map(|(name, text)| (name, text.into()))

@@ -19,7 +19,7 @@ use crate::args::Output;
 use crate::errors::Result;
 
 /// The headings of the columns by which the bill can be grouped.
-const GROUP_HEADINGS: [&str; 6] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY"];
+const GROUP_HEADINGS: [&str; 7] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY", "PR"];
 /// The names of the figures in a line of the bill, in the order in which [`bill_figures`] returns them. Estimated tokens have no
 /// exact count, and unpriced tokens belong to a model without a price.
 const FIGURE_NAMES: [&str; 9] = [

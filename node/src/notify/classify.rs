@@ -4,6 +4,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
+use stratavore_model::forge::PullRecord;
 use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::inbox::channel::{ChannelRecord, Preferences, Priority};
 use stratavore_model::inbox::{POLICY, QuestionRecord};
@@ -23,9 +24,9 @@ const REPORT_DELAY_MS: u64 = 3000;
 pub(super) enum Group {
     /// A session waits for a person.
     Questions,
-    /// A session's runner has ended without a failure, and is not restarted.
+    /// A session's runner has ended without a failure, and is not restarted. Or a pull request is ready.
     Ends,
-    /// A session or its runner has failed, or the cluster has lost contact with the runner.
+    /// A session or its runner has failed, or the cluster has lost contact with the runner. Or a pull is stuck, or a forge fails.
     Failures,
     /// A session's runner is restarted, possibly on another host.
     Moves,
@@ -85,13 +86,20 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::SessionFailed
         | Kind::RunnerFailed
         | Kind::RunnerLost
+        | Kind::PullStuck
+        | Kind::ForgeFailed
         | Kind::BudgetExhausted
         | Kind::BudgetEnforced
         | Kind::NodeUnreachable
         | Kind::HostUnreachable => Priority::High,
-        Kind::RunnerStopped | Kind::SessionTurnEnded | Kind::BudgetWarned | Kind::ScheduleSkipped => {
-            Priority::Default
-        }
+        Kind::RunnerStopped
+        | Kind::SessionTurnEnded
+        | Kind::BudgetWarned
+        | Kind::ScheduleSkipped
+        | Kind::PullReady
+        | Kind::ForgeRecovered
+        | Kind::SessionChecksFailed
+        | Kind::SessionOverlapped => Priority::Default,
         Kind::RunnerLaunched | Kind::RunnerPlaced | Kind::RunnerStarted | Kind::CommandApplied => {
             Priority::Min
         }
@@ -104,14 +112,49 @@ pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
     event.reason.split(' ').next().filter(|_| event.kind == EventKind::QuestionOpened)
 }
 
+/// The pull that a `pull.*` event is about.
+pub(super) fn pull_of<'a>(state: &'a State, event: &RecordedEvent) -> Option<&'a PullRecord> {
+    state.pull(event.reason.split(' ').next().filter(|_| event.kind.as_str().starts_with("pull."))?)
+}
+
+/// Who hears of something without having asked for everybody's sessions.
+#[derive(Debug)]
+pub(super) enum Audience {
+    Everybody,
+    Developers,
+    Launcher(Actor),
+    Nobody,
+}
+
+impl Audience {
+    /// A forge's bot has no channels, so the project's developers stand in for it.
+    pub(super) fn of_launcher(state: &State, project: Option<&ProjectName>, launcher: &Actor) -> Self {
+        match (project.and_then(|project| state.forge(project)), launcher) {
+            (Some(forge), Actor::User(name)) if forge.bot == *name => Self::Developers,
+            _ => Self::Launcher(launcher.clone()),
+        }
+    }
+
+    fn of_event(state: &State, event: &RecordedEvent, launcher: Option<&Actor>) -> Self {
+        let pull = pull_of(state, event);
+        match pull.and_then(|pull| pull.session(state)).map(|row| row.person(state)).or(launcher) {
+            Some(launcher) => Self::of_launcher(state, event.project.as_ref(), launcher),
+            None if pull.is_some() || event.kind.as_str().starts_with("forge.") => Self::Developers,
+            None if event.runner.is_none() => Self::Everybody,
+            None => Self::Nobody,
+        }
+    }
+}
+
 /// An event, together with the facts that are needed to choose the channels for it.
 #[derive(Debug)]
 pub(super) struct ClassifiedEvent {
     pub(super) event: RecordedEvent,
     group: Option<Group>,
     priority: Priority,
-    /// Who launched the event's runner, if it has one.
-    started_by: Option<Actor>,
+    audience: Audience,
+    /// Whether a question in the inbox says the same.
+    is_also_asked: bool,
 }
 
 /// Classifies a page of events. The result might cover only the start of the page; the caller then reads the rest again later.
@@ -146,8 +189,16 @@ pub(super) fn classify_page(
                 state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
             origin_from_runner.or_else(|| origin_from_session(id))
         });
-        let group =
-            origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group_of(state, &event, next));
+        let group = match event.kind {
+            EventKind::PullReady => Some(Group::Ends),
+            EventKind::PullStuck | EventKind::ForgeFailed | EventKind::ForgeRecovered => {
+                Some(Group::Failures)
+            }
+            _ => origin
+                .as_ref()
+                .filter(|(_, is_session)| *is_session)
+                .and_then(|_| group_of(state, &event, next)),
+        };
         let is_recent = (event.at..event.at.plus(REPORT_DELAY_MS)).contains(&now);
         if matches!(event.kind, EventKind::SessionWaited | EventKind::SessionFailed)
             && group.is_some()
@@ -156,12 +207,12 @@ pub(super) fn classify_page(
             break;
         }
         let priority = priority(effective_kind(state, &event));
-        classified.push(ClassifiedEvent {
-            event,
-            group,
-            priority,
-            started_by: origin.map(|(launcher, _)| launcher),
-        });
+        let audience = Audience::of_event(state, &event, origin.as_ref().map(|(launcher, _)| launcher));
+        let is_also_asked = event.kind == EventKind::PullStuck
+            && state.questions().any(|row| {
+                row.is_from_cluster() && (Some(row.runner), row.asked_at) == (event.runner, event.at)
+            });
+        classified.push(ClassifiedEvent { event, group, priority, audience, is_also_asked });
     }
     classified
 }
@@ -176,6 +227,11 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
             (!is_answered_by_policy).then_some(Group::Questions)
         }
         EventKind::SessionWaited => waits_without_question(state, event).then_some(Group::Questions),
+        EventKind::RunnerStopped | EventKind::RunnerFailed | EventKind::SessionFailed
+            if is_step_of_pull(state, event) =>
+        {
+            None
+        }
         EventKind::RunnerStopped => {
             // If the runner is restarted, the same Raft entry emits `runner.restarted` next. The ids of the two events then have
             // the same index.
@@ -190,6 +246,17 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,
     }
+}
+
+/// Whether the event's run is a task for a pull, which is reported when it is ready or stuck.
+fn is_step_of_pull(state: &State, event: &RecordedEvent) -> bool {
+    event.runner.and_then(|id| state.runner(id)).is_some_and(|runner| {
+        let session = runner.spec.session.as_ref().and_then(|spec| state.session(spec.id));
+        runner
+            .spec
+            .publishing()
+            .is_some_and(|publishing| publishing.woken || session.is_some_and(|row| row.summary.task))
+    })
 }
 
 /// Whether the end of the session's runner is itself reported as a failure. A notification about the failed session would then be
@@ -246,16 +313,21 @@ impl Person {
                 || project.is_none_or(|name| preferences.projects.contains(name)))
     }
 
-    /// Whether a channel with these preferences reports a question from a session that `started_by` launched in `project`.
+    /// Whether a channel with these preferences reports what happens in `project` and concerns `audience`.
     pub(super) fn wants_to_hear_of(
         &self,
         preferences: &Preferences,
-        project: &ProjectName,
-        started_by: &Actor,
+        project: Option<&ProjectName>,
+        audience: &Audience,
     ) -> bool {
+        let is_concerned = match audience {
+            Audience::Everybody => true,
+            Audience::Developers => self.is_developer(project),
+            Audience::Launcher(launcher) => *launcher == self.actor,
+            Audience::Nobody => false,
+        };
         // With `everybody`, the channel also reports on sessions that other people have launched.
-        (preferences.everybody || *started_by == self.actor)
-            && self.follows_project(preferences, Some(project))
+        (preferences.everybody || is_concerned) && self.follows_project(preferences, project)
     }
 
     /// Selects the events that a channel with these preferences reports.
@@ -266,16 +338,15 @@ impl Person {
     ) -> Vec<QueuedEvent> {
         let type_patterns: Vec<_> =
             preferences.events.iter().filter(|entry| !Group::is_name(entry)).cloned().collect();
-        let is_wanted = |ClassifiedEvent { event, group, priority, started_by }: &&ClassifiedEvent| {
-            // With `everybody`, the channel also reports on runners that other people have launched.
-            let concerns_owner =
-                preferences.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
-            concerns_owner
-                && (group.is_some_and(|group| preferences.events.iter().any(|entry| entry == group.name()))
-                    || (!type_patterns.is_empty() && pattern::matches_any(event, &type_patterns)))
-                && *priority >= preferences.min_priority
-                && self.follows_project(preferences, event.project.as_ref())
-        };
+        let is_wanted =
+            |ClassifiedEvent { event, group, priority, audience, is_also_asked }: &&ClassifiedEvent| {
+                let group = group.filter(|_| !(*is_also_asked && wants_questions(preferences)));
+                self.wants_to_hear_of(preferences, event.project.as_ref(), audience)
+                    && (group
+                        .is_some_and(|group| preferences.events.iter().any(|entry| entry == group.name()))
+                        || (!type_patterns.is_empty() && pattern::matches_any(event, &type_patterns)))
+                    && *priority >= preferences.min_priority
+            };
         let to_queued = |ClassifiedEvent { event, priority, .. }: &ClassifiedEvent| QueuedEvent {
             event: event.id,
             priority: *priority,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use stratavore_model::command::RecordDelivery;
 use stratavore_model::inbox::channel::{ChannelRecord, Cursor, Priority};
-use stratavore_model::{Actor, Command, EventId, Millis, ProjectName, RecordedEvent, State};
+use stratavore_model::{Command, EventId, Millis, ProjectName, RecordedEvent, State};
 use stratavore_raft::{EVENTS_READ_MAX, EventError};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -57,8 +57,7 @@ struct OpenQuestion {
     asked_at: Millis,
     id: String,
     project: ProjectName,
-    /// Who started the coding agent that asks.
-    started_by: Actor,
+    audience: classify::Audience,
 }
 
 /// The state of the loop.
@@ -196,7 +195,7 @@ impl DeliveryLoop {
         for channel in self.channels.values_mut() {
             let (preferences, owner) = (&channel.record.preferences, &channel.owner);
             let reported = questions.iter().filter(|question| {
-                owner.wants_to_hear_of(preferences, &question.project, &question.started_by)
+                owner.wants_to_hear_of(preferences, Some(&question.project), &question.audience)
             });
             channel.open_questions =
                 reported.map(|question| (question.asked_at, question.id.clone())).collect();
@@ -330,7 +329,7 @@ fn open_questions(state: &State) -> Vec<OpenQuestion> {
         asked_at: question.asked_at,
         id: question.id.clone(),
         project: question.project.clone(),
-        started_by: question.started_by.clone(),
+        audience: classify::Audience::of_launcher(state, Some(&question.project), &question.started_by),
     });
     let mut open: Vec<_> = open.collect();
     open.sort_by_key(|question| question.asked_at);

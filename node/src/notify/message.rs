@@ -6,6 +6,7 @@
 //! adds the text.
 
 use serde_json::{Value, json};
+use stratavore_model::forge::PullRecord;
 use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Priority, Service};
 use stratavore_model::inbox::{ALLOW, DENY, OPTIONS, PLAN, QuestionRecord};
 use stratavore_model::state::canonical;
@@ -18,6 +19,7 @@ use super::ticket::Ticket;
 use crate::convert::id;
 
 const TITLE_BYTES_MAX: usize = 200;
+const URL_BYTES_MAX: usize = 250;
 /// When several messages are joined into one, each becomes a line of at most this length.
 const LINE_BYTES_MAX: usize = 110;
 /// The longest label of a button.
@@ -54,6 +56,16 @@ pub(crate) struct Message {
     pub(super) reply_hint: Option<&'static str>,
     /// The URL of the web page on which the question can be answered.
     pub(super) link: Option<String>,
+    /// The address of the pull request or issue that the message is about.
+    pub(super) pull_url: Option<String>,
+}
+
+/// The forge has supplied the address, so it is left out unless it is plainly one.
+fn url_of(PullRecord { status, .. }: &PullRecord) -> Option<String> {
+    let url = if status.url.is_empty() { &status.issue_url } else { &status.url };
+    let is_plain = url.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_~%[]".contains(&byte));
+    (is_plain && url.len() <= URL_BYTES_MAX && (url.starts_with("https://") || url.starts_with("http://")))
+        .then(|| url.clone())
 }
 
 pub(super) fn format_timestamp(at: Millis) -> String {
@@ -80,6 +92,7 @@ impl Message {
             buttons: Vec::new(),
             reply_hint: None,
             link: None,
+            pull_url: None,
         }
     }
 
@@ -104,9 +117,10 @@ impl Message {
         if self.hint.is_empty() { self.id.clone() } else { format!("{}\n{}", self.hint, self.id) }
     }
 
-    /// Returns the body followed by the footer.
+    /// Returns the body followed by the pull's address and the footer.
     pub(super) fn text(&self) -> String {
-        if self.body.is_empty() { self.footer() } else { format!("{}\n\n{}", self.body, self.footer()) }
+        let footer = self.pull_url.iter().fold(self.footer(), |footer, url| format!("{url}\n{footer}"));
+        if self.body.is_empty() { footer } else { format!("{}\n\n{footer}", self.body) }
     }
 }
 
@@ -159,7 +173,9 @@ impl Composer<'_> {
     fn compose_event(&self, event: &RecordedEvent) -> Message {
         let disclosure = self.disclosure(event.project.as_ref());
         let runner = event.runner.and_then(|id| self.state.runner(id));
-        let name = runner.map(|row| row.name.to_string()).or_else(|| event.runner.map(|id| id.to_string()));
+        let pull = classify::pull_of(self.state, event);
+        let name = runner.map(|row| &row.name).or_else(|| Some(&pull?.session(self.state)?.name));
+        let name = name.map(ToString::to_string).or_else(|| event.runner.map(|id| id.to_string()));
         // This is `event.kind`, except that a runner that stopped with an error counts as failed.
         let effective_kind = classify::effective_kind(self.state, event);
         let reason = classify::describe_failure(self.state, event).unwrap_or_else(|| event.reason.clone());
@@ -198,7 +214,18 @@ impl Composer<'_> {
             (EventKind::RunnerStopped, Some(summary)) => {
                 format!("{reason}\n{}", summary.last_sentence)
             }
-            _ => reason,
+            (
+                EventKind::SessionChecksPassed
+                | EventKind::SessionChecksFailed
+                | EventKind::SessionOverlapped,
+                _,
+            ) => reason.split_once(' ').unwrap_or_default().1.into(),
+            _ => pull.map_or(reason, |PullRecord { status, .. }| {
+                text::truncate_with_ellipsis(
+                    &text::escape_hidden(&format!("{}\n{}", status.title, status.detail)),
+                    CHAT_BYTES_MAX,
+                )
+            }),
         };
         let title = build_title(event, effective_kind, name.as_deref(), disclosure);
         let message = Message::new(
@@ -211,7 +238,13 @@ impl Composer<'_> {
         // `SessionWaited` means that the session is waiting for a person at its terminal, so suggest attaching to that terminal.
         let subcommand = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
         let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {subcommand} {id}"));
-        Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
+        let pull_url = pull.filter(|_| disclosure >= Disclosure::Names).and_then(url_of);
+        Message {
+            hint: hint.filter(|_| pull.is_none()).unwrap_or_default(),
+            pull_url,
+            events: vec![fields],
+            ..message
+        }
     }
 
     /// Describes a question as JSON, for webhooks.
@@ -239,6 +272,7 @@ impl Composer<'_> {
         let session_label = format!("{} in {}", question.session_name, question.project);
         let title = match asked.kind.as_str() {
             _ if disclosure == Disclosure::Nothing => "A session has a question".to_owned(),
+            _ if question.is_from_cluster() => format!("{session_label} is stuck"),
             kind if kind == OPTIONS || !is_developer => format!("{session_label} has a question"),
             PLAN => format!("{session_label} has a plan"),
             // Leave out a tool name that looks like a web or email address, because chat apps would turn it into a link.
@@ -264,6 +298,8 @@ impl Composer<'_> {
         let (kind, title) = (EventKind::QuestionOpened, format!("{prefix}{title}"));
         let mut message =
             Message::new(kind.as_str(), question.asked_at, classify::priority(kind), &title, &body);
+        let pull = self.state.session(question.session).and_then(|row| self.state.pull_of(row));
+        message.pull_url = pull.filter(|_| disclosure >= Disclosure::Names).and_then(url_of);
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
         let body_bytes_max = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
         let is_complete = !asked.truncated && message.body.len() <= body_bytes_max;
@@ -348,6 +384,17 @@ fn build_title(
         EventKind::RunnerLost => "is lost: its host does not answer",
         EventKind::RunnerRestarted => "is restarting or moving to another host",
         EventKind::RunnerQueued => "waits for a place in a quota",
+        EventKind::SessionChecksPassed => "has passed its checks",
+        EventKind::SessionChecksFailed => "has failed its checks",
+        EventKind::SessionOverlapped => "has conflicting changes",
+        EventKind::PullOpened => "has opened a pull request",
+        EventKind::PullReady => "has a pull request ready for review",
+        EventKind::PullStuck if event.runner.is_none() => "cannot start on an issue",
+        EventKind::PullStuck => "is stuck",
+        EventKind::PullEnded if event.reason.contains(" merged") => "has had its pull request merged",
+        EventKind::PullEnded => "has finished without a merge",
+        EventKind::ForgeFailed if subject.is_some() => "cannot use its forge",
+        EventKind::ForgeRecovered if subject.is_some() => "can use its forge again",
         EventKind::NodeUnreachable => return "A node does not answer".into(),
         EventKind::NodeReachable => return "A node answers again".into(),
         kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
@@ -360,7 +407,10 @@ fn join_messages(parts: Vec<Message>) -> Message {
     let line = |part: &Message| {
         let whole =
             if part.body.is_empty() { part.title.clone() } else { format!("{}: {}", part.title, part.body) };
-        text::escape_to_single_line(&whole, LINE_BYTES_MAX)
+        // An address takes its room from the text, unless too little would remain.
+        let url = part.pull_url.as_ref().filter(|url| url.len() <= LINE_BYTES_MAX * 3 / 4);
+        let url = url.map(|url| format!(" {url}")).unwrap_or_default();
+        text::escape_to_single_line(&whole, LINE_BYTES_MAX - url.len()) + &url
     };
     let body = parts.iter().map(line).collect::<Vec<_>>().join("\n");
     let priority = parts.iter().map(|part| part.priority).max().unwrap_or(Priority::Default);

@@ -15,16 +15,20 @@ use crate::paged::PAGE_ROWS;
 /// The most lines in one response.
 const LINES_MAX: usize = 20_000;
 
-/// Returns the function that reads a charge's value for the column `name`.
-fn column_reader(name: &str) -> Result<fn(&Charge) -> String, Rejected> {
+/// The column with which the bill has only the charges of pulls.
+const PULL_COLUMN: &str = "pr";
+
+/// Returns the function that reads the column `name` from a charge and the name of its pull.
+fn column_reader(name: &str) -> Result<fn(&Charge, &str) -> String, Rejected> {
     Ok(match name {
-        "project" => |charge| charge.project.clone(),
-        "person" => |charge| charge.person.clone(),
-        "model" => |charge| charge.item.model.clone(),
-        "host" => |charge| charge.host.clone(),
+        PULL_COLUMN => |_, pull| pull.into(),
+        "project" => |charge, _| charge.project.clone(),
+        "person" => |charge, _| charge.person.clone(),
+        "model" => |charge, _| charge.item.model.clone(),
+        "host" => |charge, _| charge.host.clone(),
         // The account at the model provider.
-        "account" => |charge| charge.item.account.clone(),
-        "day" => |charge| {
+        "account" => |charge, _| charge.item.account.clone(),
+        "day" => |charge, _| {
             let start =
                 jiff::Timestamp::from_millisecond(id::millis_to_proto(Millis(charge.day * DAY_MS))).ok();
             start.filter(|_| charge.day > 0).map(|start| start.strftime("%F").to_string()).unwrap_or_default()
@@ -38,7 +42,7 @@ fn invalid_columns_error() -> Rejected {
     Rejected::bad_argument(
         "by",
         "a column is unknown or repeated",
-        "use project, person, model, host, account or day, each once",
+        "use project, person, model, host, account, day or pr, each once",
     )
 }
 
@@ -47,6 +51,7 @@ fn invalid_columns_error() -> Rejected {
 pub(crate) struct BillInput {
     /// The charges of the requested days.
     bill: Bill,
+    of_pulls: Vec<(String, Charge)>,
     /// The projects that the caller is allowed to see.
     projects: BTreeSet<String>,
     /// Whether the requested period reaches back to days whose charges were merged, so that the bill cannot show those days
@@ -61,6 +66,13 @@ pub(crate) fn copy_charges(
     is_visible: impl Fn(&State, &str) -> bool,
 ) -> BillInput {
     let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
+    if request.by.iter().any(|name| name == PULL_COLUMN) {
+        let mut of_pulls = super::pulls::charges(raft);
+        of_pulls.retain(|(_, charge)| days.contains(&charge.day));
+        let mut projects: BTreeSet<_> = of_pulls.iter().map(|(_, charge)| charge.project.clone()).collect();
+        raft.read(|state| projects.retain(|project| is_visible(state, project)));
+        return BillInput { bill: Bill::default(), of_pulls, projects, incomplete: false };
+    }
     let mut copy = BillCopy::new(days.clone());
     let mut read_page = |state: &State| {
         let bill = copy.copy_page(state, PAGE_ROWS)?;
@@ -70,7 +82,7 @@ pub(crate) fn copy_charges(
             && spending::oldest_daily_charge(state).is_none_or(|oldest| days.start <= oldest.day);
         let projects = state.billed_tokens().map(|(project, _)| project);
         let projects = projects.filter(|project| is_visible(state, project)).map(str::to_owned).collect();
-        Some(BillInput { bill, projects, incomplete })
+        Some(BillInput { bill, of_pulls: Vec::new(), projects, incomplete })
     };
     loop {
         if let Some(input) = raft.read(&mut read_page) {
@@ -81,7 +93,7 @@ pub(crate) fn copy_charges(
 
 /// Sums the charges into one line for each combination of the requested columns.
 pub(crate) fn summarize(
-    BillInput { bill, projects, incomplete }: BillInput,
+    BillInput { bill, of_pulls, projects, incomplete }: BillInput,
     request: &GetBillRequest,
 ) -> Result<GetBillResponse, Rejected> {
     let columns = request.by.iter().map(|name| column_reader(name)).collect::<Result<Vec<_>, _>>()?;
@@ -98,8 +110,12 @@ pub(crate) fn summarize(
     }
     // Each line has three sums: all usage, the part that is only estimated, and the part whose model has no price.
     let (mut sums, mut unpriced_models) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
-    for charge in bill.charges().filter(|charge| projects.contains(&charge.project)) {
-        let group: Vec<_> = columns.iter().map(|read_column| read_column(charge)).collect();
+    let charges = bill
+        .charges()
+        .map(|charge| ("", charge))
+        .chain(of_pulls.iter().map(|(pull, charge)| (pull.as_str(), charge)));
+    for (pull, charge) in charges.filter(|(_, charge)| projects.contains(&charge.project)) {
+        let group: Vec<_> = columns.iter().map(|read_column| read_column(charge, pull)).collect();
         // Usage that is paid for by a subscription at the model provider gets separate lines.
         let line_sums = sums.entry((charge.item.subscription, group)).or_default();
         for (sum, applies) in line_sums.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {

@@ -36,6 +36,7 @@ await scenario(async () => {
   const make =
     "git init -qb next ~/r; cd ~/r; git -c user.name=T -c user.email=t@example.invalid commit -qm its-tip --allow-empty; pwd";
   await cli("new app --branch main --repo", (await cli("exec web-1 -- sh -c", make)).trim());
+  await follow(page, "All sessions");
   await follow(page, "New session");
   await page.getByLabel("Project").first().selectOption("app");
   await page.getByLabel("Shell").check();

@@ -55,6 +55,8 @@ pub(super) struct Entry {
     /// For a runner, the reason for its state. For a session, the coding agent's last sentence.
     pub(super) detail: String,
     pub(super) command: String,
+    /// For a session, a few words on its pull, checks and overlaps.
+    pub(super) work: String,
 }
 
 impl Entry {
@@ -114,6 +116,7 @@ impl Entry {
             due_ms: if group == Group::Queued { runner.not_before_unix_ms } else { 0 },
             detail: to_single_line(&detail),
             command: to_single_line(&view::runner::command_text(runner)),
+            work: String::new(),
         }
     }
 
@@ -135,6 +138,7 @@ impl Entry {
             since_ms: session.active_at_unix_ms,
             detail: to_single_line(&detail),
             command: to_single_line(&command.unwrap_or_default()),
+            work: to_single_line(&view::work::brief(session)),
             ..Self::default()
         }
     }

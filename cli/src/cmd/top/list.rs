@@ -109,9 +109,17 @@ impl ListItem {
         self.question.as_ref().map_or(self.entry.since_ms, |question| question.asked_at_unix_ms)
     }
 
-    /// The text of the WHAT column. It is the first of these that exists: the open question, the reason for the item's state, the
-    /// coding agent's last sentence, and the command line.
+    /// The text of the WHAT column.
     fn description(&self) -> Cow<'_, str> {
+        match self.session.as_ref().filter(|session| !session.work.is_empty()) {
+            Some(session) => format!("[{}] {}", session.work, self.latest_news()).into(),
+            None => self.latest_news(),
+        }
+    }
+
+    /// The first of these that exists: the open question, the reason for the item's state, the
+    /// coding agent's last sentence, and the command line.
+    fn latest_news(&self) -> Cow<'_, str> {
         if let Some(question) = &self.question {
             return to_single_line(&format!("{}: {}", question_topic(question), question.text)).into();
         }

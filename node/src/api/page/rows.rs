@@ -1,12 +1,13 @@
 //! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session. A session has
 //! at most one live runner at a time.
 
+use stratavore_model::forge::PullState;
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
 use uuid::Uuid;
 
 use super::table::Entry;
-use crate::convert::id;
+use crate::convert::{forge, id};
 
 /// The length limit of a row's title and of its detail.
 const TEXT_BYTES_MAX: usize = 200;
@@ -48,8 +49,10 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
     // What the session is waiting for, or its error message.
     let detail = record.detail(state);
+    let pull = state.pull_of(record);
     // The row's `detail`, a short status text, is the first of these that is not empty.
     let details = [
+        pull.filter(|pull| pull.status.state == PullState::Stuck).map_or("", |pull| &pull.status.detail),
         detail.as_str(),
         &summary.problem,
         exit_detail.unwrap_or_default(),
@@ -74,6 +77,9 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         turns: summary.turns,
         files_changed: summary.files_changed,
         tokens: summary.tokens(),
+        pull: pull.map(|pull| forge::pull_to_proto(pull, state)),
+        checks: summary.check_state().into(),
+        overlaps: forge::overlaps_to_proto(record, state),
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.

@@ -105,6 +105,7 @@ impl Table {
                 && !roles.has(UserRole::Developer, Some(&entry.project))
             {
                 (row.title, row.detail) = (title.clone(), String::new());
+                row.pull.iter_mut().for_each(|pull| (pull.title, pull.detail) = Default::default());
             }
             response.rows.push(row);
         }

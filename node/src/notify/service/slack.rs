@@ -45,6 +45,12 @@ pub(super) async fn send(
         let text = format!("<{}|See the question and answer>", escape_tags(link));
         json!({"type": "section", "text": {"type": "mrkdwn", "text": text, "verbatim": true}})
     }));
+    blocks.extend(
+        message
+            .pull_url
+            .iter()
+            .map(|url| json!({"type": "section", "text": {"type": "mrkdwn", "text": format!("<{url}>")}})),
+    );
     blocks.push(json!({"type": "context", "elements": [plain_text(&escape_tags(&message.footer()))]}));
     let body = json!({"text": title, "mrkdwn": false, "blocks": blocks, "unfurl_links": false, "unfurl_media": false});
     http::send(client.post(super::parse_url(destination)?).json(&body)).await

@@ -38,13 +38,16 @@ pub(super) async fn send(
     destination: &Destination,
     message: &Message,
 ) -> Result<(), ServiceError> {
-    let data = json!({
+    let mut data = json!({
         "id": message.id,
         "priority": message.priority.as_str(),
         "title": message.title,
         "text": message.body,
         "events": message.events,
     });
+    if let Some(url) = &message.pull_url {
+        data["url"] = json!(url);
+    }
     let body =
         json!({"type": message.kind, "timestamp": format_timestamp(message.at), "data": data}).to_string();
     // Sign with the time of this attempt and not that of the notification, since receivers refuse old timestamps.

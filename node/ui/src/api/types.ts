@@ -92,6 +92,23 @@ export interface ChangedFile {
   path: string;
 }
 
+export interface CheckReport {
+  results: CheckResult[];
+  round: number;
+  state: string;
+}
+
+export interface CheckResult {
+  command: string;
+  fails_on_base: boolean;
+  failure: string;
+}
+
+export interface Checks {
+  commands: string[];
+  rounds?: number;
+}
+
 export interface CodingAgent {
   agent: string;
   command: string[];
@@ -383,12 +400,14 @@ export interface LaunchChoices {
   agent: string;
   branch: string;
   chat: boolean;
+  checks?: Checks;
   has_agent_settings: boolean;
   home: string;
   inputs: string;
   message: string;
   model: string;
   origin?: SessionOrigin;
+  pull_request: boolean;
   task?: string;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
@@ -510,8 +529,15 @@ export interface Node {
   voter: boolean;
 }
 
+export interface Overlap {
+  files: string[];
+  more_files: number;
+  session: string;
+}
+
 export interface OverviewRow {
   active_at_unix_ms: number;
+  checks: string;
   created_by: string;
   detail: string;
   files_changed: number;
@@ -519,8 +545,10 @@ export interface OverviewRow {
   id: string;
   live: boolean;
   name: string;
+  overlaps: Overlap[];
   priority: number;
   project: string;
+  pull?: Pull;
   runner: string;
   session: boolean;
   state: string;
@@ -544,6 +572,7 @@ export interface Project {
   reserved?: Resources;
   runners: number;
   sandbox?: SandboxRules;
+  tells_overlaps: boolean;
   time_zone: string;
   weight: number;
 }
@@ -561,6 +590,38 @@ export interface ProjectFile {
 export interface ProjectRepository {
   branch: string;
   keep_warm: number;
+  url: string;
+}
+
+export interface Publishing {
+  base: string;
+  branch: string;
+  merges_base: boolean;
+  pull: string;
+  pushed: string;
+  requester: string;
+  settings_branch: string;
+  subject: string;
+  url: string;
+  woken: boolean;
+}
+
+export interface Pull {
+  base: string;
+  branch: string;
+  ci: string;
+  detail: string;
+  id: string;
+  issue: number;
+  issue_url: string;
+  number: number;
+  project: string;
+  pushed: string;
+  review: string;
+  session: string;
+  state: string;
+  title: string;
+  updated_at_unix_ms: number;
   url: string;
 }
 
@@ -771,8 +832,10 @@ export interface Session {
   id: string;
   live: boolean;
   name: string;
+  overlaps: Overlap[];
   parent_runner: string;
   project: string;
+  pull?: Pull;
   runner: string;
   spec?: RunnerSpec;
   state: string;
@@ -797,12 +860,15 @@ export interface SessionRepository {
 export interface SessionSpec {
   agent: string;
   chat: boolean;
+  checks?: Checks;
+  guarded: boolean;
   home: string;
   id: string;
   inputs: string;
   message: string;
   origin?: SessionOrigin;
   program: string;
+  publishing?: Publishing;
   repository?: SessionRepository;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
@@ -823,6 +889,7 @@ export interface SessionSummary {
   checkpoint_at_ms: number;
   checkpoint_bytes: number;
   checkpoint_turn: number;
+  checks?: CheckReport;
   closed: boolean;
   detail: string;
   files_changed: number;

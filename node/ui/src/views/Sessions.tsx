@@ -8,6 +8,7 @@ import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
+import { WorkMarks } from "./session/Work";
 
 type Line = Item | Group;
 
@@ -101,7 +102,8 @@ function SessionRow({ row }: { row: Item }) {
     <a class="row session" href={`#/sessions/${row.id}`}>
       <span class="what">
         <span class="line">
-          <strong>{row.name}</strong> <bdi class="quiet">{row.detail && row.title}</bdi>
+          <strong>{row.name}</strong> <WorkMarks row={row} />
+          <bdi class="quiet">{row.detail && row.title}</bdi>
         </span>
         <bdi class="line quiet">{row.detail || row.title || "shell"}</bdi>
       </span>

@@ -9,6 +9,7 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
   const spec = session?.spec ?? data?.runner?.spec;
   const repository = spec?.session?.repository;
+  const checks = session?.summary?.checks?.results ?? [];
   const facts = {
     Command: spec && (joinCommand(spec.command) || "the host's shell"),
     Directory: session?.summary?.tree || (repository ? "" : spec?.workdir),
@@ -35,6 +36,16 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
             ),
         )}
       </dl>
+      {checks.length > 0 && (
+        <Table
+          label="Checks"
+          columns={["Check", "Result"]}
+          rows={checks.map(({ command, failure, fails_on_base }) => [
+            <code>{revealed(command)}</code>,
+            (failure || "passed") + (fails_on_base ? ", also without the session's changes" : ""),
+          ])}
+        />
+      )}
       {row.live && (
         <section class="card padded">
           <h2>Placement</h2>

@@ -21,6 +21,7 @@ import { Conversation } from "./Conversation";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
 import { resume } from "./resume";
+import { Work } from "./Work";
 
 const Terminal = lazy(() => import("../../terminal/Terminal").then((module) => module.Terminal));
 
@@ -103,6 +104,7 @@ function Known({ row }: { row: Item }) {
           )}
         </p>
       )}
+      <Work row={row} />
       <nav class="tabs" aria-label="Session">
         {tabs.map((name) => (
           <a key={name} href={`#/sessions/${row.id}/${name}`} aria-current={name === tab ? "page" : undefined}>

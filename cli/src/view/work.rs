@@ -1,0 +1,128 @@
+//! What has become of a session's work: its checks, its pull and its overlaps.
+
+use serde::Serialize;
+use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
+
+use super::forge::PullJson;
+use super::json::non_empty;
+
+#[derive(Debug, Serialize)]
+pub(super) struct WorkJson {
+    pull: Option<PullJson>,
+    checks: Option<ChecksJson>,
+    overlaps: Vec<OverlapJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct ChecksJson {
+    state: String,
+    round: u32,
+    results: Vec<CheckJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct CheckJson {
+    command: String,
+    failure: Option<String>,
+    fails_on_base: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct OverlapJson {
+    /// The other session, or `None` for the base branch.
+    with: Option<String>,
+    files: Vec<String>,
+    more_files: u32,
+}
+
+impl From<&Session> for WorkJson {
+    fn from(session: &Session) -> Self {
+        let result = |CheckResult { command, failure, fails_on_base }| CheckJson {
+            command,
+            failure: non_empty(&failure),
+            fails_on_base,
+        };
+        Self {
+            pull: session.pull.as_ref().map(PullJson::from),
+            checks: checks(session).cloned().map(|CheckReport { state, round, results }| ChecksJson {
+                state,
+                round,
+                results: results.into_iter().map(result).collect(),
+            }),
+            overlaps: session.overlaps.iter().map(OverlapJson::from).collect(),
+        }
+    }
+}
+
+impl From<&Overlap> for OverlapJson {
+    fn from(overlap: &Overlap) -> Self {
+        Self {
+            with: non_empty(&overlap.session),
+            files: overlap.files.clone(),
+            more_files: overlap.more_files,
+        }
+    }
+}
+
+impl OverlapJson {
+    pub(crate) fn other(&self) -> &str {
+        self.with.as_deref().unwrap_or("the base branch")
+    }
+
+    pub(crate) fn files_text(&self) -> String {
+        let files = self.files.join(", ");
+        if self.more_files == 0 { files } else { format!("{files} and {} more", self.more_files) }
+    }
+}
+
+fn checks(session: &Session) -> Option<&CheckReport> {
+    session.summary.as_ref()?.checks.as_ref()
+}
+
+/// A few words for a list, such as `#12 draft, CI failed`. Empty if there is nothing to say.
+pub(crate) fn brief(session: &Session) -> String {
+    let (pull, mut words) = (session.pull.as_ref(), Vec::new());
+    words.extend(pull.map(|Pull { number, issue, state, .. }| match (number, issue) {
+        (0, 0) => format!("PR {state}"),
+        (0, _) => format!("issue #{issue} {state}"),
+        _ => format!("#{number} {state}"),
+    }));
+    // A pull's state already says that all is well.
+    let checks = checks(session).filter(|checks| pull.is_none() || checks.state != "passed");
+    words.extend(checks.map(|checks| format!("checks {}", checks.state)));
+    if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {
+        words.extend(non_empty(&pull.ci).filter(|ci| ci != "passed").map(|ci| format!("CI {ci}")));
+        words.extend(non_empty(&pull.review.replace('_', " ")));
+    }
+    words.extend((!session.overlaps.is_empty()).then(|| "overlaps".into()));
+    words.join(", ")
+}
+
+/// Empty unless the session's pull needs a person.
+pub(super) fn why_stuck(session: &Session) -> String {
+    session.pull.iter().filter(|pull| pull.state == "stuck").map(|pull| pull.detail.as_str()).collect()
+}
+
+/// The rows of `sessions show`. Some are empty.
+pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
+    let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
+    let CheckReport { state: outcome, round, results } = checks(session).cloned().unwrap_or_default();
+    let mut rows = vec![
+        ("issue", if issue_url == url { String::new() } else { issue_url }),
+        ("pull request", url),
+        ("pull state", if detail.is_empty() { state } else { format!("{state}: {detail}") }),
+        ("CI", ci),
+        ("review", review.replace('_', " ")),
+        ("checks", if round == 0 { outcome } else { format!("{outcome} (rounds of fixes: {round})") }),
+    ];
+    for CheckResult { command, failure, fails_on_base } in results {
+        let outcome = if failure.is_empty() { "passed" } else { &failure };
+        let excuse = if fails_on_base { ", also without the session's changes" } else { "" };
+        rows.push(("check", format!("{command}: {outcome}{excuse}")));
+    }
+    let overlaps = session.overlaps.iter().map(OverlapJson::from);
+    rows.extend(
+        overlaps.map(|overlap| ("overlaps", format!("with {} in {}", overlap.other(), overlap.files_text()))),
+    );
+    rows
+}

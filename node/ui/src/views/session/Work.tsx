@@ -1,0 +1,88 @@
+// What has become of a session's work: its issue, pull request, checks and overlaps.
+
+import { revealed } from "../../format";
+import { Badge } from "../../parts/small";
+import type { Group } from "../../state/groups";
+import type { Item } from "../../state/live";
+
+const TONES: Record<string, Group | "good"> = {
+  working: "working",
+  running: "working",
+  fixing: "working",
+  pending: "queued",
+  ready: "good",
+  merged: "good",
+  passed: "good",
+  approved: "good",
+  stuck: "waiting",
+  changes_requested: "waiting",
+  failed: "failed",
+};
+
+function Mark({ of, state }: { of: string; state?: string }) {
+  return state ? <Badge tone={TONES[state] ?? "resting"}>{`${of} ${state.replace("_", " ")}`.trim()}</Badge> : null;
+}
+
+/** The address is what the forge has said. */
+function Link({ url, text }: { url: string; text: string }) {
+  if (!/^https?:\/\//i.test(url)) return <span>{text}</span>;
+  return (
+    <a href={url} target="_blank" rel="noopener noreferrer">
+      {text}
+    </a>
+  );
+}
+
+/** For a row of the list, where a pull's state already says that all is well. */
+export function WorkMarks({ row: { pull, checks, overlaps } }: { row: Item }) {
+  if (!pull && !checks && overlaps.length === 0) return null;
+  const open = pull && !["merged", "closed"].includes(pull.state) ? pull : undefined;
+  return (
+    <span class="marks">
+      {pull && (
+        <Mark of={pull.number ? `#${pull.number}` : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
+      )}
+      {overlaps.length > 0 && <Badge tone="waiting">overlaps</Badge>}
+      {!(pull && checks === "passed") && <Mark of="checks" state={checks} />}
+      {open?.ci !== "passed" && <Mark of="CI" state={open?.ci} />}
+      <Mark of="" state={open?.review} />
+    </span>
+  );
+}
+
+export function Work({ row: { pull, checks, overlaps } }: { row: Item }) {
+  if (!pull && !checks && overlaps.length === 0) return null;
+  return (
+    <div class="outcome" tabIndex={0} role="group" aria-label="Its work">
+      {(pull || checks) && (
+        <p class="marks">
+          {pull && pull.issue > 0 && pull.issue !== pull.number && (
+            <Link url={pull.issue_url} text={`Issue #${pull.issue}`} />
+          )}
+          {pull && <Link url={pull.url} text={pull.number ? `Pull request #${pull.number}` : "No pull request"} />}
+          <Mark of="" state={pull?.state} />
+          <Mark of="checks" state={checks} />
+          <Mark of="CI" state={pull?.ci} />
+          <Mark of="" state={pull?.review} />
+        </p>
+      )}
+      {pull?.detail && (
+        <p class={pull.state === "stuck" ? "note waiting" : "quiet"}>
+          <bdi>{revealed(pull.detail)}</bdi>
+        </p>
+      )}
+      {overlaps.map(({ session, files, more_files }) => (
+        <p key={session} class="note waiting">
+          Conflicts with {session ? <a href={`#/sessions/${session}`}>{session}</a> : "the base branch"}
+          {files.length > 0 && (
+            <>
+              {" "}
+              in <code>{revealed(files.join(", "))}</code>
+            </>
+          )}
+          {more_files > 0 && ` and ${more_files} more`}
+        </p>
+      ))}
+    </div>
+  );
+}
