@@ -1,0 +1,226 @@
+//! Requests about one repository under one login, whatever the forge.
+
+mod cache;
+mod calls;
+mod pages;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use parking_lot::Mutex;
+use reqwest::{Client, Method};
+use serde_json::Value;
+use url::Url;
+
+use crate::address::{checked_api_url, is_repository};
+use crate::app::{App, Purpose};
+use crate::http::{self, Answer, REDIRECTS};
+use crate::json::Fields;
+use crate::limits::Limits;
+use crate::{Address, Call, Error, Kind, Login, Result, Time, WRITE_TIMEOUT};
+
+pub(crate) use pages::List;
+
+pub(crate) enum Request<'a> {
+    Get,
+    /// Only so many bytes at the end of the answer.
+    GetEnd(usize),
+    Send(Method, &'a Value),
+}
+
+pub(crate) enum Identity {
+    Token(String),
+    App(App),
+}
+
+pub(crate) struct Api {
+    kind: Kind,
+    pub(crate) base: String,
+    pub(crate) client: Client,
+    pub(crate) identity: Identity,
+    pub(crate) limits: Arc<Limits>,
+    /// Follows a rename.
+    repository: Mutex<String>,
+    cache: Mutex<cache::Cache>,
+    /// By how many seconds the forge's clock is ahead of ours.
+    clock_lead: AtomicI64,
+}
+
+impl Api {
+    pub(crate) fn new(address: &Address, login: &Login) -> Result<Self> {
+        let Address { kind, repository, .. } = address;
+        let base = checked_api_url(&address.api_url)?;
+        if !is_repository(repository) {
+            return Err(Error::Refused(format!("{repository:?} is not a repository's OWNER/NAME")));
+        }
+        let trimmed = |text: &str| text.trim_start_matches('\u{feff}').trim().to_owned();
+        let (identity, account) = match login {
+            Login::Token(token) => {
+                let token = trimmed(token);
+                if token.is_empty() || !token.bytes().all(|c| c.is_ascii_graphic()) {
+                    return Err(Error::Login("the token must be one word of ASCII characters".into()));
+                }
+                (Identity::Token(token.clone()), token)
+            }
+            Login::App { .. } if *kind == Kind::Gitea => {
+                return Err(Error::Login("only GitHub has Apps; Gitea and Forgejo need a token".into()));
+            }
+            Login::App { id, key_pem } => {
+                // Each owner's installation has limits of its own.
+                let owner = repository.split('/').next().unwrap_or_default().to_ascii_lowercase();
+                (Identity::App(App::new(&trimmed(id), &trimmed(key_pem))?), format!("{id} {owner}"))
+            }
+        };
+        Ok(Self {
+            kind: *kind,
+            client: http::client(&http::url(&base)?)?,
+            limits: Limits::of(*kind, &base, &account),
+            base,
+            identity,
+            repository: repository.clone().into(),
+            cache: Mutex::default(),
+            clock_lead: AtomicI64::new(0),
+        })
+    }
+
+    pub(crate) fn repository(&self) -> String {
+        self.repository.lock().clone()
+    }
+
+    pub(crate) fn now(&self) -> Time {
+        jiff::Timestamp::now().as_second() + self.clock_lead.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn url(&self, path: &str) -> Result<Url> {
+        http::url(&format!("{}{path}", self.base))
+    }
+
+    /// The only place that sends a token.
+    pub(crate) fn send<'a>(&'a self, url: Url, request: &'a Request<'a>, token: &'a str) -> Call<'a, Answer> {
+        Box::pin(async move {
+            if url.origin() != self.url("")?.origin() {
+                let other = url.origin().ascii_serialization();
+                return Err(Error::Away(format!(
+                    "the forge redirects to {other}, to which the login is not sent"
+                )));
+            }
+            self.limits.check()?;
+            let accept =
+                if self.kind == Kind::GitHub { "application/vnd.github+json" } else { "application/json" };
+            let begin =
+                |method| self.client.request(method, url.clone()).bearer_auth(token).header("accept", accept);
+            let mut answer = match request {
+                Request::Get => cache::fetch(&self.cache, &url, begin(Method::GET)).await,
+                Request::GetEnd(bytes) => Answer::fetch_end(begin(Method::GET), *bytes).await,
+                Request::Send(method, body) => Answer::fetch(begin(method.clone()).json(body)).await,
+            }?;
+            if answer.status >= 300 {
+                // Some versions of Gitea repeat a token that they do not know.
+                answer.body = String::from_utf8_lossy(&answer.body).replace(token, "TOKEN").into();
+            }
+            self.clock_lead.store(answer.now() - jiff::Timestamp::now().as_second(), Ordering::Relaxed);
+            self.limits.observe(&answer)?;
+            Ok(answer)
+        })
+    }
+
+    pub(crate) async fn follow(&self, mut url: Url, token: &str) -> Result<Answer> {
+        for _ in 0..REDIRECTS {
+            let answer = self.send(url, &Request::Get, token).await?;
+            let Some(next) = answer.redirect() else { return Ok(answer) };
+            url = next;
+        }
+        Err(Error::Away("the forge redirects in a circle".into()))
+    }
+
+    async fn token(&self) -> Result<String> {
+        match &self.identity {
+            Identity::Token(token) => Ok(token.clone()),
+            Identity::App(app) => Box::pin(app.token(self, Purpose::Api)).await,
+        }
+    }
+
+    pub(crate) async fn logged_in(&self, url: Url, request: &Request<'_>) -> Result<Answer> {
+        let answer = self.send(url.clone(), request, &self.token().await?).await?;
+        match &self.identity {
+            Identity::App(app) if answer.status == 401 => {
+                app.forget_tokens().await;
+                self.send(url, request, &self.token().await?).await
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    /// `path` is below the repository. Its redirect is not followed, since that of a transferred issue leads into another repository.
+    pub(crate) async fn ask(&self, path: &str, request: &Request<'_>) -> Result<Answer> {
+        for _ in 0..REDIRECTS {
+            let name = self.repository();
+            let answer = self.logged_in(self.url(&format!("/repos/{name}{path}"))?, request).await?;
+            // Gitea fails on the comments and the timeline of an issue that was deleted.
+            if answer.status == 500
+                && let Some((number, _)) = path.strip_prefix("/issues/").and_then(|rest| rest.split_once('/'))
+                && number != "comments"
+            {
+                let issue =
+                    self.logged_in(self.url(&format!("/repos/{name}/issues/{number}"))?, &Request::Get).await;
+                if let Err(gone @ Error::Gone(_)) = issue.and_then(Answer::ok) {
+                    return Err(gone);
+                }
+            }
+            if answer.redirect().is_none() {
+                return answer.ok();
+            }
+            if matches!(request, Request::GetEnd(_)) && answer.status != 301 {
+                return Ok(answer);
+            }
+            let repository = self.follow(self.url(&format!("/repos/{name}"))?, &self.token().await?).await?;
+            let new_name = repository.ok()?.json()?.name("full_name")?;
+            if new_name == name || !is_repository(&new_name) {
+                let is_for_good = matches!(answer.status, 301 | 307 | 308);
+                return Err(if is_for_good {
+                    Error::Gone(format!("{name}{path} has moved"))
+                } else {
+                    answer.error()
+                });
+            }
+            *self.repository.lock() = new_name;
+        }
+        Err(Error::Away("the forge redirects in a circle".into()))
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Result<Value> {
+        self.ask(path, &Request::Get).await?.json()
+    }
+
+    pub(crate) async fn write(&self, method: Method, path: &str, body: Value) -> Result<Value> {
+        let _turn = self.limits.turn(method == Method::POST).await?;
+        self.ask(path, &Request::Send(method, &body)).await?.json()
+    }
+}
+
+/// Limits a whole call that writes, with the reads before its write.
+pub(crate) fn in_time<'a, T>(call: impl Future<Output = Result<T>> + Send + 'a) -> Call<'a, T> {
+    let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
+    let mut call = Box::pin(call);
+    Box::pin(async move {
+        // The deadline comes first, so that a process that was frozen sends nothing when it wakes.
+        let guarded = std::future::poll_fn(|context| {
+            if tokio::time::Instant::now() < deadline {
+                call.as_mut().poll(context)
+            } else {
+                std::task::Poll::Pending
+            }
+        });
+        tokio::time::timeout_at(deadline, guarded).await.unwrap_or_else(|_| {
+            Err(Error::Away(format!("the forge has not answered within {} seconds", WRITE_TIMEOUT.as_secs())))
+        })
+    })
+}
+
+/// `None` if the forge lacks it, or denies it to the login.
+pub(crate) fn if_allowed<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Gone(_) | Error::Refused(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}

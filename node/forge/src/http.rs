@@ -1,0 +1,182 @@
+//! Single requests with bounded answers, and what their failures mean.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::header::HeaderMap;
+use reqwest::{Client, RequestBuilder, Response};
+use serde_json::Value;
+use url::{Host, Url};
+
+use crate::json::Fields;
+use crate::{Error, Result, Time, text};
+
+/// A page of a hundred texts of GitHub's greatest length fits, so that nobody can stop a poll with long issues.
+const ANSWER_BYTES: usize = 48 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const LOG_TIMEOUT: Duration = Duration::from_secs(180);
+const MESSAGE_CHARS: usize = 300;
+pub(crate) const REDIRECTS: usize = 5;
+
+pub(crate) fn url(text: &str) -> Result<Url> {
+    Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"))
+        .ok_or_else(|| Error::Refused("the URL of a forge's API must begin with https:// or http://".into()))
+}
+
+/// A client for the origin of `url`. It follows no redirect, which would turn a write into a read.
+pub(crate) fn client(url: &Url) -> Result<Client> {
+    let mut builder = Client::builder()
+        .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(ANSWER_TIMEOUT);
+    if url.scheme() == "http" {
+        // It then works on a system that has no certificates.
+        builder = builder.tls_certs_only([]);
+    }
+    let is_local = match url.host() {
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        host => host == Some(Host::Domain("localhost")),
+    };
+    if is_local { builder.no_proxy() } else { builder }.build().map_err(away)
+}
+
+/// Leaves out the URL: that of a log is a secret.
+fn away(error: reqwest::Error) -> Error {
+    let host = error.url().and_then(Url::host_str).unwrap_or("the forge").to_owned();
+    let error = error.without_url();
+    let mut cause: &dyn std::error::Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    Error::Away(format!("{host} does not answer: {cause}"))
+}
+
+pub(crate) struct Answer {
+    pub(crate) url: Url,
+    pub(crate) status: u16,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+impl Answer {
+    pub(crate) async fn fetch(request: RequestBuilder) -> Result<Self> {
+        let mut response = request.send().await.map_err(away)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(away)? {
+            if body.len() + chunk.len() > ANSWER_BYTES {
+                return Err(Error::Away(format!(
+                    "the forge's answer is larger than {} MiB",
+                    ANSWER_BYTES >> 20
+                )));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(Self::new(&response, body))
+    }
+
+    /// Keeps only the last `bytes` of the body.
+    pub(crate) async fn fetch_end(request: RequestBuilder, bytes: usize) -> Result<Self> {
+        let mut response = request.timeout(LOG_TIMEOUT).send().await.map_err(away)?;
+        let mut end = VecDeque::<u8>::new();
+        while let Some(chunk) = response.chunk().await.map_err(away)? {
+            end.extend(&chunk[..]);
+            end.drain(..end.len().saturating_sub(bytes));
+        }
+        Ok(Self::new(&response, end.into()))
+    }
+
+    fn new(response: &Response, body: Vec<u8>) -> Self {
+        let (url, headers) = (response.url().clone(), response.headers().clone());
+        Self { url, status: response.status().as_u16(), headers, body: body.into_boxed_slice().into() }
+    }
+
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(crate) fn number(&self, header: &str) -> Option<i64> {
+        self.header(header)?.parse().ok()
+    }
+
+    pub(crate) fn date(&self, header: &str) -> Option<Time> {
+        let parsed = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(self.header(header)?);
+        Some(parsed.ok()?.as_second())
+    }
+
+    pub(crate) fn now(&self) -> Time {
+        self.date("date").unwrap_or_else(|| jiff::Timestamp::now().as_second())
+    }
+
+    pub(crate) fn redirect(&self) -> Option<Url> {
+        self.url.join(self.header("location")?).ok().filter(|_| matches!(self.status, 301..=303 | 307 | 308))
+    }
+
+    /// Only the query of the next page: behind a proxy, a forge can be wrong about its own address.
+    pub(crate) fn next_query(&self) -> Option<&str> {
+        let link = self.header("link")?.split('<').find(|link| link.contains("rel=\"next\""))?;
+        Some(link.split_once('>')?.0.split_once('?')?.1)
+    }
+
+    pub(crate) fn json(&self) -> Result<Value> {
+        if self.status == 204 {
+            return Ok(Value::Null);
+        }
+        serde_json::from_slice(&self.body).map_err(|_| Error::Away("the forge's answer is not JSON".into()))
+    }
+
+    pub(crate) fn ok(self) -> Result<Self> {
+        if (200..300).contains(&self.status) { Ok(self) } else { Err(self.error()) }
+    }
+
+    pub(crate) fn message(&self) -> String {
+        let body = self.json().unwrap_or_default();
+        let details =
+            body["errors"].items().iter().map(|error| match (error.as_str(), error["message"].as_str()) {
+                (Some(message), _) | (_, Some(message)) => message.to_owned(),
+                _ => format!("{} {}", error.text("field"), error.text("code")),
+            });
+        let parts: Vec<_> =
+            [body.text("message")].into_iter().chain(details).filter(|part| !part.is_empty()).collect();
+        if parts.is_empty() {
+            return format!("status {}", self.status);
+        }
+        text::plain(&parts.join(": ")).replace('\n', " ").chars().take(MESSAGE_CHARS).collect()
+    }
+
+    pub(crate) fn error(&self) -> Error {
+        let message = self.message();
+        match self.status {
+            401 => Error::Login(format!(
+                "the forge does not accept the login, which may have expired: {message}"
+            )),
+            // A proxy answers so while the forge behind it is down, but not in JSON.
+            403 | 404 if self.json().is_err() => {
+                Error::Away(format!("the forge's API does not answer: {message}"))
+            }
+            404 | 410 => {
+                Error::Gone(format!("the forge has no {}, or hides it from the login", self.url.path()))
+            }
+            400..=407 | 409..=498 => Error::Refused(format!("the forge refuses: {message}")),
+            _ => Error::Away(format!("the forge has failed: {message}")),
+        }
+    }
+}
+
+/// Escapes a name for one segment of a path, or for a query.
+pub(crate) fn escaped(name: &str) -> String {
+    url::form_urlencoded::byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20")
+}
+
+/// Escapes a branch or commit for a path, in which `..` would lead elsewhere.
+pub(crate) fn escaped_ref(name: &str) -> Result<String> {
+    if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+        return Err(Error::Gone(format!("no branch can have the name {name:?}")));
+    }
+    Ok(escaped(name).replace("%2F", "/"))
+}

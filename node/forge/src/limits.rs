@@ -1,0 +1,117 @@
+//! A forge limits a login, whatever the repository. So all clients of the process that have the same login share one of these.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::http::Answer;
+use crate::{Error, Kind, Result, WRITE_TIMEOUT};
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// These three are GitHub's rules for its secondary limits.
+const WRITE_GAP: Duration = Duration::from_secs(1);
+const CREATIONS_PER_HOUR: usize = 500;
+const DEFAULT_WAIT_SECONDS: i64 = 60;
+
+static LOGINS: Mutex<BTreeMap<Vec<u8>, Arc<Limits>>> = Mutex::new(BTreeMap::new());
+
+pub(crate) struct Limits {
+    kind: Kind,
+    next_write: tokio::sync::Mutex<Instant>,
+    state: Mutex<State>,
+}
+
+struct State {
+    blocked_until: Instant,
+    used_at: Instant,
+    /// An Enterprise Server has no limits, unless its operator wants them.
+    is_metered: bool,
+    creations: VecDeque<Instant>,
+}
+
+/// The right to write. The gap begins when it is dropped, also by a call that is given up.
+pub(crate) struct Turn<'a> {
+    next_write: tokio::sync::MutexGuard<'a, Instant>,
+    gap: Duration,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *self.next_write = Instant::now() + self.gap;
+    }
+}
+
+impl Limits {
+    pub(crate) fn of(kind: Kind, api_url: &str, login: &str) -> Arc<Self> {
+        let key = digest(&SHA256, format!("{api_url} {login}").as_bytes()).as_ref().to_vec();
+        let now = Instant::now();
+        let mut logins = LOGINS.lock();
+        logins.retain(|_, limits| Arc::strong_count(limits) > 1 || limits.state.lock().used_at + HOUR > now);
+        let state = State { blocked_until: now, used_at: now, is_metered: false, creations: VecDeque::new() };
+        logins
+            .entry(key)
+            .or_insert_with(|| Arc::new(Self { kind, next_write: now.into(), state: state.into() }))
+            .clone()
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        let wait = self.state.lock().blocked_until.saturating_duration_since(Instant::now());
+        if wait.is_zero() { Ok(()) } else { Err(Error::Limited { wait }) }
+    }
+
+    pub(crate) async fn turn(&self, creates: bool) -> Result<Turn<'_>> {
+        self.check()?;
+        // A write that is sent with little time left would end with an unknown outcome.
+        let next_write = timeout(WRITE_TIMEOUT / 2, self.next_write.lock())
+            .await
+            .map_err(|_| Error::Limited { wait: WRITE_GAP })?;
+        if self.kind == Kind::Gitea {
+            return Ok(Turn { next_write, gap: Duration::ZERO });
+        }
+        sleep_until(*next_write).await;
+        if creates {
+            let (mut state, now) = (self.state.lock(), Instant::now());
+            state.creations.retain(|at| *at + HOUR > now);
+            if state.is_metered && state.creations.len() >= CREATIONS_PER_HOUR {
+                return Err(Error::Limited { wait: state.creations[0] + HOUR - now });
+            }
+            state.creations.push_back(now);
+        }
+        Ok(Turn { next_write, gap: WRITE_GAP })
+    }
+
+    /// Fails if the answer is a refusal for a rate limit.
+    pub(crate) fn observe(&self, answer: &Answer) -> Result<()> {
+        let remaining = answer.number("x-ratelimit-remaining");
+        {
+            let mut state = self.state.lock();
+            state.used_at = Instant::now();
+            state.is_metered |= remaining.is_some();
+        }
+        let is_limited = match answer.status {
+            403 => {
+                remaining == Some(0)
+                    || answer.header("retry-after").is_some()
+                    || answer.message().contains("rate limit")
+            }
+            422 => answer.message().contains("submitted too quickly"),
+            status => status == 429,
+        };
+        if is_limited { Err(self.block(answer)) } else { Ok(()) }
+    }
+
+    pub(crate) fn block(&self, answer: &Answer) -> Error {
+        let reset =
+            answer.number("x-ratelimit-reset").filter(|_| answer.number("x-ratelimit-remaining") == Some(0));
+        let until_then = answer.date("retry-after").or(reset).map(|time| time.saturating_sub(answer.now()));
+        let seconds = answer.number("retry-after").or(until_then).unwrap_or(DEFAULT_WAIT_SECONDS);
+        let wait = Duration::from_secs(seconds.max(1).unsigned_abs()).min(HOUR);
+        let mut state = self.state.lock();
+        state.blocked_until = state.blocked_until.max(Instant::now() + wait);
+        Error::Limited { wait }
+    }
+}

@@ -1,0 +1,113 @@
+//! Filters for the text that comes from a forge, and for the text that goes to one. All take linear time.
+
+mod inert;
+mod page;
+
+use std::iter::Peekable;
+use std::str::Chars;
+
+pub use inert::{inert, inert_line, inert_title};
+
+const CLOSING_KEYWORDS: [&str; 9] =
+    ["close", "closes", "closed", "fix", "fixes", "fixed", "resolve", "resolves", "resolved"];
+
+/// What a person sees on the page, as Markdown. Where forges differ in what they hide, it is left out.
+pub fn visible(markdown: &str) -> String {
+    page::read(markdown).markdown.trim_end().to_owned()
+}
+
+/// Whether `@login` is visible outside code and quotes. The `[bot]` of an App's name is optional.
+pub fn mentions(markdown: &str, login: &str) -> bool {
+    let login = login.to_ascii_lowercase();
+    let name = login.strip_suffix("[bot]").unwrap_or(&login);
+    let prose = page::read(markdown).prose.to_ascii_lowercase();
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_') || is_invisible(c);
+    !name.is_empty()
+        && prose.match_indices(&format!("@{name}")).any(|(at, found)| {
+            let after = &prose[at + found.len()..];
+            // `@bot.x` is another user, and `@bot/x` a team.
+            let goes_on = after.strip_prefix(['.', '/']).unwrap_or(after).starts_with(is_in_name);
+            !goes_on && !prose[..at].ends_with(|c| is_in_name(c) || matches!(c, '/' | '@' | '='))
+        })
+}
+
+/// Removes escape sequences and invisible characters. Tabs stay, and each kind of line end becomes `\n`.
+pub fn plain(text: &str) -> String {
+    let mut kept = String::with_capacity(text.len());
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '\x1b' => skip_sequence(&mut chars),
+            '\r' if chars.peek() == Some(&'\n') => {}
+            '\r' | '\u{2028}' | '\u{2029}' => kept.push('\n'),
+            c if is_invisible(c) => {}
+            c => kept.push(c),
+        }
+    }
+    kept
+}
+
+fn skip_sequence(chars: &mut Peekable<Chars<'_>>) {
+    if chars.next_if(|c| matches!(c, ']' | 'P' | 'X' | '^' | '_')).is_some() {
+        // One that is never ended must not swallow the rest of a log.
+        while chars.next_if(|c| !c.is_control()).is_some() {}
+        return;
+    }
+    let parameters = if chars.next_if_eq(&'[').is_some() { ' '..='?' } else { ' '..='/' };
+    while chars.next_if(|c| parameters.contains(c)).is_some() {}
+    chars.next_if(char::is_ascii_graphic);
+}
+
+/// Controls, Unicode's `Default_Ignorable_Code_Point`, and the marks of annotations.
+fn is_invisible(c: char) -> bool {
+    (c.is_control() && !matches!(c, '\n' | '\t'))
+        || matches!(u32::from(c),
+            0xAD | 0x34F | 0x61C | 0x115F..=0x1160 | 0x17B4..=0x17B5 | 0x180B..=0x180F | 0x200B..=0x200F
+            | 0x202A..=0x202E | 0x2060..=0x206F | 0x3164 | 0xFE00..=0xFE0F | 0xFEFF | 0xFFA0 | 0xFFF0..=0xFFFC
+            | 0x1BCA0..=0x1BCA3 | 0x1D173..=0x1D17A | 0xE0000..=0xE0FFF)
+}
+
+/// The issues that a commit with this message closes on either forge, each once, as `#12` or `OWNER/NAME#12`.
+pub fn closed_issues(commit_message: &str) -> Vec<String> {
+    let mut seen = std::collections::HashSet::new();
+    let mut closed = Vec::new();
+    let mut rest = commit_message;
+    while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
+        let word;
+        (word, rest) = split_while(&rest[start..], |c| c.is_ascii_alphanumeric());
+        let (gap, after) = split_while(rest, |c| c == ':' || c.is_whitespace());
+        if CLOSING_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
+            && (!gap.is_empty() || after.starts_with('#'))
+        {
+            closed.extend(reference(after).filter(|found| seen.insert(found.clone())));
+        }
+    }
+    closed
+}
+
+/// The reference to an issue with which `text` begins.
+fn reference(text: &str) -> Option<String> {
+    let is_in_path = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+    let (path, rest) = split_while(text, is_in_path);
+    let (repository, number) = if let Some(url) = rest.strip_prefix("://") {
+        let parts: Vec<_> = split_while(url.split_once('/')?.1, is_in_path).0.split('/').collect();
+        let found = parts.windows(4).rfind(|parts| matches!(parts[2], "issues" | "pull" | "pulls"))?;
+        (found[..2].join("/"), found[3])
+    } else if let Some(number) = rest.strip_prefix(['#', '!']) {
+        (path.to_owned(), number)
+    } else {
+        (String::new(), strip_prefix_in_any_case(path, "gh-")?)
+    };
+    let (digits, after) = split_while(number, |c| c.is_ascii_digit());
+    let number: u64 = digits.parse().ok()?;
+    (!after.starts_with(|c: char| c.is_ascii_alphabetic())).then(|| format!("{repository}#{number}"))
+}
+
+fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+}
+
+pub(crate) fn strip_prefix_in_any_case<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let (start, rest) = text.split_at_checked(prefix.len())?;
+    start.eq_ignore_ascii_case(prefix).then_some(rest)
+}
