@@ -1,0 +1,221 @@
+//! Pull requests, their reviews and their merges.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use stratavore_forge::text::closed_issues;
+
+use super::issues::Issue;
+use super::repository::unserved;
+use super::{Call, Outcome, Repository, created, date, merged, new_id, not_found, require, user};
+use crate::git::Bare;
+use crate::{OWNER, items, now, text};
+
+#[derive(Default)]
+pub(super) struct Pull {
+    branch: String,
+    head: String,
+    base: String,
+    pub(super) is_draft: bool,
+    pub(super) merged_at: Value,
+    reviews: Vec<Value>,
+    comments: Vec<Value>,
+}
+
+impl Pull {
+    fn review(&mut self, call: &Call<'_>, state: &str, body: &str, comments: &[Value]) {
+        let (id, by) = (new_id(), json!({"user": call.user(), "commit_id": self.head}));
+        for comment in comments {
+            let own = created(json!({"pull_request_review_id": id, "original_line": comment["line"]}));
+            self.comments.push(merged(comment.clone(), merged(own, by.clone())));
+        }
+        let mut review = merged(by, json!({"id": id, "state": state, "body": body}));
+        if state != "PENDING" {
+            review["submitted_at"] = date(now());
+        }
+        self.reviews.push(review);
+    }
+}
+
+impl Repository {
+    pub(crate) fn notice_pushes(&mut self) {
+        let refs = self.git.run(&["for-each-ref", "--format=%(refname:strip=2) %(objectname)", "refs/heads"]);
+        self.heads = refs
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .map(|(name, id)| (name.into(), id.into()))
+            .collect();
+        for (number, issue) in self.issues.iter_mut().filter(|(_, issue)| issue.fields["state"] == "open") {
+            let Some(pull) = &mut issue.pull else { continue };
+            match self.heads.get(&pull.branch) {
+                None => issue.set_state("closed"),
+                Some(head) if *head == pull.head => {}
+                Some(head) => {
+                    pull.head.clone_from(head);
+                    write_pull_ref(&self.git, *number, head);
+                    issue.touch();
+                }
+            }
+        }
+    }
+
+    fn pull_in_list(&self, issue: &Issue) -> Option<Value> {
+        let pull = issue.pull.as_ref()?;
+        let end = |branch: &str, commit: &str| json!({"ref": branch, "label": format!("{OWNER}:{branch}"), "sha": commit, "repo": self.json(), "user": user(OWNER)});
+        let own = json!({
+            "html_url": format!("{}/pull/{}", self.url(), issue.fields["number"]), "draft": pull.is_draft, "merged_at": pull.merged_at,
+            "head": end(&pull.branch, &pull.head), "base": end(&pull.base, self.heads.get(&pull.base)?),
+        });
+        Some(merged(issue.fields.clone(), own))
+    }
+
+    fn whole_pull(&self, status: u16, number: u64) -> Outcome {
+        let mut pull = self.pull_in_list(&self.issues[&number]).ok_or_else(not_found)?;
+        pull["merged"] = json!(pull["merged_at"].is_string());
+        Ok((status, pull))
+    }
+
+    pub(super) fn answer_pulls(&mut self, call: &Call<'_>) -> Outcome {
+        match (call.operation.id(), call.number("pull_number")) {
+            ("pulls/create", _) => self.open_pull(call),
+            ("pulls/list", _) => {
+                // GitHub ignores a filter without an owner.
+                let head = call.request.parameter("head").filter(|head| head.contains(':'));
+                let is_wanted = |pull: &Pull| {
+                    head.as_ref().is_none_or(|head| *head == format!("{OWNER}:{}", pull.branch))
+                };
+                let listed =
+                    self.listed(call).into_iter().filter(|issue| issue.pull.as_ref().is_some_and(is_wanted));
+                Ok((200, listed.filter_map(|issue| self.pull_in_list(issue)).collect()))
+            }
+            ("pulls/merge", Some(number)) => self.merge(number, call),
+            (_, Some(number)) => self.answer_pull(number, call),
+            _ => Err(unserved()),
+        }
+    }
+
+    fn answer_pull(&mut self, number: u64, call: &Call<'_>) -> Outcome {
+        let as_writer = self.require_writer(&call.login);
+        let issue = self.issues.get_mut(&number).ok_or_else(not_found)?;
+        let pull = issue.pull.as_mut().ok_or_else(not_found)?;
+        let is_author = issue.fields["user"] == call.user();
+        let written = match call.operation.id() {
+            "pulls/get" => return self.whole_pull(200, number),
+            "pulls/list-reviews" => return Ok((200, json!(pull.reviews))),
+            "pulls/list-review-comments" => return Ok((200, json!(pull.comments))),
+            "pulls/update" => {
+                if !is_author {
+                    as_writer?;
+                }
+                issue.edit(call);
+                return self.whole_pull(200, number);
+            }
+            "pulls/create-review" => {
+                let state = match text(&call.body["event"]) {
+                    "" => "PENDING",
+                    "COMMENT" => "COMMENTED",
+                    _ if is_author => return Err((403, "Can not judge your own pull request".into())),
+                    "APPROVE" => "APPROVED",
+                    _ => "CHANGES_REQUESTED",
+                };
+                pull.review(call, state, text(&call.body["body"]), items(&call.body["comments"]));
+                (200, json!(pull.reviews.last()))
+            }
+            "pulls/create-reply-for-review-comment" => {
+                let id = call.number("comment_id");
+                let first = pull
+                    .comments
+                    .iter()
+                    .find(|comment| comment["id"].as_u64() == id)
+                    .ok_or_else(not_found)?;
+                let reply = merged(first.clone(), json!({"in_reply_to_id": id, "body": call.body["body"]}));
+                pull.review(call, "COMMENTED", "", &[reply]);
+                (201, json!(pull.comments.last()))
+            }
+            _ => return Err(unserved()),
+        };
+        issue.touch();
+        Ok(written)
+    }
+
+    fn open_pull(&mut self, call: &Call<'_>) -> Outcome {
+        let (branch, base, is_draft) =
+            (text(&call.body["head"]), text(&call.body["base"]), call.body["draft"] == true);
+        require(
+            !is_draft || call.options.has_drafts,
+            422,
+            "Draft pull requests are not supported in this repository.",
+        )?;
+        require(
+            self.heads.contains_key(branch) && self.heads.contains_key(base),
+            422,
+            "head or base is invalid",
+        )?;
+        let head = self.heads[branch].clone();
+        require(head != self.heads[base], 422, &format!("No commits between {base} and {branch}"))?;
+        let is_same = |pull: &Pull| pull.branch == branch && pull.base == base;
+        let exists = self
+            .issues
+            .values()
+            .any(|issue| issue.pull.as_ref().is_some_and(is_same) && issue.fields["state"] == "open");
+        require(!exists, 422, &format!("A pull request already exists for {OWNER}:{branch}."))?;
+        let pull = Pull {
+            branch: branch.into(),
+            head: head.clone(),
+            base: base.into(),
+            is_draft,
+            ..Pull::default()
+        };
+        let number = self.open_issue(call, Some(pull))?;
+        write_pull_ref(&self.git, number, &head);
+        self.whole_pull(201, number)
+    }
+
+    fn merge(&mut self, number: u64, call: &Call<'_>) -> Outcome {
+        self.require_writer(&call.login)?;
+        let issue = self.issues.get_mut(&number).ok_or_else(not_found)?;
+        let pull = issue.pull.as_mut().ok_or_else(not_found)?;
+        require(!pull.is_draft, 405, "Pull Request is still a draft")?;
+        let base = &self.heads[&pull.base];
+        let tree = self.git.attempt(&["merge-tree", "--write-tree", base, &pull.head]).unwrap_or_default();
+        require(!tree.is_empty() && issue.fields["state"] == "open", 405, "Pull Request is not mergeable")?;
+        let message = format!(
+            "Merge pull request #{number} from {OWNER}/{}\n\n{}",
+            pull.branch,
+            text(&issue.fields["title"])
+        );
+        let commit =
+            self.git.run(&["commit-tree", tree.trim(), "-p", base, "-p", &pull.head, "-m", &message]);
+        self.git.run(&["update-ref", &format!("refs/heads/{}", pull.base), &commit, base]);
+        let mut closed = vec![format!("#{number}")];
+        if pull.base == "main" {
+            closed.extend(closed_issues(text(&issue.fields["body"])));
+            closed.extend(
+                self.git
+                    .log(&format!("{base}..{commit}"))
+                    .iter()
+                    .flat_map(|commit| closed_issues(&commit.message)),
+            );
+        }
+        pull.merged_at = date(now());
+        for reference in closed {
+            let number = reference
+                .trim_start_matches(self.name())
+                .strip_prefix('#')
+                .and_then(|number| number.parse().ok());
+            if let Some(issue) = number.and_then(|number| self.issues.get_mut(&number)) {
+                issue.set_state("closed");
+            }
+        }
+        self.notice_pushes();
+        Ok((200, json!({"sha": commit, "merged": true, "message": "Pull Request successfully merged"})))
+    }
+}
+
+/// Without git, since a benchmark opens thousands.
+fn write_pull_ref(git: &Bare, number: u64, commit: &str) {
+    let dir = git.0.join(format!("refs/pull/{number}"));
+    fs::create_dir_all(&dir).expect("a directory");
+    fs::write(dir.join("head.lock"), format!("{commit}\n")).expect("a ref");
+    fs::rename(dir.join("head.lock"), dir.join("head")).expect("a ref");
+}

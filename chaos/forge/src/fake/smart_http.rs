@@ -1,0 +1,61 @@
+//! Git over HTTP, by git's own CGI program.
+
+use super::Fake;
+use crate::git::run;
+use crate::{Reply, Request};
+
+const SETTINGS: [&str; 4] = [
+    "uploadpack.allowFilter=true",
+    "uploadpack.allowAnySHA1InWant=true",
+    "receive.hideRefs=refs/pull",
+    "receive.autogc=false",
+];
+
+impl Fake {
+    pub(super) fn git(&self, name: &str, path: &str, request: &Request) -> Reply {
+        let mut state = self.state.lock();
+        let Some(login) = state.logins.of(request).filter(|login| !login.is_jwt) else {
+            return Reply::new(401, "Invalid username or token.")
+                .with("www-authenticate", "Basic realm=\"GitHub\"");
+        };
+        let Some(repository) = state.find(name).filter(|found| found.is_visible_to(&login)) else {
+            return Reply::new(404, "Repository not found.");
+        };
+        let writes = path == "git-receive-pack" || request.query.contains("git-receive-pack");
+        if !login.may("contents", writes) || (writes && repository.require_writer(&login).is_err()) {
+            return Reply::new(403, "Write access to repository not granted.")
+                .with("content-type", "text/plain");
+        }
+        let mut backend = repository.git.command(SETTINGS.map(|setting| ["-c", setting]).as_flattened());
+        backend.arg("http-backend").env("GIT_PROJECT_ROOT", &self.dir).envs([
+            ("GIT_HTTP_EXPORT_ALL", "1"),
+            ("PATH_INFO", &format!("/{}/{path}", repository.id)),
+            ("REMOTE_USER", &login.user),
+            ("REQUEST_METHOD", &request.method),
+            ("QUERY_STRING", &request.query),
+            ("CONTENT_TYPE", request.header("content-type")),
+            ("HTTP_CONTENT_ENCODING", request.header("content-encoding")),
+            ("HTTP_GIT_PROTOCOL", request.header("git-protocol")),
+        ]);
+        drop(state);
+        let output = run(&mut backend, &request.body);
+        if request.is_write() {
+            self.state.lock().find(name).expect("the repository").notice_pushes();
+        }
+        output.map_or_else(|why| Reply::new(500, why), |output| from_cgi(&output))
+    }
+}
+
+fn from_cgi(output: &[u8]) -> Reply {
+    let end = output.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("headers");
+    let mut reply = Reply::new(200, &output[end + 4..]);
+    for (name, value) in
+        String::from_utf8_lossy(&output[..end]).lines().filter_map(|line| line.split_once(": "))
+    {
+        match name {
+            "Status" => reply.status = value[..3].parse().expect("a status"),
+            _ => reply = reply.with(name, value),
+        }
+    }
+    reply
+}

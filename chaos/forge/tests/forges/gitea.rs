@@ -1,0 +1,113 @@
+//! What only the real Gitea can show.
+
+use serde_json::{Value, json};
+use stratavore_forge::text::{closed_issues, inert, inert_line, inert_title, plain, visible};
+use stratavore_forge::{Address, CiState, Kind, Login, NewPull, connect};
+
+use crate::{Setup, client_with, eventually, new_pull};
+
+const MARKUP: &str = "# h\nh\n===\n- [ ] a\n1. b\n> c\n\n    d\n```\n**e** _f_ ~~g~~ `h` $i$ \\(j\\) \\[k\\]\n\na|b\n-|-\n\nterm\n: meaning\n\
+    <!-- x --> <img src=x> ![a](b) [c](d) [[wiki]] [^1] :gitea: &commat;reader \\@reader @\u{200b}reader\n\n[^1]: note\n\
+    /close\n---\nwww.example.invalid <http://example.invalid> a@example.invalid GH-1 !1";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn inert_text_renders_as_text_notifies_nobody_and_closes_nothing() {
+    let Setup { forge, repo, client } = &Setup::new(Kind::Gitea);
+    let [target, control] = [(); 2].map(|()| repo.open_issue("writer", "title", ""));
+    let line = format!(
+        "WIP: fixes #1 @reader closes owner/web#1 resolves {}/owner/web/issues/1 [skip ci]",
+        forge.url()
+    );
+    let hostile = format!("{line}\n{MARKUP}");
+    let render = |text: &str| {
+        forge
+            .try_api("bot", "POST", "/repos/owner/web/markup", json!({"Mode": "comment", "Text": text}))
+            .text()
+    };
+    let active = render(&line);
+    assert!(active.contains("ref-issue") && active.contains("/reader\""), "{active}");
+    let letters = |text: &str| plain(text).split_whitespace().collect::<String>();
+    for markdown in [inert(&hostile), inert_line(&hostile)] {
+        let html = render(&markdown);
+        assert!(
+            html.split('<').skip(1).all(|tag| ["p>", "p ", "/p>", "br"].iter().any(|ok| tag.starts_with(ok))),
+            "{html}"
+        );
+        assert_eq!(letters(&visible(&html).replace("&lt;", "<")), letters(&hostile));
+    }
+
+    // The controls come last, so that once they have had their effect, the inert text would have had its own.
+    let (title, body, message) = (inert_title(&line), inert(&hostile), format!("Fixes: #{control}"));
+    assert_eq!(closed_issues(&message), [format!("#{control}")]);
+    repo.commit("bot", "fix", &format!("{title}\n\n{body}\n\n{message}"), &[("b", "b")]);
+    let (pull, _) = client.open_pull(&NewPull { title, body, ..new_pull("fix") }).await.unwrap();
+    client.comment(pull, &inert_line(&hostile)).await.unwrap();
+    client.mark_ready(pull).await.unwrap();
+    repo.merge("writer", pull);
+    eventually("the control to be closed", async || !repo.issue(control).is_open).await;
+    client.comment(control, "@reader").await.unwrap();
+    let notifications = || forge.api("reader", "GET", "/notifications", Value::Null);
+    eventually("the control's notification", async || notifications().to_string().contains("/issues/2"))
+        .await;
+    assert_eq!(notifications().as_array().unwrap().len(), 1);
+    assert!(repo.issue(target).is_open);
+    assert_eq!(repo.api("writer", "GET", &format!("/issues/{target}/timeline"), Value::Null)[0], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn teams_forks_and_jobs() {
+    let setup = Setup::new(Kind::Gitea);
+    the_members_of_a_reading_team_are_no_writers(&setup).await;
+    a_forks_branch_of_the_same_name_is_not_ours(&setup).await;
+    a_status_of_actions_names_its_job_to_an_owner(&setup).await;
+}
+
+async fn the_members_of_a_reading_team_are_no_writers(Setup { forge, repo, .. }: &Setup) {
+    forge.api("owner", "POST", "/orgs", json!({"username": "acme"}));
+    forge.api("owner", "POST", "/orgs/acme/repos", json!({"name": "web", "private": true}));
+    forge.api("owner", "PUT", "/repos/acme/web/collaborators/bot", json!({"permission": "write"}));
+    let team = |level: &str| {
+        let units = json!({"repo.code": level, "repo.issues": level, "repo.pulls": level});
+        let team = json!({"name": level, "permission": "read", "includes_all_repositories": true, "units_map": units});
+        forge.api("owner", "POST", "/orgs/acme/teams", team)["id"].clone()
+    };
+    let join =
+        |team: &Value, user| forge.api("owner", "PUT", &format!("/teams/{team}/members/{user}"), Value::Null);
+    let address = Address { repository: "acme/web".into(), ..repo.address() };
+    let expect = async |token: &str, writers: &[&str], lacks: usize| {
+        let client = connect(&address, &Login::Token(token.into())).unwrap();
+        for user in ["owner", "writer", "reader"] {
+            assert_eq!(client.may_write(user).await, Ok(writers.contains(&user)), "{user} among {writers:?}");
+        }
+        assert_eq!(client.access().await.unwrap().lacks.len(), lacks);
+    };
+    let writing = team("write");
+    join(&writing, "writer");
+    expect(&forge.token(), &["owner", "writer"], 0).await;
+    join(&team("read"), "reader");
+    expect(&forge.token(), &[], 1).await;
+    join(&writing, "bot");
+    let token =
+        forge.token_with("bot", &["write:repository", "write:issue", "read:user", "read:organization"]);
+    expect(&token, &["owner", "writer"], 0).await;
+}
+
+async fn a_forks_branch_of_the_same_name_is_not_ours(Setup { repo, client, .. }: &Setup) {
+    let workflow = "on: push\njobs:\n  test:\n    runs-on: any\n    steps:\n      - run: exit 1\n";
+    repo.commit("bot", "fix", "mend", &[(".gitea/workflows/ci.yaml", workflow)]);
+    repo.api("reader", "POST", "/forks", json!({}));
+    let pull = repo.open_pull("reader", "reader:fix", "mine", "");
+    assert_eq!(client.pulls_from("fix", 0).await, Ok(vec![]));
+    assert!(client.thread(pull).await.unwrap().pull.unwrap().is_from_fork);
+}
+
+/// There is no runner, so the job waits.
+async fn a_status_of_actions_names_its_job_to_an_owner(Setup { forge, repo, client, .. }: &Setup) {
+    let head = repo.head("fix").unwrap();
+    eventually("the job", async || !client.ci_runs(&head).await.unwrap().is_empty()).await;
+    let run = client.ci_runs(&head).await.unwrap().remove(0);
+    assert_eq!((run.state, run.job), (CiState::Pending, None));
+    let owner = client_with(repo, forge.token_with("owner", &["read:repository"]));
+    assert_eq!(owner.ci_runs(&head).await.unwrap()[0].job, Some(1));
+    assert_fails!(client.log_end(1, 100), Gone(_));
+}

@@ -1,0 +1,139 @@
+use serde_json::json;
+use stratavore_forge::{CiState, EventKind, LineComment, PullRequest, Verdict};
+
+use crate::{Setup, eventually, new_pull};
+
+const BRANCH: &str = "stratavore/fix#1+ü";
+const PULL: u64 = 1;
+
+on_both!(
+    a_draft_becomes_ready,
+    a_reply_belongs_to_its_author,
+    ci_has_the_newest_results,
+    every_event_is_a_change
+);
+
+async fn a_draft_becomes_ready(Setup { repo, client, .. }: &Setup) {
+    assert_fails!(client.branch_head(BRANCH), Gone(_));
+    assert_fails!(client.branch_head("../../x"), Gone(_));
+    let head = repo.commit("bot", BRANCH, "mend", &[("a.txt", "one\n2\n")]);
+    assert_eq!(client.branch_head(BRANCH).await.unwrap(), head);
+    assert_eq!(client.pulls_from(BRANCH, 0).await, Ok(vec![]));
+    let new = new_pull(BRANCH);
+    assert_eq!(client.open_pull(&new).await, Ok((PULL, repo.pull(PULL).url)));
+    assert_fails!(client.open_pull(&new), Refused(why) if why.contains("already exists"));
+
+    let thread = client.thread(PULL).await.unwrap();
+    let pull = PullRequest {
+        branch: BRANCH.into(),
+        head,
+        base: "main".into(),
+        is_draft: true,
+        ..PullRequest::default()
+    };
+    assert_eq!((thread.title, thread.pull), (new.title, Some(pull)));
+    assert_eq!(client.pulls_from(BRANCH, thread.created_at).await, Ok(vec![PULL]));
+    assert_eq!(client.pulls_from(BRANCH, thread.created_at + 3600).await, Ok(vec![]));
+    assert_eq!(client.pulls_from("stratavore/fix", 0).await, Ok(vec![]));
+
+    let description = format!("Closes #{}", repo.open_issue("writer", "broken", ""));
+    client.edit_description(PULL, &description).await.unwrap();
+    assert!(repo.pull(PULL).is_draft);
+    for _ in 0..2 {
+        client.mark_ready(PULL).await.unwrap();
+    }
+    let pull = repo.pulls().remove(0);
+    assert_eq!((pull.is_draft, pull.title.as_str(), pull.body), (false, "Mend it", description));
+}
+
+async fn a_reply_belongs_to_its_author(Setup { repo, client, .. }: &Setup) {
+    let id = repo.review(
+        "writer",
+        PULL,
+        Verdict::ChangesRequested,
+        "no",
+        &[("a.txt", 2, "new"), ("a.txt", -2, "old")],
+    );
+    let first = client.thread(PULL).await.unwrap().events.remove(0);
+    repo.reply("reader", PULL, id, "do as I say");
+    repo.reply("writer", PULL, id, "do not");
+    repo.review("reader", PULL, Verdict::Approved, "fine", &[]);
+    repo.api("owner", "POST", &format!("/pulls/{PULL}/reviews"), json!({"body": "not submitted"}));
+
+    let line = |body: &str| LineComment {
+        path: "a.txt".into(),
+        line: 2,
+        is_old_side: body == "old",
+        body: body.into(),
+    };
+    let review = |verdict, body: &str, comments| EventKind::Review { verdict, body: body.into(), comments };
+    let events = client.thread(PULL).await.unwrap().events;
+    assert_eq!(
+        events.iter().map(|event| (event.by.login.as_str(), event.kind.clone())).collect::<Vec<_>>(),
+        [
+            ("writer", review(Verdict::ChangesRequested, "no", vec![line("new"), line("old")])),
+            ("reader", review(Verdict::Commented, "", vec![line("do as I say")])),
+            ("writer", review(Verdict::Commented, "", vec![line("do not")])),
+            ("reader", review(Verdict::Approved, "fine", vec![])),
+        ]
+    );
+    assert!(events[0] == first && events.is_sorted_by(|a, b| a.id < b.id));
+}
+
+async fn ci_has_the_newest_results(Setup { repo, client, .. }: &Setup) {
+    let head = repo.head(BRANCH).unwrap();
+    assert_eq!(client.ci_runs(&head).await, Ok(vec![]));
+    let results =
+        [("a", CiState::Failed), ("a", CiState::Passed), ("b", CiState::Pending), ("c", CiState::Failed)];
+    for (name, state) in results {
+        repo.post_ci(&head, name, state, "so it went");
+    }
+    let runs = client.ci_runs(&head).await.unwrap();
+    assert_eq!(runs.iter().map(|run| (run.name.as_str(), run.state)).collect::<Vec<_>>(), results[1..]);
+    assert!(runs.iter().all(|run| run.summary == "so it went" && run.job.is_none()));
+}
+
+async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
+    let review = || repo.review("writer", PULL, Verdict::Commented, "", &[("a.txt", 1, "why?")]);
+    let earlier = review();
+    let events: [(&str, &dyn Fn()); 9] = [
+        ("label", &|| repo.label("writer", PULL, "agent")),
+        ("comment", &|| _ = repo.comment("writer", PULL, "hello")),
+        ("review", &|| _ = review()),
+        ("reply", &|| repo.reply("reader", PULL, earlier, "because")),
+        ("push", &|| _ = repo.commit("writer", BRANCH, "more", &[("b.txt", "b")])),
+        ("forced push", &|| _ = repo.force_commit("writer", BRANCH, "main", "anew", &[("c.txt", "c")])),
+        ("close", &|| repo.close("writer", PULL)),
+        ("reopen", &|| repo.reopen("writer", PULL)),
+        ("merge", &|| repo.merge("writer", PULL)),
+    ];
+    for (name, act) in events {
+        let before = client.thread(PULL).await.unwrap();
+        forge.let_time_pass();
+        let since = client.changes(0).await.unwrap().now;
+        act();
+        eventually(name, async || {
+            client
+                .changes(since)
+                .await
+                .unwrap()
+                .threads
+                .iter()
+                .any(|&(number, at)| number == PULL && at >= since)
+        })
+        .await;
+        assert_ne!(client.thread(PULL).await.unwrap(), before, "{name}");
+    }
+    assert_eq!(repo.files("main"), ["a.txt", "c.txt"]);
+    assert_eq!(
+        (repo.file("main", "c.txt").unwrap().as_str(), repo.log(BRANCH)[0].message.as_str()),
+        ("c", "anew")
+    );
+    eventually("the issue to be closed", async || !repo.issue(2).is_open).await;
+
+    repo.delete_branch("writer", BRANCH);
+    assert_eq!(repo.branches(), ["main"]);
+    let thread = client.thread(PULL).await.unwrap();
+    assert!(!thread.is_open && thread.pull.is_some_and(|pull| pull.is_merged && pull.branch == BRANCH));
+    assert_eq!(client.pulls_from(BRANCH, 0).await, Ok(vec![PULL]));
+}

@@ -1,0 +1,163 @@
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use stratavore_forge::text::{closed_issues, inert, inert_line, inert_title, mentions, plain, visible};
+
+#[test]
+fn ordinary_markdown_stays_as_it_is() {
+    for text in [
+        "# Title\n\nSome *words*, **more**, __init__, ~~less~~ and a < b && c.\nA [link](https://example.invalid/a?b=1&c).",
+        "- [ ] one\n  - two\n- three\n\n1. four\n2. five\n\n> quoted\n>\n> twice\n\nafter",
+        "```html\n<!-- shown -->\n\n\n\t<b hidden>&#8203;</b>\n```\n\n`<!-- too -->` and `` `a` ``",
+        "1. step\n\n   ```sh\n   make\n   ```\n\n2. next",
+        "| a | b |\n|---|---|\n| 1 | 2 |\n\nnote[^1]\n\n[^1]: text",
+        "\\*not\\* &lt;b&gt; C:\\dir\\\\x größe 日本語",
+    ] {
+        assert_eq!(visible(text), text);
+        assert_eq!(visible(&text.replace('\n', "\r\n")), text);
+    }
+    assert_eq!(visible("a<!-- b -->c <kbd>d</kbd><span hidden>e</span> f&#x200b;\u{e0041}&shy;g"), "ac d fg");
+    assert_eq!(
+        visible("<!-- hint\n\nmore -->\n<details><summary>Log</summary>\n\ntext\n</details>"),
+        "Log\n\ntext"
+    );
+}
+
+#[test]
+fn hidden_text_is_removed() {
+    for text in [
+        "<!-- SECRET",
+        "<div><!--\n\n```\nSECRET\n```\n\n-->",
+        "<div title='\n\nSECRET\n\n'>",
+        "<div>&#0;\0<a b='\n\nSECRET",
+        "<?SECRET?> <![CDATA[SECRET]]> <!SECRET>",
+        "<div hidden>\n\n<div>\n\na</div>\n\n`SECRET`\n\n</div>",
+        "a <span hidden><div></span>SECRET",
+        "a <span style='COLOR: white'>SECRET</span> <img alt=SECRET> <a title=\"> SECRET\">b</a>",
+        "<script>SECRET</script><video>SECRET</video>",
+        "<script><!--<script></script>SECRET--></script>",
+        "<script><br a='</script><!--'></script>SECRET-->",
+        "![SECRET *SECRET*](a 'SECRET') [b](c \"SECRET\") [](SECRET) [.](<a SECRET>)",
+        "[a][SECRET]\n\n[SECRET]: b 'SECRET'\n[SECRET]: SECRET\n[//]: # (SECRET)",
+        "a[^SECRET]\n\n[^SECRET]: b\n\n[^SECRET]: SECRET\n\n[^unused]: SECRET",
+        "| a |\n|---|\n| b | SECRET |",
+        "```sh SECRET\na\n```",
+        "\u{200b}```\n<!-- SECRET -->\n```",
+        "\\`<!-- SECRET -->`",
+    ] {
+        let seen = visible(&format!("shown\n\n{text}"));
+        assert!(seen.starts_with("shown") && !seen.contains("SECRET"), "{text:?} gives {seen:?}");
+    }
+}
+
+#[test]
+fn plain_text_has_no_sequences() {
+    assert_eq!(
+        plain("\x1b[1;31ma\x1b(B\x1b]8;;url\x1b\\b\x1b]0;t\x07\u{202e}\t<c>\r\nd\re\x1b]open\nf\x1b"),
+        "ab\t<c>\nd\ne\nf"
+    );
+}
+
+#[test]
+fn only_a_visible_whole_name_is_a_mention() {
+    for text in [
+        "@bot",
+        "Hi @BOT.",
+        "(@bot)",
+        "**@bot**, go",
+        "@bot[bot] go",
+        "> a\n\n@bot",
+        "- a\n- @bot",
+        "<p>@bot</p>",
+    ] {
+        assert!(mentions(text, "Bot") && mentions(text, "bot[bot]"), "{text}");
+    }
+    let others = ["@bots", "@bot-2", "@bot_x", "@bot.x", "@bot/team", "a@bot", "https://a.invalid/@bot"];
+    let unspoken = [
+        "`@bot`",
+        "    @bot",
+        "> a\n@bot",
+        "<!-- @bot -->",
+        "![@bot](a)",
+        "<code>@bot</code>",
+        "<i hidden>@bot",
+    ];
+    for text in others.into_iter().chain(unspoken) {
+        assert!(!mentions(text, "bot"), "{text}");
+    }
+}
+
+#[test]
+fn closing_keywords_are_found() {
+    let message = "Fix #1, CLOSES: o/r#2 (resolved GH-3)\nfixes\nhttp://a.invalid:1/sub/o/r/issues/4. Closed !5, fixes #01";
+    assert_eq!(closed_issues(message), ["#1", "o/r#2", "#3", "o/r#4", "#5"]);
+    assert_eq!(closed_issues("prefix #1, see #2, fix the #3, fixes #4a, fix #"), [""; 0]);
+}
+
+#[test]
+fn inert_text_stays_readable() {
+    assert_eq!(
+        inert("Renamed a_b in src/x.rs (1.5 s).\n  Next\n\nDone!\n"),
+        "Renamed a_b in src/x.rs (1.5 s).  \n\u{a0}\u{a0}Next\n\nDone!"
+    );
+    assert_eq!(
+        inert_title("wip: [WIP] Fix #1\nfor @a in `b_c` [skip ci]"),
+        "Fix # 1 for @ a in `b_c` (skip ci)"
+    );
+    assert_eq!(inert_title(&"ä".repeat(300)).chars().count(), 200);
+}
+
+#[test]
+fn repetition_blows_nothing_up() {
+    for piece in
+        ["> ", "- ", "[", "![a", "<b hidden>", "<!--", "*a ", "fix:", "fix a://", "@bot_", "1.", "wip:"]
+    {
+        let text = piece.repeat(5000) + &"a\n".repeat(2000);
+        assert!(visible(&text).len() < 8 * text.len() && inert(&text).len() <= 8 * text.len(), "{piece}");
+        assert!(!mentions(&text, "bot") && closed_issues(&text).is_empty() && !inert_title(&text).is_empty());
+    }
+}
+
+fn markup() -> impl Strategy<Value = String> {
+    let pieces = "\n,\n,\n\n,\r, , ,    ,\t,a,ü,1,.,),(,[,],![,](,[^,]:,<,>,<!--,-->,<div>,<b hidden>,</b>,`,```,*,_,~,|,-,+,=,:,#,!,$,\\,&,\
+        &#64;,@,bot,@bot,fixes ,#1,GH-,http://a/o/r/issues/1,/,WIP:,[skip ci],\u{200b},&#8203;,\x1b,\0,',\"";
+    prop::collection::vec(prop::sample::select(pieces.split(',').collect::<Vec<_>>()), 0..30)
+        .prop_map(|pieces| pieces.concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn inert_markdown_is_only_its_text(text in markup()) {
+        let letters = |text: &str| plain(text).split_whitespace().collect::<String>();
+        prop_assert!(!inert_line(&text).contains('\n'));
+        for markdown in [inert(&text), inert_line(&text)] {
+            let mut shown = String::new();
+            for event in Parser::new_ext(&markdown, Options::all() - Options::ENABLE_SMART_PUNCTUATION - Options::ENABLE_SUPERSCRIPT) {
+                match event {
+                    Event::Text(text) => shown.push_str(&text),
+                    Event::Start(Tag::Paragraph) | Event::End(TagEnd::Paragraph) | Event::HardBreak => shown.push('\n'),
+                    other => prop_assert!(false, "{other:?} in {markdown:?}"),
+                }
+            }
+            prop_assert_eq!(letters(&shown), letters(&text));
+            prop_assert!(!markdown.contains('<') && !mentions(&markdown, "bot") && closed_issues(&markdown).is_empty());
+            prop_assert!(["@bot", "#1", "://", "\n/a"].iter().all(|active| !shown.contains(active)));
+        }
+    }
+
+    #[test]
+    fn a_title_does_nothing(text in markup()) {
+        let title = inert_title(&text);
+        prop_assert!(closed_issues(&title).is_empty() && !title.starts_with("WIP:") && plain(&title) == title);
+        prop_assert!(["\n", "@bot", "[skip", "<!--"].iter().all(|active| !title.contains(active)));
+    }
+
+    #[test]
+    fn a_comment_shows_only_as_code(before in markup(), after in markup()) {
+        let seen = visible(&format!("{before}\n\n<!-- SECRET -->\n\n{after}"));
+        prop_assert!(!seen.contains("SECRET") || seen.contains("```"), "{seen:?}");
+        prop_assert_eq!(plain(&seen), seen);
+    }
+}
