@@ -4,6 +4,7 @@ mod answers;
 mod choices;
 mod delivery;
 mod links;
+mod pulls;
 mod real_ntfy;
 mod tls;
 
