@@ -55,6 +55,9 @@ fn main() -> ExitCode {
     if command == isolation::WARM {
         return stratavore_agent::sessions::environments::warm_main();
     }
+    if command == isolation::COMMIT {
+        return stratavore_agent::sessions::work::commit_main();
+    }
     if command == isolation::WORKER {
         return worker::main();
     }

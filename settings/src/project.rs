@@ -1,5 +1,5 @@
-//! Reads `.stratavore.yaml`, the project settings at the top of a work tree, when a runner is launched. The section `workspace` is skipped
-//! here; the code that takes checkpoints of a session's files reads it.
+//! Reads `.stratavore.yaml`, the project settings at the top of a work tree, when a runner is launched. The sections `workspace` and
+//! `checks` are skipped here; a session's host reads them with the crate `checkpoint`.
 
 use std::fs::File;
 use std::io::Read;
@@ -89,7 +89,7 @@ impl ProjectFile {
         let path = leaf.path.as_str();
         let (section, key) = path.split_once('.').unwrap_or((path, ""));
         let text = match &leaf.value {
-            _ if section == "workspace" => return Ok(None),
+            _ if section == "workspace" || section == "checks" => return Ok(None),
             Value::Null => return Ok(None),
             // This is most likely a misplaced limit. It is an error, because with only a warning the launch would run without the limit.
             _ if path.starts_with("max_") || section == "quota" => {
@@ -97,7 +97,7 @@ impl ProjectFile {
             }
             _ if !SECTIONS.contains(&section) => {
                 return Ok(Some(format!(
-                    "{path} is ignored; the sections are {}, workspace",
+                    "{path} is ignored; the sections are {}, workspace, checks",
                     SECTIONS.join(", ")
                 )));
             }

@@ -185,6 +185,8 @@ impl Queue {
 #[derive(Debug)]
 pub(crate) struct Mail {
     pub(crate) queue: Queue,
+    /// The run goes on after the program, which therefore ends without a last call.
+    pub(crate) stays_open: bool,
     home: PathBuf,
     wakeup: Option<UnixDatagram>,
     saved: Asking,
@@ -197,6 +199,7 @@ impl Mail {
     pub(crate) fn new(start: &Start) -> Mail {
         Mail {
             queue: Queue::new(&start.mail),
+            stays_open: false,
             home: start.dir.clone(),
             wakeup: start.mail.is_on.then(|| wakeup::listen(&socket_name(&start.dir))).flatten(),
             saved: Asking::default(),
@@ -250,6 +253,9 @@ impl Mail {
 
     /// As [`Queue::ask`], with a limit on the wait for the host agent.
     pub(crate) fn ask(&mut self, is_last: bool) -> bool {
+        if is_last && self.stays_open {
+            return true;
+        }
         let ticket = self.queue.asking.ticket;
         let may_end = self.queue.ask(is_last);
         if ticket != self.queue.asking.ticket {

@@ -6,7 +6,7 @@
 //! exchanges messages with the program and prints them as text.
 
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
@@ -66,6 +66,12 @@ pub struct Start {
     /// Whether connections to other hosts need a person's consent, so that the program should make none on its own account.
     #[serde(default)]
     pub has_egress_list: bool,
+    /// See [`Start::wake`].
+    #[serde(default)]
+    pub is_woken: bool,
+    /// Whether the repository can have commits of strangers, which the program must not show to the model by itself.
+    #[serde(default)]
+    pub is_guarded: bool,
     /// The executable that the program runs as a hook to ask the user a question (see [`crate::questions::HOOK_SUBCOMMAND`]). If
     /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]
@@ -73,6 +79,19 @@ pub struct Start {
 }
 
 impl Start {
+    /// Makes this a run that the cluster has started. Nobody watches, so it is a task with a driver, whatever the command asks for.
+    pub fn wake(&mut self) {
+        (self.is_woken, self.mode, self.message) = (true, Mode::Task, None);
+        while !self.kind.has_driver(&self.command, self.mode) && self.kind != Kind::Command {
+            let options = ["--output-format", "--input-format", "--json", "--experimental-json"];
+            let is_format = |word: &String| options.contains(&word.split('=').next().unwrap_or_default());
+            let Some(at) = self.command.iter().position(is_format) else { break };
+            if self.command.remove(at).ends_with("-format") && at < self.command.len() {
+                self.command.remove(at);
+            }
+        }
+    }
+
     /// The directory in which the program starts. That is the top of the tree if the subdirectory is gone.
     pub fn working_dir(&self) -> PathBuf {
         let subdirectory =
@@ -86,9 +105,14 @@ impl Start {
 ///
 /// An error is also saved in the *status file*, a file in `start.dir` from which Stratavore learns the program's state.
 pub fn run(start: &Start) -> Result<ExitCode> {
-    run_program(start.clone()).map(ExitCode::from).inspect_err(|error| {
+    run_program(start.clone(), &mut UserInput::new(start)).map(ExitCode::from)
+}
+
+pub(crate) fn run_program(start: Start, user_input: &mut UserInput) -> Result<u8> {
+    let dir = start.dir.clone();
+    run_to_end(start, user_input).inspect_err(|error| {
         let activity = Activity::Failed { error: transcript_text::one_line(&error.to_string()) };
-        status::save(&start.dir, &Status { activity, ..Status::default() }).ok();
+        status::save(&dir, &Status { activity, ..Status::default() }).ok();
     })
 }
 
@@ -100,13 +124,12 @@ pub fn has_own_endpoint_or_proxy(start: &Start, has_endpoint_variable: bool) -> 
 }
 
 /// Runs the program and returns its exit code. A program that takes only one message is started again for each further message.
-fn run_program(mut start: Start) -> Result<u8> {
+fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
     let no_command_error = || Error::Invalid("there is no command to run. Name one after `--`".into());
     let program = start.command.first().ok_or_else(no_command_error)?.clone();
     let program_error = |why| Error::Program { program: program.clone(), why };
     let mut host = inspect_host(&start);
     let is_task_or_chat = terminal::is_task_or_chat(&start);
-    let mut user_input = UserInput::new(&start);
     // The task's prompt was sent in an earlier run, so without a new message there is nothing to do.
     if start.mode == Mode::Task && host.has_conversation && start.message.is_none() {
         start.message = user_input.mail.await_last_message(start.mode);
@@ -147,12 +170,16 @@ fn run_program(mut start: Start) -> Result<u8> {
             // Canonical mode is the kernel's line editing. It is on only if the program reads the terminal itself.
             terminal::set_canonical(launch.dialogue.is_none());
         }
+        if launch.dialogue.is_none() && user_input.mail.stays_open {
+            let exit = command.status().map_err(program_error)?;
+            let code = exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0));
+            return Ok(u8::try_from(code).unwrap_or(1));
+        }
         // `dialogue` is the protocol for exchanging messages with the program. Without one, the program replaces this process.
         let Some(dialogue) = launch.dialogue else { return Err(program_error(command.exec())) };
         let takes_one_message = dialogue.takes_one_message();
         // `drive` runs the program to its end. Messages that the user has typed but that were not sent stay in `user_input`.
-        let code =
-            drive(&start, command, dialogue, launch.message, &mut user_input).map_err(program_error)?;
+        let code = drive(&start, command, dialogue, launch.message, user_input).map_err(program_error)?;
         if !takes_one_message || code != 0 {
             return Ok(code);
         }
@@ -171,7 +198,7 @@ fn print_note(text: &str) {
     writeln!(io::stderr(), "stratavore: {text}").ok();
 }
 
-fn inspect_host(start: &Start) -> Host<'static> {
+pub(crate) fn inspect_host(start: &Start) -> Host<'static> {
     let transcripts = start.kind.transcripts(&start.dir);
     let headers = conversation::read_headers(start.kind, &start.dir, &transcripts);
     // A conversation with a parent belongs to a subagent.

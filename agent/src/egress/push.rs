@@ -51,9 +51,11 @@ impl Push {
         self.capabilities.iter().any(|named| named.starts_with(capability))
     }
 
-    /// Why a session that owns `branch` may not do this.
+    /// Why a session that owns `branch` may not do this. One that has a pull request owns none (rule G2).
     pub(super) fn objection(&self, branch: &str) -> Option<String> {
-        if self.refs.iter().any(|name| name.strip_prefix("refs/heads/") != Some(branch)) {
+        if branch.is_empty() {
+            Some("the cluster publishes this session's commits when its turn ends".into())
+        } else if self.refs.iter().any(|name| name.strip_prefix("refs/heads/") != Some(branch)) {
             Some(format!("a sandbox may push only its own branch: git push origin HEAD:refs/heads/{branch}"))
         } else {
             // With options, a push can change a repository's settings or merge a request.

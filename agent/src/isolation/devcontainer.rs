@@ -47,11 +47,16 @@ pub(super) struct Build {
 
 /// Reads the file and its Dockerfile. The result is empty if the tree has none.
 pub(crate) fn read_files(tree: &Path) -> io::Result<Files> {
-    let read = |path: &str| {
+    read_files_with(|path| {
         let file = tree.join(path);
-        let text = file.metadata().and_then(|found| {
-            if found.is_file() { stratavore_settings::file::read(&file) } else { Ok(None) }
-        });
+        if file.metadata()?.is_file() { stratavore_settings::file::read(&file) } else { Ok(None) }
+    })
+}
+
+/// `text_of` returns `None` for what is no small file.
+pub(crate) fn read_files_with(text_of: impl Fn(&str) -> io::Result<Option<String>>) -> io::Result<Files> {
+    let read = |path: &str| {
+        let text = text_of(path);
         let too_large =
             || io::Error::other(format!("it is not a file of at most {} KiB", FILE_BYTES_MAX >> 10));
         let text =

@@ -54,6 +54,8 @@ pub const INIT: &str = "sandbox-init";
 pub const BUILD: &str = "environment-build";
 /// As the first argument, this selects a warden that only builds an environment.
 pub const WARM: &str = "environment-warm";
+/// As the first argument, this selects the program that commits beside a session's own.
+pub const COMMIT: &str = "session-commit";
 /// As the first argument, this selects a worker.
 pub const WORKER: &str = "session-files";
 /// It differs from the agent's, so that a user who searches for the agent's process does not find workers.
@@ -62,6 +64,11 @@ const WORKER_PROCESS_NAME: &str = "stratavore-files";
 /// The command line of a session's runner. Its shim changes to the runner's account.
 pub(crate) fn runner_command_line(plan: &Path) -> Vec<String> {
     vec![CURRENT_EXE.into(), SESSION.into(), plan.to_string_lossy().into()]
+}
+
+/// The command line that commits a session's work. It is run like one of `stratavore exec`.
+pub(crate) fn commit_command_line(is_sandboxed: bool, order: String) -> Vec<String> {
+    vec![if is_sandboxed { sandbox::OWN_PROGRAM } else { CURRENT_EXE }.into(), COMMIT.into(), order]
 }
 
 /// The process that runs `command_line` for `stratavore exec`. Its environment is empty.

@@ -24,7 +24,8 @@ use stratavore_settings::dirs::CURRENT_EXE;
 
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
-use super::start_log::Phase;
+use super::start_log::{Phase, StartLog};
+use super::work::Steward;
 use crate::isolation::SESSION;
 use crate::isolation::setup::{delivery, run_command};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
@@ -40,7 +41,12 @@ pub fn run_session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
     let plan = match std::env::args_os().nth(3) {
         None => wait_until_ready(&path).and_then(|plan| {
-            if plan.sandbox.is_some() { Ok(plan) } else { bypass_proxy_if_needed(plan, &path) }
+            // The tree of a guarded session does not have the settings yet that the program will get.
+            if plan.sandbox.is_some() || plan.start.is_guarded {
+                Ok(plan)
+            } else {
+                bypass_proxy_if_needed(plan, &path)
+            }
         }),
         Some(_) => session_dir::read_plan(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
     };
@@ -99,7 +105,7 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 
 /// Sets the tree up, and then runs the coding agent.
 fn run_plan(
-    RunPlan { mut start, setup, recipe, steps, start_log, finished_with, .. }: RunPlan,
+    RunPlan { mut start, setup, recipe, steps, start_log, finished_with, work, .. }: RunPlan,
 ) -> Result<ExitCode, String> {
     if let Some(code) = finished_with {
         return Ok(u8::try_from(code).unwrap_or(1).into());
@@ -129,11 +135,18 @@ fn run_plan(
         .refresh
         .iter()
         .map(|command| (command, "the `workspace.refresh` command in .stratavore.yaml"));
-    for (command, source) in commands.chain(setup).chain(refresh) {
+    let set_up = |log: &mut StartLog, (command, source): (&String, &str)| {
         if let Err(what) = log.time(Phase::Setup, |_| run_command(command, recipe.timeout())) {
             log.warn(format!("{source} {what}; the session starts anyway, with what it has done so far"));
         }
-    }
+    };
+    commands.chain(setup).for_each(|step| set_up(&mut log, step));
+    // A merge needs the filters that the setup configures, and can bring what the refresh has to install.
+    let (launched, unready) =
+        (start.clone(), |error| format!("the session's branch cannot be prepared: {error}"));
+    let mut steward = Steward::new(&work, &launched).map_err(unready)?;
+    steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
+    refresh.for_each(|step| set_up(&mut log, step));
     fs::remove_file(marker).ok();
     log.complete(&mut start);
     std::env::set_current_dir(start.working_dir())
@@ -143,6 +156,9 @@ fn run_plan(
     }
     // A session of `Kind::Command` runs a plain command instead of a coding agent, so it needs no hook.
     start.hook = (start.kind != Kind::Command).then(hook_program_path).flatten();
+    if work.follows(&launched) {
+        return steward.run(start).map(ExitCode::from).map_err(|error| error.to_string());
+    }
     stratavore_adapter::run(&start).map_err(|error| error.to_string())
 }
 

@@ -196,9 +196,9 @@ impl Sessions {
         let rules = order.sandbox.clone().unwrap_or_default().rules.unwrap_or_default();
         let describe = move || {
             sandbox.pinned =
-                sandboxes::pin(&sandbox, (&dir.owner, dir.tree_dir()), None, Default::default())?.0;
+                sandboxes::pin(&sandbox, (&dir.owner, dir.tree_dir(), None), None, Default::default())?.0;
             let (settings, inputs) =
-                (dir.owner.settings(dir.tree_dir())?, dir.owner.inputs_hash(dir.tree_dir())?);
+                (dir.owner.settings(dir.tree_dir(), None)?, dir.owner.inputs_hash(dir.tree_dir())?);
             let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("site.json"));
             Rules { network: rules.network, hosts: rules.hosts, ..Rules::default() }.save(&run)?;
             let site = Site {

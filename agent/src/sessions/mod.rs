@@ -35,7 +35,9 @@ pub mod sandboxes;
 mod session_dir;
 mod session_run;
 pub(crate) mod start_log;
+mod terms;
 mod upkeep;
+pub mod work;
 pub mod worker;
 
 use std::collections::BTreeMap;

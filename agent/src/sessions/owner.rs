@@ -11,6 +11,7 @@
 //! Other jobs concern checkpoints. A *vault* is the local repository that holds the checkpoints' git objects. A *pack* is a file
 //! of such objects, which is uploaded to the cluster's nodes or downloaded from them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -27,9 +28,12 @@ use stratavore_checkpoint::{
     Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, PackDir, RemoteBranch, Settings,
     SharedHistory, Vault,
 };
+use stratavore_journal::Terms;
 
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
+use super::terms::{read_terms, receive, settings};
+use super::work::Git;
 use super::worker::{Confinement, Outcome, Workers};
 use super::{Error, session_dir};
 use crate::isolation::account::Account;
@@ -91,9 +95,11 @@ jobs! {
     // `record_file` holds the notes as of their last upload or download, so that later changes can be found.
     SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record_file: PathBuf) -> ();
     SHORT_TIMEOUT changed_memory(dir: PathBuf, record_file: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
-    SHORT_TIMEOUT settings(tree: PathBuf) -> Settings;
+    SHORT_TIMEOUT settings(tree: PathBuf, trusted: Option<String>) -> Settings;
+    SHORT_TIMEOUT read_terms(tree: PathBuf, trusted: Vec<String>) -> Terms;
+    LONG_TIMEOUT receive(tree: PathBuf, shared: SharedHistory, tips: BTreeMap<String, String>) -> ();
     SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
-    SHORT_TIMEOUT container_files(tree: PathBuf) -> devcontainer::Files;
+    SHORT_TIMEOUT container_files(tree: PathBuf, trusted: Option<String>) -> devcontainer::Files;
     SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
     SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();
     SHORT_TIMEOUT pack_path(vault: PathBuf, pack: Pack) -> PathBuf;
@@ -265,17 +271,20 @@ fn remove_home(dir: PathBuf, memory_record: PathBuf) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads the section `workspace` of the project's configuration file in `tree`.
-fn settings(tree: PathBuf) -> Result<Settings, Error> {
-    Ok(Settings::read(&tree)?)
-}
-
 fn remote_urls(tree: PathBuf) -> Result<Vec<String>, Error> {
     Ok(stratavore_checkpoint::remote_urls(&tree)?)
 }
 
-fn container_files(tree: PathBuf) -> Result<devcontainer::Files, Error> {
-    devcontainer::read_files(&tree).map_err(|error| {
+/// Reads them from the `trusted` commit, or without one from the tree.
+fn container_files(tree: PathBuf, trusted: Option<String>) -> Result<devcontainer::Files, Error> {
+    let files = match trusted {
+        Some(commit) => devcontainer::read_files_with(|path| {
+            let content = Git(&tree).file(&commit, path)?.ok_or(io::ErrorKind::NotFound)?;
+            Ok(Some(String::from_utf8_lossy(&content).trim_start_matches('\u{feff}').into()))
+        }),
+        None => devcontainer::read_files(&tree),
+    };
+    files.map_err(|error| {
         Error::Failed(format!("{error}; next: correct that and launch again, or add --image REF"))
     })
 }

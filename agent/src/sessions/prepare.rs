@@ -26,6 +26,7 @@ use super::repository::Fetch;
 use super::start_log::{Phase, Progress};
 use super::{
     Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, mail, memory, now_ms, run_blocking,
+    terms,
 };
 
 /// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
@@ -218,11 +219,11 @@ impl Preparation<'_> {
             if is_due {
                 self.show_and_record_note("the setup of this tree was interrupted, so it runs again".into());
             }
-            return self.plan_setup(is_due).await.map(|()| true);
+            return self.plan_setup(journal, is_due).await.map(|()| true);
         }
         Box::pin(self.clear_old_tree()).await?;
         Box::pin(self.create_tree(journal, workspace, uses_project_dir)).await?;
-        self.plan_setup(true).await.map(|()| false)
+        self.plan_setup(journal, true).await.map(|()| false)
     }
 
     async fn create_tree(
@@ -248,8 +249,7 @@ impl Preparation<'_> {
             }
             None if let Some(repository) = &self.plan.repository => {
                 let Self { progress, session_dir, .. } = *self;
-                let login =
-                    self.gateway.call_with_retry(Call::GitLogin(true)).await?.git_login.unwrap_or_default();
+                let login = terms::login(self.gateway, self.plan.work.publishing.is_some()).await?;
                 let listed = self.plan.sandbox.as_ref().map_or(&[][..], |sandbox| &sandbox.listed_remotes);
                 let remote = &self.sessions.remote(repository, login, listed, self.plan.account.is_some())?;
                 let fetch = Fetch { progress, session_dir, project: &self.plan.project, repository, remote };
@@ -304,7 +304,12 @@ impl Preparation<'_> {
 
     /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
     /// that no program has worked in the tree. The project's own directory is never set up.
-    async fn plan_setup(&mut self, is_new: bool) -> Result<(), Error> {
+    async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
+        let work = terms::settle(self.progress, (self.session_dir, &self.plan), journal.terms.clone());
+        self.plan.work = Box::pin(work).await?;
+        if journal.terms.as_ref() != Some(&self.plan.work.terms) {
+            self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
+        }
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         if !self.session_dir.owns_tree(&tree) {
             return Ok(());
@@ -315,9 +320,14 @@ impl Preparation<'_> {
             sandbox.is_some_and(|sandbox| sandbox.runtime.is_some() && sandbox.image.is_empty()),
         );
         let marker = SessionDir::setup_marker(&self.session_dir.coding_agent_home());
-        let mut recipe = self.plan.recipe.clone();
+        let (mut recipe, trusted) = (self.plan.recipe.clone(), self.plan.work.terms.settings_commit.clone());
+        // What the setup makes of a stranger's files must serve no other session.
+        if self.plan.start.is_guarded && !recipe.person.is_empty() {
+            recipe.person = format!("session/{}", self.session_dir.session);
+        }
         let read = move || {
-            let mut problem = owner.settings(tree.clone()).map(|settings| recipe.settings = settings).err();
+            let mut problem =
+                owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
             let has_setup = recipe.settings.setup.is_some() || has_container_file;
             if has_setup && is_sandboxed {
                 // Without the hash, the environment fits no other tree.
@@ -407,13 +417,18 @@ impl Preparation<'_> {
             (self.session_dir.owner.clone(), self.plan.start.tree.clone(), journal.pinned.clone());
         let (session, branch) =
             (self.session_dir.session.clone(), format!("stratavore/{}", self.plan.start.name));
-        let pin = move || super::sandboxes::pin(&sandbox, (&owner, tree), earlier, (session, branch));
-        let (pinned, is_outdated) = run_blocking(pin).await?;
+        let trusted = self.plan.work.terms.settings_commit.clone();
+        let pin =
+            move || super::sandboxes::pin(&sandbox, (&owner, tree, trusted), earlier, (session, branch));
+        let (mut pinned, is_outdated) = run_blocking(pin).await?;
         if is_outdated {
             self.show_and_record_note("the container is the one that the session began with; a changed devcontainer.json or Dockerfile needs a new session".into());
         }
         if journal.pinned.as_ref() != Some(&pinned) {
             self.records.push(Record::Pinned(Box::new(pinned.clone())));
+        }
+        if self.plan.work.publishing.is_some() || self.plan.start.is_guarded {
+            pinned.branch.clear();
         }
         self.plan.sandbox.iter_mut().for_each(|sandbox| sandbox.pinned.clone_from(&pinned));
         Ok(())
@@ -496,6 +511,9 @@ impl Preparation<'_> {
             launch_message: start.message.clone(),
             known_exits: self.plan.known_exits.clone(),
             after_lack_of_memory: self.plan.after_lack_of_memory,
+            is_woken: start.is_woken,
+            can_commit_again: self.plan.work.publishing.is_some()
+                && (start.is_woken || (start.mode == Mode::Task && journal.turns > 0)),
             is_same_tree,
             has_late_lines: run_blocking(has_late_lines).await?,
             gaps: std::mem::take(&mut self.gaps),
@@ -508,6 +526,7 @@ impl Preparation<'_> {
         };
         let summary = journal.reader.summary();
         let opening = circumstances.open(journal, given, &waiting);
+        self.plan.work.rounds_used = journal.rounds_used;
         for record in opening.records {
             match record {
                 Record::Said { text, .. } => self.show_and_record_note(text),

@@ -119,22 +119,22 @@ pub(crate) fn make_mount_points(site: &Site, layers: &[String]) -> Result<Vec<St
 /// branch of its own. This blocks.
 pub(super) fn pin(
     sandbox: &Sandbox,
-    (owner, tree): (&Owner, PathBuf),
+    (owner, tree, trusted): (&Owner, PathBuf, Option<String>),
     earlier: Option<Pinned>,
     (session, branch): (String, String),
 ) -> Result<(Pinned, bool), Error> {
     let needs_files = sandbox.runtime.is_some() && sandbox.image.is_empty();
     let pinned = match earlier {
         Some(earlier) => {
-            let is_outdated =
-                needs_files && owner.container_files(tree).ok().as_ref() != Some(&earlier.container_files);
+            let is_outdated = needs_files
+                && owner.container_files(tree, trusted).ok().as_ref() != Some(&earlier.container_files);
             let branch = if earlier.session == session { earlier.branch.clone() } else { branch };
             return Ok((Pinned { session, branch, ..earlier }, is_outdated));
         }
         None if sandbox.has_files_of_runner => Pinned::default(),
         None => {
             let container_files = owner
-                .container_files(tree.clone())
+                .container_files(tree.clone(), trusted)
                 .or_else(|error| if needs_files { Err(error) } else { Ok(Default::default()) })?;
             Pinned { remotes: owner.remote_urls(tree)?, container_files, ..Pinned::default() }
         }

@@ -35,6 +35,7 @@ use stratavore_proto::v1;
 
 use super::repository::Repository;
 use super::start_log::StartLog;
+use super::work::Work;
 use super::{Error, Owner, run_blocking};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
@@ -84,6 +85,8 @@ pub(super) struct RunPlan {
     pub(super) repository: Option<Repository>,
     #[serde(default)]
     pub(super) recipe: Recipe,
+    #[serde(default)]
+    pub(super) work: Work,
     /// Only in the plan inside a sandbox, where they take the place of `setup`.
     #[serde(default)]
     pub(super) steps: Steps,
@@ -133,7 +136,7 @@ impl RunPlan {
     ) -> Self {
         // `spec.agent` names the coding agent.
         let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
-        let start = Start {
+        let mut start = Start {
             kind,
             mode: if spec.chat { Mode::Chat } else { kind.mode(&request.command, spec.chat, request.tty) },
             command: request.command.clone(),
@@ -148,12 +151,17 @@ impl RunPlan {
             unattended: false,
             lacks_web_tools: false,
             has_egress_list: false,
+            is_woken: false,
+            is_guarded: spec.guarded,
             dir: PathBuf::new(),
             tree: PathBuf::new(),
             subdirectory: String::new(),
             person: String::new(),
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
+        if spec.publishing.as_ref().is_some_and(|publishing| publishing.woken) {
+            start.wake();
+        }
         let names = request.env.iter().map(|var| var.name.clone());
         Self {
             runner: runner_key.to_string(),
@@ -172,6 +180,7 @@ impl RunPlan {
                 variables: names.filter(|name| !request.secrets.contains(name)).collect(),
                 ..Recipe::default()
             },
+            work: Work::new(spec),
             steps: Steps::default(),
             start_log: StartLog::new(epoch),
             parts: Vec::new(),

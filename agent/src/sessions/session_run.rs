@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use stratavore_adapter::mail::Handed;
 use stratavore_adapter::{Activity, Kind, Mode};
-use stratavore_journal::{CheckpointReason, names, remote};
+use stratavore_journal::{CheckpointReason, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{MailCall, RunnerState, SessionSummary};
@@ -87,6 +87,7 @@ impl SessionRun {
                 mode: start.mode,
                 checkpoint_ms: u64::from(sessions.config.checkpoint_seconds.max(1)) * 1000,
                 takes_messages: start.mail.is_on,
+                has_verdict: plan.work.follows(start),
                 first_ids: start.mail.ids.clone(),
                 summary: SessionSummary {
                     tree: plan
@@ -271,6 +272,10 @@ impl SessionRun {
             let has_ended = runner_state(sessions, plan).is_none();
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
             journal.queue(run.run_dir().and_then(|dir| run.traffic.lock().next_record(&dir, has_ended)));
+            let verdict =
+                plan.work.follows(&plan.start).then(|| super::terms::read_verdict(session_dir, secrets).ok());
+            let verdict = verdict.flatten().filter(|verdict| *verdict != journal.verdict);
+            journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
             let caught_up = journal.catch_up(session_dir, plan, secrets);
             let shown = match journal.reader.activity(&status) {
                 Activity::Unknown => (SessionState::Running, String::new(), 0),
@@ -375,7 +380,7 @@ impl SessionRun {
         let mut stored = if resends { Box::pin(self.upload_missing()).await } else { Ok(()) };
         if let Some(reason) = reason {
             stored = stored.and(self.save_checkpoint(reason).await);
-            if self.plan.start.kind != Kind::Command {
+            if self.plan.start.kind != Kind::Command && !self.plan.start.is_guarded {
                 stored = stored.and(
                     memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets()).await,
                 );

@@ -14,7 +14,7 @@ use super::owner::Access;
 use super::{GatewayClient, RunPlan, SessionDir, Sessions};
 
 const FILE: &str = "start.json";
-const FILE_BYTES_MAX: u64 = 16 << 10;
+const FILE_BYTES_MAX: u64 = 64 << 10;
 /// A shorter phase is not announced.
 const PATIENCE: Duration = Duration::from_secs(1);
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use quinn::RecvStream;
 use rustix::process::{Pid, Signal};
 use rustix::pty::OpenptFlags;
@@ -95,7 +96,10 @@ pub(super) async fn serve(
             // command has ended.
             let Exec { command, uid, proxy_route_lock: _proxy_route_lock } =
                 session_run.prepare_exec(exec.command, tunnel).await?;
-            exit = run_command((command, uid), exec.size, writer, reader).await?;
+            exit = run_command((command, uid), exec.size, writer, Some(reader)).await?;
+        }
+        Some(Purpose::Commit(publishing)) => {
+            exit = Box::pin(commit(&session_run, publishing, tunnel, writer)).await?
         }
         None => {
             return Err(StreamFailure::refused(
@@ -110,6 +114,34 @@ pub(super) async fn serve(
         session_run.checkpoint_now().await.ok();
     }
     Ok(())
+}
+
+/// Merges and commits in the session, and stores the result before it answers.
+async fn commit(
+    session_run: &Arc<SessionRun>,
+    publishing: v1::Publishing,
+    tunnel: v1::TunnelStream,
+    writer: &mut Writer,
+) -> Result<v1::Exit, StreamFailure> {
+    let outcome = match session_run.prepare_commit(publishing, tunnel).await {
+        Ok((Exec { command, uid, .. }, _only_one, note)) => {
+            let exit = run_command((command, uid), None, writer, None).await?;
+            if let Some(note) = note.filter(|_| exit.code == Some(0)) {
+                writer.write(output_reply(note.into(), STDERR)).await?;
+            }
+            session_run.checkpoint_now().await.map(|()| exit)
+        }
+        Err(error) => Err(error),
+    };
+    match outcome {
+        Ok(exit) => Ok(exit),
+        // A refusal, unlike an exit code, says that a later try can succeed.
+        Err(error @ sessions::Error::Transient(_)) => Err(error.into()),
+        Err(error) => {
+            writer.write(output_reply(error.to_string().into(), STDOUT)).await?;
+            Ok(v1::Exit { code: Some(1), ..v1::Exit::default() })
+        }
+    }
 }
 
 /// Connects the tunnel to a TCP port on the session's loopback interface, until either side closes.
@@ -177,7 +209,7 @@ async fn run_command(
     command: (Command, Option<u32>),
     size: Option<v1::WindowSize>,
     writer: &mut Writer,
-    reader: FrameReader<RecvStream>,
+    reader: Option<FrameReader<RecvStream>>,
 ) -> Result<v1::Exit, StreamFailure> {
     let to_failure =
         |error: io::Error| StreamFailure::refused("session", &format!("the command cannot be run: {error}"));
@@ -196,9 +228,11 @@ async fn run_command(
             forward_output(command_io.error_output, STDERR, &writer, &command_exited)
         )
     };
+    let input =
+        OptionFuture::from(reader.map(|reader| forward_input(reader, command_io.input, command_io.terminal)));
     let result = tokio::select! {
         result = run_to_end => result,
-        () = forward_input(reader, command_io.input, command_io.terminal) => Err(StreamFailure::Closed),
+        Some(()) = input => Err(StreamFailure::Closed),
         _ = user_stopped_reading => Err(StreamFailure::Closed),
     };
     // If the command is still running, the user has disconnected. Send the command SIGHUP, as at the end of an ssh connection.

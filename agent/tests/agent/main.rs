@@ -10,3 +10,4 @@ mod linking;
 mod machine;
 mod supervision;
 mod support;
+mod work;

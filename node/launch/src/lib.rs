@@ -6,13 +6,17 @@
 #[cfg(test)]
 mod tests;
 
-use stratavore_adapter::{CodingAgent, Kind, recognise_kind};
+use stratavore_adapter::{CodingAgent, Kind, Mode, recognise_kind};
 use stratavore_proto::v1::{
-    LaunchChoices, OnDisconnect, RestartPolicy, RunnerSpec, SessionRepository, SessionSpec, Workspace,
+    LaunchChoices, OnDisconnect, Publishing, RestartPolicy, RunnerSpec, SessionRepository, SessionSpec,
+    Workspace,
 };
 
 /// As `agent`: the project's coding agent, or the default one if the project has none.
 pub const ANY_AGENT: &str = "any";
+const CHECKS_MAX: usize = 16;
+const CHECK_BYTES_MAX: usize = 4096;
+const CHECK_ROUNDS_MAX: u32 = 20;
 
 /// What a project runs unless the launch says otherwise. All fields can be empty.
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,7 +68,7 @@ impl ProjectDefaults<'_> {
 /// Refuses choices that contradict each other, or that the chosen program cannot follow.
 pub fn complete(
     mut spec: RunnerSpec,
-    choices: LaunchChoices,
+    mut choices: LaunchChoices,
     project: ProjectDefaults<'_>,
 ) -> Result<RunnerSpec, Refusal> {
     check_combination(&spec)?;
@@ -81,7 +85,13 @@ pub fn complete(
     if !choices.model.is_empty() {
         add_model(&mut spec.command, kind, &choices.model)?;
     }
-    let mut is_session = kind != Kind::Command || has_own_tree(&choices);
+    check_ending(&spec, &choices, kind, project)?;
+    let has_source =
+        choices.origin.is_some() || (project.path_beside_repository.is_some() && spec.workdir.is_empty());
+    if choices.pull_request && !has_source {
+        choices.set_workspace(Workspace::Worktree);
+    }
+    let mut is_session = kind != Kind::Command || has_own_tree(&choices) || choices.checks.is_some();
     // Only a session has a workspace, so a plain command has to name the directory.
     if !is_session && choices.workspace() == Workspace::Path && spec.workdir.is_empty() {
         match project.path_beside_repository {
@@ -100,6 +110,8 @@ pub fn complete(
             origin,
             branch,
             inputs,
+            checks,
+            pull_request,
             agent: _,
             model: _,
             task: _,
@@ -119,6 +131,9 @@ pub fn complete(
             origin,
             repository,
             inputs,
+            checks,
+            publishing: pull_request.then(Publishing::default),
+            guarded: false,
         });
     }
     spec.set_on_disconnect(on_disconnect(&spec));
@@ -143,7 +158,7 @@ pub fn is_plain_anywhere(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
 #[must_use]
 pub fn asks_for_session(choices: &LaunchChoices) -> bool {
     let names_agent = !choices.agent.is_empty() && choices.agent != Kind::Command.name();
-    names_agent || choices.chat || has_own_tree(choices)
+    names_agent || choices.chat || has_own_tree(choices) || choices.checks.is_some()
 }
 
 /// The kind of program that a complete spec runs.
@@ -179,6 +194,7 @@ fn restarts(spec: &RunnerSpec) -> bool {
 
 fn has_own_tree(choices: &LaunchChoices) -> bool {
     choices.origin.is_some()
+        || choices.pull_request
         || !choices.branch.is_empty()
         || matches!(choices.workspace(), Workspace::Worktree | Workspace::Scratch)
 }
@@ -263,6 +279,44 @@ fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(),
     }
 }
 
+/// Refuses checks that would never run, and a pull request that could never be made.
+fn check_ending(
+    spec: &RunnerSpec,
+    choices: &LaunchChoices,
+    kind: Kind,
+    project: ProjectDefaults<'_>,
+) -> Result<(), Refusal> {
+    if choices.pull_request && matches!(choices.workspace(), Workspace::Path | Workspace::Scratch) {
+        return Err(Refusal {
+            field: "choices.pull_request",
+            what: "--pr cannot be used with this --workspace",
+            why: "a pull request is made from the session's own copy of the repository",
+            next: "leave out --workspace",
+        });
+    }
+    let Some(checks) = &choices.checks else { return Ok(()) };
+    let is_task = match kind {
+        Kind::Command => !spec.command.is_empty() || !project.command.is_empty(),
+        _ => kind.mode(&spec.command, choices.chat, spec.tty) == Mode::Task,
+    };
+    let commands = &checks.commands;
+    let (why, next) = if !is_task && !choices.pull_request {
+        (
+            "they run when a task ends, and this is a chat, a terminal or a shell",
+            "launch a task, such as `-- claude -p PROMPT`, or add --pr",
+        )
+    } else if commands.iter().any(|command| command.trim().is_empty() || command.contains('\0')) {
+        ("a command is empty, or has a NUL character", "give a shell command, such as --check 'make test'")
+    } else if commands.len() > CHECKS_MAX || commands.iter().any(|command| command.len() > CHECK_BYTES_MAX) {
+        ("a launch takes at most 16 commands of 4 KiB each", "put them into a script")
+    } else if checks.rounds > Some(CHECK_ROUNDS_MAX) {
+        ("failures go back to the coding agent at most 20 times", "lower --check-rounds")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal { field: "choices.checks", what: "the checks cannot be used", why, next })
+}
+
 /// Appends the task to the command, after the argument that makes a coding agent do it and exit.
 fn add_task(
     command: &mut Vec<String>,
@@ -271,7 +325,8 @@ fn add_task(
     task: &str,
 ) -> Result<(), Refusal> {
     if command.is_empty() {
-        *command = named.map_or_else(|| project.command.to_vec(), Kind::default_command);
+        let of_project = || project.kind().map(|kind| project.command_for(kind)).unwrap_or_default();
+        *command = named.map_or_else(of_project, Kind::default_command);
     }
     if command.is_empty() {
         return Err(Refusal {

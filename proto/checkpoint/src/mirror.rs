@@ -86,7 +86,7 @@ impl Refs {
 }
 
 impl Remote {
-    fn equip(&self, git: Git) -> Git {
+    pub(crate) fn equip(&self, git: Git) -> Git {
         let mut git = git
             .with_user_config()
             .in_own_process_group()
@@ -109,7 +109,7 @@ impl Remote {
         git.env("LOGIN_USER", user).env("LOGIN_TOKEN", token)
     }
 
-    fn explain(&self, error: Error) -> Error {
+    pub(crate) fn explain(&self, error: Error) -> Error {
         let why = match error {
             Error::Git { stderr_text, .. } => stderr_text.replace("fatal: ", ""),
             Error::GitTimedOut { .. } => "it does not answer".into(),
@@ -216,6 +216,20 @@ fn fetch(store: &Store, remote: &Remote) -> Result<()> {
         packs.mark_checked(file);
     }
     Ok(())
+}
+
+impl SharedHistory {
+    /// Gives the packs of a later fetch to the repository of `tree`, which keeps what it borrows from elsewhere.
+    pub fn add_to(&self, tree: &Path) -> Result<()> {
+        let objects = tree.join(".git/objects");
+        let Some(dir) = &self.seen_at else { return self.give_to(&objects) };
+        let (file, line) = (objects.join("info/alternates"), crate::git::path_to_bytes(dir));
+        let known = crate::repository::read_regular_file(&file).unwrap_or_default();
+        if known.split(|byte| *byte == b'\n').any(|known| known == line) {
+            return Ok(());
+        }
+        fs::write(&file, [line, b"\n", &known].concat()).with_path(&file)
+    }
 }
 
 /// What a work tree is made from.

@@ -1,12 +1,13 @@
 //! Reads the `workspace` section of the file `.stratavore.yaml` at the top of a work tree. A checkpoint normally leaves out the
 //! files that git ignores. The section says which ignored files to include anyway, and how to recreate the other ignored files
-//! after a checkpoint is restored.
+//! after a checkpoint is restored. The section `checks` is read apart from it, so that a mistake in one leaves the other in force.
 
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::error::{Error, Result};
 
@@ -67,6 +68,78 @@ impl Settings {
         }
         .map_err(|reason| Error::InvalidSettings { path, why: reason })
     }
+
+    /// Reads the content of a settings file.
+    pub fn parse(bytes: &[u8]) -> Result<Self> {
+        parse(bytes).map_err(|why| Error::InvalidSettings { path: FILE_NAME.into(), why })
+    }
+}
+
+/// The validated contents of the `checks` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckSettings {
+    pub commands: Vec<String>,
+    pub rounds: Option<u32>,
+    /// How long each command may take.
+    pub timeout: Option<Duration>,
+}
+
+impl CheckSettings {
+    const COMMANDS_MAX: usize = 16;
+    const ROUNDS_MAX: u32 = 20;
+
+    /// Reads the content of a settings file. One that names no checks has none, however broken it is.
+    pub fn parse(bytes: &[u8]) -> std::result::Result<Self, String> {
+        let text = decode_text(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into());
+        let text = text.trim_start_matches('\u{feff}');
+        let is_key = |word: &str| word.trim_matches([' ', '\t', '"', '\'']).eq_ignore_ascii_case("checks");
+        let options = serde_saphyr::options! { with_snippet: false };
+        let sections = match serde_saphyr::from_str_with_options(text, options) {
+            Ok(Value::Object(sections)) => sections,
+            _ if !text.split(['\n', ':', '{', ',']).any(is_key) => return Ok(Self::default()),
+            Ok(_) => return Err("write `checks: COMMAND`, with a space after the colon".into()),
+            Err(error) => return Err(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)),
+        };
+        let mut checks = Self::default();
+        for (_, section) in sections.iter().filter(|(name, _)| is_key(name)) {
+            match section {
+                Value::Object(keys) => keys.iter().try_for_each(|(key, value)| checks.take(key, value))?,
+                commands => checks.take("commands", commands)?,
+            }
+        }
+        Ok(checks)
+    }
+
+    fn take(&mut self, key: &str, value: &Value) -> std::result::Result<(), String> {
+        let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().into());
+        match (key.to_lowercase().as_str(), value) {
+            ("commands" | "rounds" | "timeout", Value::Null) => {}
+            ("commands", Value::Array(all)) => all.iter().try_for_each(|one| self.take(key, one))?,
+            ("commands", _) if self.commands.len() == Self::COMMANDS_MAX => {
+                return Err(format!("checks has more than {} commands", Self::COMMANDS_MAX));
+            }
+            ("commands", _) if text.is_empty() => return Err("a command under checks is empty".into()),
+            ("commands", Value::String(_)) => self.commands.push(text),
+            ("commands", _) => {
+                return Err(format!("{text:.60} under checks is not text; put the command in quotes"));
+            }
+            ("rounds", _) => {
+                let rounds = text.parse().ok().filter(|rounds| *rounds <= Self::ROUNDS_MAX);
+                let invalid =
+                    || format!("checks.rounds is {text:.60}, not a number from 0 to {}", Self::ROUNDS_MAX);
+                self.rounds = Some(rounds.ok_or_else(invalid)?);
+            }
+            ("timeout", _) => self.timeout = Some(to_duration(text)?),
+            _ => return Err(format!("checks has no key {key:.60}, only commands, rounds and timeout")),
+        }
+        Ok(())
+    }
+}
+
+fn to_duration(text: String) -> std::result::Result<Duration, String> {
+    let time = humantime::parse_duration(&text.trim().to_lowercase()).ok().filter(|time| !time.is_zero());
+    time.ok_or_else(|| format!("the timeout {text:?} is not a time such as 90s or 20m"))
 }
 
 fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
@@ -89,10 +162,6 @@ fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
             return Err(format!("{pattern:?} under {key} is not a relative path inside the tree"));
         }
     }
-    let to_duration = |text: String| {
-        let time = humantime::parse_duration(&text.trim().to_lowercase()).ok().filter(|time| !time.is_zero());
-        time.ok_or_else(|| format!("the timeout {text:?} is not a time such as 90s or 20m"))
-    };
     let [setup, refresh] =
         [section.setup, section.refresh].map(|command| command.filter(|command| !command.trim().is_empty()));
     let (secrets, timeout) =

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::Checkpoint;
+use stratavore_checkpoint::{CheckSettings, Checkpoint};
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -51,6 +51,42 @@ pub enum Record {
     Pinned(Box<Pinned>),
     /// By `HOST:PORT`, the sums of this run so far. It has only the hosts whose sums have changed.
     Traffic(BTreeMap<String, Traffic>),
+    Terms(Box<Terms>),
+    Verdict(Box<Verdict>),
+}
+
+/// What a session's work is held to. It is recorded before the first turn, so no edit of the model changes it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Terms {
+    pub checks: CheckSettings,
+    /// Why the checks cannot be read.
+    pub problem: Option<String>,
+    /// The commit that the session began with.
+    pub first_commit: Option<String>,
+    /// The commit from which a guarded session has its settings (rule G5).
+    pub settings_commit: Option<String>,
+}
+
+/// How far a runner's checks and its commit have got. The default says that its task begins anew.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verdict {
+    /// As in `CheckReport`, like the next two. Empty if no check has run.
+    pub state: String,
+    pub round: u32,
+    pub results: Vec<CheckResult>,
+    /// Why the run fails.
+    pub problem: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckResult {
+    pub command: String,
+    /// Empty if it has passed.
+    pub failure: String,
+    pub fails_on_base: bool,
 }
 
 /// What a session's files said about the world outside before they were first in a sandbox. Later changes of those files were made
@@ -156,6 +192,8 @@ pub struct Begin {
     pub image: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unattended: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guarded: bool,
 }
 
 /// A checkpoint. This record is written only after the checkpoint's git packs are stored (rule S6).

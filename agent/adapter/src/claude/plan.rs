@@ -74,6 +74,10 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     }
     launch.add_arguments(user_args.option_words());
     launch.env.push(("DISABLE_AUTOUPDATER", "1".into()));
+    if start.is_guarded {
+        // The system prompt would quote the newest commits.
+        launch.env.push(("CLAUDE_CODE_DISABLE_GIT_INSTRUCTIONS", "1".into()));
+    }
     let message = host.first_message(user_args.positionals.first(), start);
     if !uses_pipes {
         // Stratavore reads this log to see when Claude Code is waiting to retry a model request.

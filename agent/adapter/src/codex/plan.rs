@@ -25,6 +25,9 @@ const TERMINAL_ONLY_OPTIONS: &str = "--no-alt-screen --no-daemon";
 /// `host.resume` is the id of the conversation to resume, if there is one.
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Launch {
     let mut user_args = GRAMMAR.parse(&start.command);
+    // `codex exec` cannot ask, so a woken chat or terminal speaks the protocol of a chat.
+    let asks = start.is_woken && !user_args.has_subcommand(0, EXEC_SUBCOMMANDS);
+    let start = &Start { mode: if asks { Mode::Chat } else { start.mode }, ..start.clone() };
     if start.unattended {
         user_args.remove_options("-a --ask-for-approval -s --sandbox --full-auto --approve-for-me --yolo");
         user_args.remove_options(NO_APPROVALS);

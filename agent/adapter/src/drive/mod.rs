@@ -48,6 +48,23 @@ impl UserInput {
         UserInput { lines: Lines::default(), mail: Mail::new(start) }
     }
 
+    /// Queues the lines that were typed while no program ran.
+    pub(crate) fn read_typed(&mut self, start: &Start) {
+        let stdin = io::stdin();
+        while !self.lines.has_ended
+            && self.mail.waiting_bytes() < QUEUED_BYTES_MAX
+            && poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
+        {
+            for line in self.lines.read(&stdin) {
+                match ChatCommand::decode(&line) {
+                    None => self.push(start, line),
+                    Some(Ok(ChatCommand::Say(text))) => self.push(start, text),
+                    Some(_) => {}
+                }
+            }
+        }
+    }
+
     fn push(&mut self, start: &Start, text: String) {
         if let Err(error) = self.mail.push_typed(text) {
             print(

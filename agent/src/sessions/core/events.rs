@@ -15,6 +15,8 @@ pub struct Settings {
     pub checkpoint_ms: u64,
     /// Whether the program has a driver that asks for messages.
     pub takes_messages: bool,
+    /// Whether checks or a commit follow the program.
+    pub has_verdict: bool,
     /// The messages that the program is started with.
     pub first_ids: Vec<String>,
     /// The summary before anything is observed. With `closed`, the run has ended before and only its storing is repeated.

@@ -1,10 +1,13 @@
 //! What a session's journals say, folded from their records.
 
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
-use stratavore_journal::{CheckpointReason, CheckpointRecord, Ending, MessageSource, Pinned, Record, Totals};
+use stratavore_journal::{
+    CheckpointReason, CheckpointRecord, Ending, MessageSource, Pinned, Record, Terms, Totals, Verdict,
+};
 use stratavore_proto::v1::SessionSummary;
 
 use super::Messages;
+use super::verdict::ROUND_MARK;
 
 #[derive(Debug, Clone)]
 pub struct History {
@@ -22,6 +25,11 @@ pub struct History {
     pub messages: Messages,
     /// Set from the session's first run in a sandbox on.
     pub pinned: Option<Pinned>,
+    pub terms: Option<Terms>,
+    /// Of the newest runner, like `rounds_used`.
+    pub verdict: Verdict,
+    /// How many messages about failed checks the transcript has.
+    pub rounds_used: u32,
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
@@ -63,6 +71,7 @@ pub struct JournalFacts {
     pub length: u64,
     /// The fields of the summary that follow from the journal.
     pub summary: SessionSummary,
+    pub(super) verdict: Verdict,
     pub(super) checkpointed_turn: u32,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
@@ -86,6 +95,9 @@ impl History {
             previous_run: None,
             messages: Messages::default(),
             pinned: None,
+            terms: None,
+            verdict: Verdict::default(),
+            rounds_used: 0,
             run: PreviousRun::default(),
             is_run_prepared: false,
         }
@@ -106,6 +118,9 @@ impl History {
             Record::Begin(begin) => {
                 self.messages
                     .begin_run(self.previous_run.as_ref().is_some_and(|run| run.runner != begin.runner));
+                if self.previous_run.as_ref().is_none_or(|run| run.runner != begin.runner) {
+                    (self.verdict, self.rounds_used) = Default::default();
+                }
                 self.run.runner = begin.runner;
             }
             Record::Line { file, text, .. } => drop(self.read_line(&file, &text)),
@@ -130,16 +145,21 @@ impl History {
                 self.messages.unrecorded.clear();
             }
             Record::Pinned(pinned) => self.pinned = Some(*pinned),
+            Record::Terms(terms) => self.terms = Some(*terms),
+            Record::Verdict(verdict) => {
+                self.rounds_used = if *verdict == Verdict::default() { 0 } else { self.rounds_used };
+                self.verdict = *verdict;
+            }
             Record::Said { .. } | Record::Traffic(_) => {}
         }
     }
 
     fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
         let entries = self.reader.read(file, text.as_bytes());
-        entries
-            .iter()
-            .filter(|entry| entry.role == "person")
-            .for_each(|entry| self.messages.see(&entry.text));
+        for entry in entries.iter().filter(|entry| entry.role == "person") {
+            self.messages.see(&entry.text);
+            self.rounds_used += u32::from(entry.text.lines().any(|line| line.starts_with(ROUND_MARK)));
+        }
         entries
     }
 
@@ -224,6 +244,7 @@ impl History {
         JournalFacts {
             length,
             summary,
+            verdict: self.verdict.clone(),
             checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
             in_turn: conversation.in_turn,
             has_ended_turn: self.turns > self.turns_before,

@@ -4,6 +4,7 @@
 //! - [`History`] is what the journals say: turns, checkpoints, how the previous run ended, and which [`Messages`] still wait.
 //! - [`opening`] decides how a run begins: what the model is sent first, and what person and model are told about losses.
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
+//! - [`verdict`] decides what follows from the results of checks.
 
 mod events;
 mod history;
@@ -13,6 +14,7 @@ mod postman;
 mod run;
 #[cfg(test)]
 mod tests;
+pub mod verdict;
 
 pub use events::{Action, Event, Job, Look, Process, Settings};
 pub use history::{Entry, History, JournalFacts, PreviousRun};

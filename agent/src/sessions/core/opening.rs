@@ -9,6 +9,7 @@ use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record}
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
 
+use super::verdict::CHECKS_FAILED;
 use super::{History, PreviousRun};
 
 const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
@@ -36,6 +37,10 @@ pub struct Circumstances {
     /// The runner's earlier epochs that the cluster knows to have exited by themselves. `None` if the node does not say.
     pub known_exits: Option<Vec<u64>>,
     pub after_lack_of_memory: bool,
+    /// The cluster has started the runner, which never begins a conversation again.
+    pub is_woken: bool,
+    /// The run ends with a commit, which can be repeated without the program's work.
+    pub can_commit_again: bool,
     /// The tree is the one that the previous run left on this host.
     pub is_same_tree: bool,
     /// That run has written more to its journal than the conversation continues with.
@@ -94,11 +99,20 @@ impl Circumstances {
     /// The exit code, if the program has ended by itself and the cluster starts it again only because it never heard of that.
     fn finished_with(&self, history: &History) -> Option<i32> {
         let run = self.previous_run(history).filter(|run| run.exited_by_itself)?;
-        let is_wanted_restart = self.known_exits.as_ref().is_none_or(|exits| exits.contains(&run.epoch));
+        let code = run.ending.and_then(|ending| ending.code).unwrap_or(0);
+        let lacks_commit = self.can_commit_again
+            && [0, CHECKS_FAILED.into()].contains(&code)
+            && self.loss_of_files(history).is_some();
         // A model can make up for lost files.
         let can_redo = history.reader.summary().own_id.is_some()
             && self.loss_of_files(history).is_some_and(|loss| loss.is_certain);
-        (!is_wanted_restart && !can_redo).then(|| run.ending.and_then(|ending| ending.code).unwrap_or(0))
+        (!self.is_wanted_restart(history) && !can_redo && !lacks_commit).then_some(code)
+    }
+
+    fn is_wanted_restart(&self, history: &History) -> bool {
+        self.previous_run(history).is_some_and(|run| {
+            run.exited_by_itself && self.known_exits.as_ref().is_none_or(|exits| exits.contains(&run.epoch))
+        })
     }
 
     fn loss_of_files(&self, history: &History) -> Option<Loss> {
@@ -234,7 +248,11 @@ impl Circumstances {
         opening.is_new_conversation = has_model
             && self.mode == Mode::Task
             && history.messages.pending().all(|record| record.source != MessageSource::Continue)
-            && self.previous_run(history).is_some_and(|run| run.exited_by_itself);
+            && !self.is_woken
+            && self.is_wanted_restart(history);
+        if self.is_wanted_restart(history) && history.verdict != Default::default() {
+            opening.write(history, [Record::Verdict(Box::default())]);
+        }
         self.compose(&mut opening, history, sent);
         opening
     }

@@ -13,7 +13,7 @@ use stratavore_proto::v1::mail_call::Take;
 use stratavore_proto::v1::{Exit, SessionSummary};
 
 use super::postman::Postman;
-use super::{Action, Entry, Event, Job, JournalFacts, Look, Process, Settings};
+use super::{Action, Entry, Event, Job, JournalFacts, Look, Process, Settings, verdict};
 
 const LOOK_INTERVAL_MS: u64 = 200;
 /// Each report costs an entry in the Raft log. So while the program works, token counts and its last sentence wait this long.
@@ -196,9 +196,25 @@ impl Run {
     #[must_use]
     pub fn summary(&self, now_ms: u64) -> SessionSummary {
         let SessionSummary { tree, port, task, apart, closed, start, .. } = &self.settings.summary;
+        let (has_ended, verdict) = (*closed || self.has_ended(), &self.journal.verdict);
+        let checks = verdict::report(verdict, has_ended);
+        // Only the summary says `working` during the checks: a stop then interrupts no turn.
+        let (state, detail) = match self.look.state {
+            SessionState::Failed if has_ended && !verdict.problem.is_empty() => {
+                (SessionState::Failed, &verdict.problem)
+            }
+            SessionState::Idle if !has_ended && self.settings.has_verdict => {
+                (SessionState::Working, &self.look.detail)
+            }
+            SessionState::Running if !has_ended && checks.is_some() => {
+                (SessionState::Working, &self.look.detail)
+            }
+            state => (state, &self.look.detail),
+        };
         SessionSummary {
-            activity: self.look.state.as_activity().into(),
-            detail: self.look.detail.clone(),
+            activity: state.as_activity().into(),
+            detail: detail.clone(),
+            checks,
             until_ms: self.look.until_ms,
             attached: self.look.is_attached && self.look.process == Process::Running,
             problem: self.problem(now_ms).into(),

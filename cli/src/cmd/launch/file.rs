@@ -124,6 +124,11 @@ fn merge_entry(
     let launch_parser = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
     for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
         let key = key.to_lowercase().replace('_', "-");
+        // As .stratavore.yaml spells it.
+        let key = if key == "checks" { "check".into() } else { key };
+        if key == "check" && value.is_object() {
+            return Err("checks must be a command or a list; the rounds are the key check-rounds".into());
+        }
         let option_values = option_values(&key, &value)?;
         let option = launch_parser
             .get_arguments()

@@ -16,7 +16,7 @@ use crate::app::App;
 use crate::args::value;
 use crate::cmd::new;
 use crate::command_line::help::heading;
-use crate::errors::{Failure, Result};
+use crate::errors::{Exit, Failure, Result};
 use crate::session::store::{Store, has_settings, preview_settings, upload_settings};
 use crate::session::tree;
 use crate::{cluster_reads, view};
@@ -62,6 +62,15 @@ pub(crate) struct SessionArgs {
     #[arg(long, value_name = "BRANCH", conflicts_with = "from", help_heading = heading::SESSION)]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) branch: Option<String>,
+    /// A shell command that must succeed before the task is done, besides the `checks` of .stratavore.yaml; can be repeated.
+    #[arg(long = "check", value_name = "COMMAND", help_heading = heading::SESSION)]
+    pub(crate) checks: Vec<String>,
+    /// How often failed checks go back to the coding agent; by default 3.
+    #[arg(long, value_name = "N", help_heading = heading::SESSION)]
+    pub(crate) check_rounds: Option<u32>,
+    /// Publish the work as a pull request on the project's forge.
+    #[arg(long, help_heading = heading::SESSION)]
+    pub(crate) pr: bool,
     // The rest has no option: it is set by task files, `mcp`, `acp` and `top`.
     #[arg(skip)]
     pub(crate) needs_coding_agent: bool,
@@ -94,6 +103,9 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         home: String::new(),
         branch: args.branch.clone().unwrap_or_default(),
         inputs: String::new(),
+        checks: Some(v1::Checks { commands: args.checks.clone(), rounds: args.check_rounds })
+            .filter(|checks| *checks != v1::Checks::default()),
+        pull_request: args.pr,
         origin: args.from.as_ref().map(|_| SessionOrigin::default()),
         has_agent_settings: file.is_some_and(|file| !file.model.is_empty() || file.max_tokens > 0),
     }
@@ -125,6 +137,12 @@ pub(crate) async fn prepare_session(
         new::check_has_repositories(app, &launch.project).await?;
     }
     let mut choices = choices(launch, Some(&project));
+    // An older node would drop these fields, and the task would count as done without them.
+    if (choices.checks.is_some() || choices.pull_request) && !listed.completes_launches {
+        return Err(Failure::new(Exit::Conflict, "--check and --pr cannot be used yet")
+            .cause("they need cluster version 7")
+            .advise("update the nodes, and run `stratavore cluster finalize`"));
+    }
     let mut expected = complete(spec.clone(), choices.clone(), (&project).into())?;
     if expected.session.is_some() {
         let local = match from {

@@ -67,6 +67,9 @@ pub(super) fn tools() -> Vec<Tool> {
         "agent": {"type": "string", "enum": agents, "description": "The coding agent to run. Defaults to the project's coding agent, or to claude if the project has none."},
         "model": string_schema("The language model to use. By default the coding agent chooses."),
         "token_limit": {"type": "integer", "minimum": 1, "description": "The total number of model tokens that the session, together with any sessions that it starts, is allowed to spend."},
+        "checks": {"type": "array", "items": {"type": "string"}, "description": "Shell commands that must succeed. The session then runs as a task: it is told of failures, and ends when they pass. Not available if you run in a session yourself."},
+        "check_rounds": integer_schema("How often failed checks go back to the session.", 3, 20),
+        "pull_request": {"type": "boolean", "default": false, "description": "Run as a task, and publish the work as a pull request. Not available if you run in a session yourself."},
         "wait_seconds": wait_schema(0),
     });
     let read_properties = json!({

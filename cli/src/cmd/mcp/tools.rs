@@ -52,6 +52,9 @@ struct StartArguments {
     agent: Option<String>,
     model: Option<String>,
     token_limit: Option<u64>,
+    checks: Option<Vec<String>>,
+    check_rounds: Option<u32>,
+    pull_request: Option<bool>,
     wait_seconds: Option<u64>,
 }
 
@@ -202,12 +205,34 @@ impl<'a> Tools<'a> {
             Files::Here => args.session.from = Some(".".into()),
             Files::Empty => args.session.workspace = Some(Workspace::Scratch),
         }
-        let started = Box::pin(chat::start(self.app, args, &arguments.prompt)).await;
+        args.session.checks = arguments.checks.unwrap_or_default();
+        (args.session.check_rounds, args.session.pr) =
+            (arguments.check_rounds, arguments.pull_request == Some(true));
+        let started =
+            if args.session.pr || !args.session.checks.is_empty() || args.session.check_rounds.is_some() {
+                Box::pin(self.start_task(args, &arguments.prompt)).await
+            } else {
+                Box::pin(chat::start(self.app, args, &arguments.prompt)).await
+            };
         let session = started.map_err(with_tool_advice)?;
         // The prompt starts the session's first turn. `Session::default()` stands for the session before the prompt, with no
         // turns.
         self.track_turn(&session, Turn::started_by(&Session::default(), &arguments.prompt));
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds.or(Some(0)))).await
+    }
+
+    /// Checks and the commit for a pull request come at the end, which a chat does not have.
+    async fn start_task(&self, mut args: LaunchArgs, prompt: &str) -> Result<Session> {
+        if std::env::var_os(stratavore_proto::access::VARIABLE).is_some() {
+            return Err(Failure::new(Exit::Permission, "cannot start a session")
+                .cause("only a person can ask for checks or a pull request")
+                .advise("leave out `checks`, `check_rounds` and `pull_request`"));
+        }
+        (args.no_tty, args.detach) = (true, true);
+        (args.session.needs_coding_agent, args.session.task) = (true, Some(prompt.into()));
+        let launched = Box::pin(crate::cmd::launch::build_and_send(self.app, &args)).await?;
+        Box::pin(chat::get_with_retries(self.app, launched.runners.first().map_or("", |runner| &runner.id)))
+            .await
     }
 
     async fn ask(&self, arguments: AskArguments) -> Result<TurnJson> {

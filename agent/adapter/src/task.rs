@@ -1,0 +1,67 @@
+//! A task whose caller has work to do after the program, and may start it again for another turn of the same conversation.
+
+use crate::drive::UserInput;
+use crate::run::{inspect_host, run_program};
+use crate::{Kind, Mode, Result, Start, status};
+
+/// The program is always a child process, and the mailbox stays open until [`Task::last_call`].
+pub struct Task {
+    start: Start,
+    user_input: UserInput,
+    has_run: bool,
+}
+
+impl std::fmt::Debug for Task {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Task").field("start", &self.start).finish_non_exhaustive()
+    }
+}
+
+impl Task {
+    pub fn new(start: Start) -> Task {
+        let mut user_input = UserInput::new(&start);
+        user_input.mail.stays_open = true;
+        Task { start, user_input, has_run: false }
+    }
+
+    /// Whether the run begins with something for the program to do.
+    pub fn has_work(&self) -> bool {
+        let Start { kind, command, message, mail, is_woken, .. } = &self.start;
+        if *kind == Kind::Command {
+            return !is_woken;
+        }
+        let gets_prompt = !is_woken || kind.mode(command, false, false) == Mode::Task;
+        message.is_some() || !mail.queued.is_empty() || (gets_prompt && !self.has_conversation())
+    }
+
+    /// A program that has run without keeping a conversation would begin again with its prompt.
+    pub fn takes_messages(&self) -> bool {
+        self.start.kind != Kind::Command && (!self.has_run || self.has_conversation())
+    }
+
+    fn has_conversation(&self) -> bool {
+        inspect_host(&self.start).has_conversation
+    }
+
+    /// Runs the program with `message`, or else with what the run begins with. Returns its exit code.
+    pub fn run(&mut self, message: Option<String>) -> Result<u8> {
+        let message = message.or_else(|| self.start.message.take());
+        let code = run_program(Start { message, ..self.start.clone() }, &mut self.user_input)?;
+        (self.start.own_id, self.start.new_conversation) = (status::load(&self.start.dir).own_id, false);
+        self.has_run = true;
+        Ok(code)
+    }
+
+    /// Returns the messages that have arrived meanwhile. If there are none, the mailbox is closed.
+    pub fn last_call(&mut self) -> Option<String> {
+        if !self.start.mail.is_on || !self.takes_messages() {
+            return None;
+        }
+        self.user_input.read_typed(&self.start);
+        let mail = &mut self.user_input.mail;
+        mail.stays_open = false;
+        let message = mail.await_last_message(Mode::Task);
+        mail.stays_open = true;
+        message
+    }
+}

@@ -1,0 +1,87 @@
+//! What follows from the results of a task's checks, and the words for the model, for people and for commits.
+
+use stratavore_journal::{CheckResult, Verdict};
+use stratavore_proto::v1;
+
+/// The exit codes of a task whose program has succeeded.
+pub const CHECKS_FAILED: u8 = 10;
+pub const NOT_COMMITTED: u8 = 11;
+pub(crate) const DEFAULT_ROUNDS: u32 = 3;
+pub(crate) const RUNNING: &str = "running";
+const FIXING: &str = "fixing";
+const PASSED: &str = "passed";
+pub(crate) const FAILED: &str = "failed";
+/// Rounds are counted by this line in the transcript, so the count is right wherever a resume point cuts a journal.
+pub(super) const ROUND_MARK: &str = "[Stratavore] The task is not done, because a check has failed.";
+/// The output that one message quotes, shared by its failures.
+const OUTPUT_BYTES_MAX: usize = 16 << 10;
+const SUBJECT_CHARS_MAX: usize = 72;
+
+#[derive(Debug, Clone, Default)]
+pub struct Finding {
+    pub result: CheckResult,
+    /// `None` if there is nothing that the model could do.
+    pub output: Option<String>,
+}
+
+impl Finding {
+    pub fn new(command: &str, failure: String, output: Option<String>) -> Self {
+        Self { result: CheckResult { command: command.into(), failure, fails_on_base: false }, output }
+    }
+}
+
+/// `round` failures have gone back so far, and `rounds` may. Returns the message for the model too, if there is one.
+pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<String>) {
+    let counts = |found: &&Finding| !found.result.failure.is_empty() && !found.result.fails_on_base;
+    let failed = Vec::from_iter(findings.iter().filter(counts));
+    let results = findings.iter().map(|found| found.result.clone()).collect();
+    let verdict = |state: &str, round, problem| Verdict { state: state.into(), round, results, problem };
+    let Some(Finding { result: first, .. }) = failed.first() else {
+        return (verdict(if findings.is_empty() { "" } else { PASSED }, round, String::new()), None);
+    };
+    let quote = |Finding { result, output }: &Finding| {
+        let output = output.as_deref()?.trim_end();
+        let from = output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX / failed.len()));
+        let label = if output.is_empty() { "It printed nothing." } else { "The end of its output:\n\n" };
+        Some(format!("\n\n`{:.1000}` {}. {label}{}", result.command, result.failure, &output[from..]))
+    };
+    let quotes: String = failed.iter().copied().filter_map(quote).collect();
+    if quotes.is_empty() || round >= rounds {
+        let problem = format!("a check has failed: `{:.80}` {}", first.command, first.failure);
+        return (verdict(FAILED, round, problem), None);
+    }
+    let message = format!(
+        "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. This is round {} of {rounds}.{quotes}",
+        round + 1
+    );
+    (verdict(FIXING, round + 1, String::new()), Some(message))
+}
+
+/// A run that has ended in the middle of its checks has no result.
+pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckReport> {
+    let to_proto =
+        |CheckResult { command, failure, fails_on_base }| v1::CheckResult { command, failure, fails_on_base };
+    let state = verdict.state.as_str();
+    (matches!(state, PASSED | FAILED) || (matches!(state, RUNNING | FIXING) && !has_ended)).then(|| {
+        v1::CheckReport {
+            state: state.into(),
+            round: verdict.round,
+            results: verdict.results.iter().cloned().map(to_proto).collect(),
+        }
+    })
+}
+
+/// One short line in which a forge finds no mention, no reference and no order to skip CI.
+pub fn harmless_subject(title: &str) -> String {
+    let mut text = String::new();
+    for c in title.replace("://", " ").chars() {
+        match c {
+            '[' => text.push('('),
+            ']' => text.push(')'),
+            '@' | '#' | '!' | '*' => text.push(' '),
+            '-' if text.to_lowercase().ends_with("gh") => text.push(' '),
+            _ => text.push(if c.is_control() { ' ' } else { c }),
+        }
+    }
+    format!("{:.SUBJECT_CHARS_MAX$}", Vec::from_iter(text.split_whitespace()).join(" ")).trim_end().into()
+}
