@@ -54,6 +54,13 @@ fn drawn(has_begun: impl Fn() -> bool) {
     }
 }
 
+/// An attach resizes the terminal, and vim can miss a resize that comes while it starts.
+fn await_first_picture(farm: &LocalFarm, runner: &str, text: &str) {
+    eventually_true("the program to have drawn", SOON, || {
+        farm.cli(&["screen", runner]).stdout.contains(text)
+    });
+}
+
 fn detach(client: &mut Terminal) {
     client.type_bytes(DETACH);
     let status = client.wait();
@@ -92,6 +99,7 @@ fn drawn_right_on_reattach(
     let farm = LocalFarm::start();
     farm.project("demo");
     let runner = farm.running("demo", &[], command);
+    await_first_picture(&farm, &runner, ready_text);
     let mut client = farm.terminal(&["attach", &runner], first.0, first.1);
     client.shows(ready_text);
     for key in keys {
@@ -213,8 +221,10 @@ fn a_resize_while_attached_redraws() {
     let command = vim(directory.path());
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     let runner = farm.running("demo", &[], &command);
+    await_first_picture(&farm, &runner, "fn line_1()");
     let client = farm.terminal(&["attach", &runner], 24, 80);
     client.shows("fn line_1()");
+    client.settles(QUIET);
     client.resize(31, 101);
     let home = farm.path("home");
     let reference = Tmux::start(&home, TERM, &command, 31, 101).expect("tmux is installed");
