@@ -187,6 +187,19 @@ define_event_kinds! {
     DeviceRemoved = "device.removed",
     NodeUnreachable = "node.unreachable",
     NodeReachable = "node.reachable",
+    SessionChecksPassed = "session.checks_passed",
+    SessionChecksFailed = "session.checks_failed",
+    /// After the session's id, the reason says what its changes conflict with.
+    SessionOverlapped = "session.overlapped",
+    ForgeConnected = "forge.connected",
+    ForgeDisconnected = "forge.disconnected",
+    ForgeFailed = "forge.failed",
+    ForgeRecovered = "forge.recovered",
+    /// In this and all other pull events, the reason is the pull's id, its state, and the URL of its pull request or issue.
+    PullOpened = "pull.opened",
+    PullReady = "pull.ready",
+    PullStuck = "pull.stuck",
+    PullEnded = "pull.ended",
 }
 
 impl fmt::Display for EventKind {

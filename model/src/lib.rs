@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod command;
 pub mod constraints;
 pub mod event;
+pub mod forge;
 pub mod host;
 mod id;
 pub mod identity;

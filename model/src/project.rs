@@ -64,4 +64,7 @@ pub struct ProjectRecord {
     pub sandbox: Option<Box<crate::runner::sandbox::SandboxRules>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<crate::repository::ProjectRepository>>,
+    /// Whether its coding agents are told of their [`crate::session::overlap::Overlap`]s.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub tells_overlaps: bool,
 }

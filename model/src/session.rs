@@ -4,7 +4,9 @@
 //! A session outlives its runners. The runner that currently runs the session's coding agent is the session's *owner*.
 //! Each epoch appends its data to a separate journal in the store.
 
+pub mod checks;
 pub mod mailbox; // Messages that wait for a chat or task.
+pub mod overlap;
 pub(crate) mod owner;
 pub mod parking; // Sessions that must give up their host for a while.
 pub mod start;
@@ -80,12 +82,24 @@ pub struct SessionSpec {
     /// Hosts that have one of these features are preferred.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub environments: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checks: Option<Box<checks::Checks>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publishing: Option<Box<crate::forge::Publishing>>,
+    /// A session is *guarded* once it has been given text from a forge, and so are its forks (rule G5).
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub guarded: bool,
 }
 
 impl SessionSpec {
     /// The session of a plain command that needs a tree of its own.
     pub(crate) fn for_plain_command() -> Box<Self> {
         Box::new(Self { agent: "command".into(), needs: SESSIONS_FEATURE.into(), ..Self::default() })
+    }
+
+    /// The session that a launch with this spec resumes or forks.
+    pub(crate) fn source<'a>(&self, state: &'a State) -> Option<&'a SessionRecord> {
+        state.session(if self.resumes { self.id } else { self.origin.as_ref()?.scope.parse().ok()? })
     }
 
     /// Whether the session runs a coding agent, and not a plain command.
@@ -184,6 +198,8 @@ pub struct Summary {
     /// How its newest run began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<Box<start::Start>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checks: Option<Box<checks::CheckReport>>,
 }
 
 impl Summary {
@@ -194,9 +210,10 @@ impl Summary {
         let mut copy = Self { tree, problem, missing, ..self.clone() };
         // Nodes of the previous release do not know these fields.
         if !state.is_version_at_least(crate::VERSION_7) {
-            (copy.takes_messages, copy.missing, copy.start) = Default::default();
+            (copy.takes_messages, copy.missing, copy.start, copy.checks) = Default::default();
         }
         copy.start.iter_mut().for_each(|start| start.truncate());
+        copy.checks.iter_mut().for_each(|checks| checks.truncate());
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
             &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
@@ -250,6 +267,8 @@ pub struct SessionRecord {
     /// What people have allowed its sandbox to reach, beside the project's list.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_hosts: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub overlaps: Vec<overlap::Overlap>,
 }
 
 impl SessionRecord {

@@ -70,7 +70,7 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
         Misfit::Isolation => {
             format!("does not offer --isolation {} (see stratavore doctor)", need.isolation.as_str())
         }
-        Misfit::Repository => "cannot fetch the project's repository".into(),
+        Misfit::Repository => "cannot fetch the project's repository or run checks".into(),
         Misfit::Slots => {
             let free = host.slots.saturating_sub(load.slots);
             format!("has {free} of {} slots free, {} needed", host.slots, need.slots)

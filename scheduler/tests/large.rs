@@ -237,6 +237,7 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
             time_zone: None,
             isolation: None,
             sandbox: None,
+            tells_overlaps: None,
             repository: None,
         };
         farm.lab.apply_as_admin(Command::UpdateProject(update)).unwrap();

@@ -15,7 +15,7 @@ use crate::event::audit::{self, AuditRecord, ChainRecord};
 use crate::event::history::EVENT_BYTES_MAX;
 use crate::event::{EventKind, RecordedEvent, SegmentRecord};
 use crate::host::HostRecord;
-use crate::id::{Epoch, EventId, HostId, ProjectName};
+use crate::id::{Epoch, EventId, HostId, ProjectName, RunnerId};
 use crate::identity::Actor;
 use crate::inbox::QuestionRecord;
 use crate::limits::truncate_text;
@@ -227,6 +227,17 @@ impl<'a> Tx<'a> {
                 .runner
                 .filter(|_| !matches!(kind, EventKind::SessionDeleted | EventKind::SessionAdopted));
         });
+    }
+
+    /// Emits an event about what a session has made. The runner may have ended long ago.
+    pub(crate) fn emit_work_event(
+        &mut self,
+        kind: EventKind,
+        project: &ProjectName,
+        runner: Option<RunnerId>,
+        reason: &str,
+    ) {
+        self.emit(kind, reason, |event| (event.project, event.runner) = (Some(project.clone()), runner));
     }
 
     /// Emits an event about a coding agent's question. Its `reason` field holds the question's id, followed by `detail`.

@@ -70,6 +70,9 @@ impl CommandHandler for AdoptSession {
         if is_version_7 && let Some(orphan) = Self::orphan_of(tx.state(), &from_store).cloned() {
             connect(tx, &mut session, &from_store, orphan)?;
         }
+        if from_store.spec.is_guarded() {
+            Arc::make_mut(&mut session.spec).session.iter_mut().for_each(|own| own.guarded = true);
+        }
         if row.as_ref() != Some(&session) {
             tx.emit_session_event(EventKind::SessionAdopted, &session);
             tx.put(session.into());

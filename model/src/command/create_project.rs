@@ -92,6 +92,7 @@ impl CommandHandler for CreateProject {
             created_at,
             // The number of runner names generated so far.
             names_given: 0,
+            tells_overlaps: false,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,
             // The weakest isolation: runners use the same Unix user as the host agent.

@@ -66,6 +66,10 @@ impl CommandHandler for CreateSchedule {
                 advice,
             ));
         }
+        if spec.publishing().is_some() && ids.len() > 1 {
+            let message = "a schedule with --pr has one pull request, and so one session at a time";
+            return Err(Rejected::bad_argument("count", message, "make a schedule for each"));
+        }
         // This call only validates the launch. Its result includes the project's defaults, and is discarded because the schedule
         // stores the spec without them.
         self.launch.complete_spec(tx, require_project(tx.state(), &project)?)?;

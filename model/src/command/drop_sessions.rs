@@ -38,6 +38,7 @@ impl DropSessions {
             && session.owning_runner(state).is_none()
             && session.uncopied_origin().is_none()
             && state.mailbox(session.id).is_none()
+            && !state.pull_of(session).is_some_and(|pull| pull.is_continued_by(session.id))
     }
 }
 

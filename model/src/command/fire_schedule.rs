@@ -4,6 +4,7 @@ use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
+use crate::forge::PullRecord;
 use crate::id::RunnerId;
 use crate::identity::role;
 use crate::quota::ProjectFile;
@@ -55,6 +56,11 @@ impl CommandHandler for FireSchedule {
         };
         if schedule.skipped.is_empty() {
             schedule.runners.clone_from(&self.runners);
+            let pull_of =
+                |id: &RunnerId| tx.state().pull(&tx.state().runner(*id)?.spec.publishing()?.pull).cloned();
+            if let Some(pull) = self.runners.first().and_then(pull_of) {
+                PullRecord { schedule: self.id.clone(), ..pull }.store(tx);
+            }
             tx.emit_project_event(EventKind::ScheduleFired, &schedule.project, &self.id);
         } else {
             tx.emit_project_event(
@@ -88,6 +94,17 @@ impl FireSchedule {
         if let Some(file) = &self.file {
             // A file without any settings counts as no file.
             launch.spec.file = Some(file.clone()).filter(|file| **file != ProjectFile::default());
+        }
+        let is_its_own = |pull: &&PullRecord| pull.schedule == self.id && pull.status.state.is_open();
+        if let Some(open) = tx.state().pulls_of(&schedule.project).find(is_its_own) {
+            // Its last session may be working on a review.
+            if open.session(tx.state()).is_some_and(|last| last.owning_runner(tx.state()).is_some()) {
+                return Err("still_running");
+            }
+            if let Some(next) = &mut launch.spec.session {
+                next.publishing.get_or_insert_default().pull.clone_from(&open.id);
+                next.guarded = open.session(tx.state()).is_some_and(|last| last.spec.is_guarded());
+            }
         }
         // The creator might have lost the permission to launch since creating the schedule.
         let role_check = role::check(tx.state(), creator, &Command::Launch(launch.clone()));

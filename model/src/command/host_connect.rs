@@ -407,6 +407,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             max_runners: MAX_RUNNERS_LIMIT,
             created_at,
             names_given: 0,
+            tells_overlaps: false,
             agent: String::new(),
             served_at: crate::Millis(0),
             weight: 0,

@@ -97,7 +97,10 @@ impl CommandHandler for Launch {
         audit.add_quoted("workdir", Some(&self.spec.workdir).filter(|dir| !dir.is_empty()));
         let repository = self.spec.session.as_ref().and_then(|session| session.repository.as_ref());
         audit.add_quoted("branch", repository.map(|asked| &asked.branch).filter(|branch| !branch.is_empty()));
+        self.spec.publishing().iter().for_each(|_| audit.add("pr", true));
         audit.add_quoted("command", &self.spec.command);
+        let checks = self.spec.session.iter().flat_map(|session| &session.checks);
+        audit.add_quoted("check", checks.flat_map(|checks| &checks.commands));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -178,6 +181,7 @@ impl Launch {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
             spec.isolation = crate::Isolation::Process;
         }
+        crate::forge::publishing::complete(tx.state(), &mut spec, &self.project)?;
         crate::runner::sandbox::complete(&mut spec, project)?;
         check_spec(tx.state(), &spec)?;
         if let Some(constraints) = &mut spec.constraints {

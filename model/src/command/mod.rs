@@ -7,12 +7,14 @@ mod add_policy;
 mod admit_device;
 mod adopt_runner;
 mod adopt_session;
+mod advance_pull;
 mod answer_question;
 mod assign;
 mod change_ca;
 mod charge_usage;
 mod collect_messages;
 mod confirm_reboot;
+mod connect_forge;
 mod cordon_host;
 mod create_bearer;
 mod create_project;
@@ -21,6 +23,7 @@ mod create_token;
 mod declare_host_dead;
 mod declare_runner_dead;
 mod delete_session;
+mod disconnect_forge;
 mod drain_host;
 mod drop_history;
 mod drop_sessions;
@@ -40,6 +43,7 @@ mod mark_lease_bounded;
 mod move_session;
 mod open_question;
 mod preempt;
+mod publish_session;
 mod raise_incarnation;
 mod record_action;
 mod record_delivery;
@@ -49,6 +53,8 @@ mod record_listener_progress;
 mod record_memory_pressure;
 mod record_node_event;
 mod record_node_presence;
+mod record_overlaps;
+mod record_poll;
 mod record_programs;
 mod record_session_summaries;
 mod redeem_token;
@@ -365,8 +371,15 @@ commands! {
     withdraw_message::WithdrawMessage,
     record_node_presence::RecordNodePresence,
     record_action::RecordAction,
+    connect_forge::ConnectForge in Box,
+    disconnect_forge::DisconnectForge,
+    record_poll::RecordPoll,
+    publish_session::PublishSession,
+    advance_pull::AdvancePull in Box,
+    record_overlaps::RecordOverlaps,
 }
 
+pub use advance_pull::{PullLaunch, PullMessage};
 pub use assign::{PLACEMENTS_MAX, Placement};
 pub use change_ca::FORMER_CAS_MAX;
 pub use host_connect::LISTED_MAX;

@@ -13,7 +13,7 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6}
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
-use crate::session::{SessionState, Summary, require_session};
+use crate::session::{SessionState, Summary, checks, require_session};
 
 /// A host's summary of one session, with the epoch that the summary describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +84,7 @@ impl RecordSessionSummaries {
         let before = std::mem::replace(&mut session.summary, summary);
         let after = &session.summary;
         let became = |state| after.state() == state && before.state() != state;
+        let checks_became = |state| after.check_state() == state && before.check_state() != state;
         for (happened, kind) in [
             (after.turns > before.turns, EventKind::SessionTurnEnded),
             // The coding agent waits for an answer from a person.
@@ -91,6 +92,8 @@ impl RecordSessionSummaries {
             (became(SessionState::Failed), EventKind::SessionFailed),
             // The session is paused, for example because its budget is used up.
             (became(SessionState::Parked), EventKind::SessionParked),
+            (checks_became(checks::PASSED), EventKind::SessionChecksPassed),
+            (checks_became(checks::FAILED), EventKind::SessionChecksFailed),
             // `closed` means that the epoch has ended and the host has saved all its data.
             (after.closed && !before.closed, EventKind::SessionStored),
         ] {

@@ -68,6 +68,7 @@ impl CommandHandler for RemoveProject {
             .chain(budgets.map(|budget| RowKey::Spending(budget.key())))
             .collect();
         row_keys.into_iter().for_each(|key| tx.remove(key));
+        crate::forge::remove_forge_of(tx, project);
         // This removes the questions that the project's coding agents have asked, and the policies that answer them
         // automatically.
         crate::inbox::remove_questions_and_policies_of(tx, project);

@@ -43,6 +43,9 @@ pub struct UpdateProject {
     /// The API refuses this before cluster version 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<crate::repository::RepositoryChange>>,
+    /// The API refuses this before cluster version 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tells_overlaps: Option<bool>,
 }
 
 impl CommandHandler for UpdateProject {
@@ -81,6 +84,7 @@ impl CommandHandler for UpdateProject {
             audit.add_quoted("image", &change.image);
         }
         self.repository.iter().for_each(|change| change.audit_arguments(audit));
+        self.tells_overlaps.iter().for_each(|tells| audit.add("tell_overlaps", tells));
         audit.add_quoted("command", &self.command);
     }
 
@@ -102,7 +106,16 @@ impl CommandHandler for UpdateProject {
         if let Some(change) = &self.sandbox {
             project.sandbox = Some(Box::new(project.sandbox_rules().changed(change)?));
         }
+        project.tells_overlaps = self.tells_overlaps.unwrap_or(project.tells_overlaps);
         if let Some(change) = &self.repository {
+            let (name, url) = (&self.project, project.repository.as_ref().map(|former| &former.url));
+            if tx.state().forge(name).is_some() && change.url.as_ref().is_some_and(|new| Some(new) != url) {
+                let message = format!("project {name} is connected to the forge of its present repository");
+                let next = format!(
+                    "after a rename, `stratavore forge set {name}` updates the URL; otherwise run `stratavore forge disconnect {name}` first"
+                );
+                return Err(Rejected::bad_argument("repository.url", message, next));
+            }
             change.apply_to(&mut project)?;
         }
         if self.sets_command {

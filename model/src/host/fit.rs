@@ -29,7 +29,7 @@ pub struct Need<'a> {
     pub feature: Option<&'a String>,
     /// How the runner must be isolated from other runners, for example by a separate Unix user.
     pub isolation: crate::Isolation,
-    /// Whether the host must be able to fetch a git repository.
+    /// Whether the host must be able to fetch a git repository, or to run checks. One release brought both.
     pub has_repository: bool,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
@@ -55,7 +55,9 @@ impl<'a> Need<'a> {
             // Only a runner of a coding agent has a `session`. Its field `needs` is the name of one feature.
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
-            has_repository: spec.session.as_ref().is_some_and(|session| session.repository.is_some()),
+            has_repository: spec.session.as_ref().is_some_and(|session| {
+                session.repository.is_some() || session.publishing.is_some() || session.checks.is_some()
+            }),
             environments: spec
                 .session
                 .as_ref()

@@ -213,6 +213,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::MoveSession(target) => require_for_session(target.session),
         Command::SendMessages(send) => require_for_runner(Developer, send.runner.as_str()),
         Command::WithdrawMessage(target) => require_for_session(target.session),
+        Command::PublishSession(target) => require_for_session(target.session),
+        Command::ConnectForge(_) | Command::DisconnectForge(_) => roles.require(Operator, command.project()),
         Command::DeleteSession(target) => require_for_session(target.session),
         // `AdoptSession` copies a session's record into the replicated state from the session store, where the nodes keep the
         // conversations. The state lacks the record if, for example, the session was imported. The user needs the developer role

@@ -60,6 +60,9 @@ pub const TERMINAL: &str = "terminal";
 /// The value of [`Answer::through`] for an answer that a policy gave.
 pub const POLICY: &str = "policy";
 
+/// The epoch of a question that the cluster itself asks about a pull. No run has it, so no run's end closes the question.
+pub(crate) const NO_EPOCH: Epoch = Epoch { incarnation: 0, index: 0 };
+
 // The reasons for closing a question without an answer. "The program" is the coding agent.
 pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
 pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
@@ -138,6 +141,12 @@ impl QuestionContent {
 }
 
 impl QuestionRecord {
+    /// Whether the cluster asks it about a pull, and not a coding agent.
+    #[must_use]
+    pub fn is_from_cluster(&self) -> bool {
+        self.epoch == NO_EPOCH
+    }
+
     /// Whether the question can still be answered.
     #[must_use]
     pub const fn is_open(&self) -> bool {

@@ -108,7 +108,12 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         tx.put(ProjectRecord { file: spec.file.clone(), ..project.clone() }.into());
     }
     let Some(session) = spec.session.as_ref().filter(|_| spec.has_coding_agent()) else { return };
-    if spec.token_limit > 0 && !session.resumes {
+    // A person's launch may have had no budget, and a restore loses it. What a forge causes always has one (rule G6).
+    let needs_one = || {
+        spec.publishing().is_some_and(|run| run.woken)
+            && budgets(tx.state(), Some(&format!("session:{}", session.id))).next().is_none()
+    };
+    if spec.token_limit > 0 && (!session.resumes || needs_one()) {
         // `--token-limit` gives a new session one budget for its whole life. The session is stopped when that is used up.
         let budget = Budget {
             scope: format!("session:{}", session.id),

@@ -54,7 +54,7 @@ pub enum MessageKind {
     Line,
     /// A line whose end has not been sent yet.
     Unfinished,
-    /// The message of a launch or resume. Its id is the runner's.
+    /// The message of a launch or resume, whose id is the runner's, or one from the cluster itself.
     Launch,
     /// An answer that came too late for its question. Its id is the question's.
     Answer,
@@ -245,6 +245,33 @@ pub(crate) fn add_launch_message(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         is_taken: false,
     };
     change(tx, spec.id, |mailbox| mailbox.messages.push(message));
+}
+
+/// Queues a message that no person has sent, unless it waits already.
+pub(crate) fn add_from_cluster(
+    tx: &mut Tx<'_>,
+    session: &SessionRecord,
+    id: &str,
+    text: &str,
+) -> Result<(), Rejected> {
+    let message = Message {
+        id: id.into(),
+        kind: MessageKind::Launch,
+        sender: Actor::System,
+        sent_at: tx.now(),
+        parts: vec![Part::inline(text.into())],
+        is_taken: false,
+    };
+    change(tx, session.id, |mailbox| {
+        if mailbox.messages.iter().all(|other| other.id != id) {
+            mailbox.messages.push(message);
+            if mailbox.is_overfull() {
+                mailbox.messages.pop();
+                return Err(full_error(session));
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Whether the session of a closed question goes on, so that an answer can still reach it as text.

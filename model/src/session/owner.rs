@@ -170,6 +170,9 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
     if previous.as_ref().is_some_and(|previous| previous.spec.host.is_empty()) {
         (runner.pinned, spec.host) = (None, String::new());
     }
+    if let Some(session) = spec.session.as_deref_mut() {
+        crate::forge::publishing::attach(tx, session, &runner.project, &runner.name, &runner.created_by);
+    }
     runner.spec = Arc::new(spec);
     let now = tx.now();
     let is_chat = runner
@@ -185,6 +188,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
     if tx.state().is_version_at_least(crate::VERSION_7) {
         // Of other modes only the host can tell, by their arguments.
         summary.takes_messages = is_chat;
+        summary.checks = None;
         mailbox::add_launch_message(tx, &runner);
     }
     let resumed_by = Some(runner.created_by.clone())
@@ -206,6 +210,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         loss_accepted_for: None,
         resumed_by,
         allowed_hosts,
+        overlaps: Vec::new(),
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());

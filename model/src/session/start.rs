@@ -68,11 +68,7 @@ pub(crate) fn name_environments(state: &State, project: &ProjectName, person: &A
     if !spec.isolation.is_sandboxed() || !state.is_version_at_least(crate::VERSION_7) {
         return;
     }
-    let source = match session.resumes {
-        true => Some(session.id),
-        false => session.origin.as_ref().and_then(|origin| origin.scope.parse().ok()),
-    };
-    let reported = source.and_then(|id| state.session(id)?.summary.start.as_ref());
+    let reported = session.source(state).and_then(|source| source.summary.start.as_ref());
     let inputs = reported.map_or(&uploaded, |start| &start.inputs);
     if !inputs.is_empty() || session.repository.is_some() {
         let person = person.to_string();

@@ -76,6 +76,7 @@ impl State {
         from_runner_onwards
             .take_while(move |(asker, _)| *asker == runner)
             .filter_map(|(_, id)| self.question(id))
+            .filter(|question| !question.is_from_cluster())
     }
 
     /// Returns the id of the next question to delete. If more than [`CLOSED_QUESTIONS_MAX`] closed questions are stored, that is the one

@@ -45,7 +45,9 @@ pub fn check(state: &State) -> Vec<Violation> {
     check_covered_epochs_are_over(state, &mut violations);
     check_nodes_support_cluster_version(state, &mut violations);
     // A coding agent's question to a person must not stay open after the epoch in which it was asked has ended.
-    let stale = state.pending_questions().filter(|question| !question.is_epoch_live(state));
+    let stale = state
+        .pending_questions()
+        .filter(|question| !question.is_from_cluster() && !question.is_epoch_live(state));
     violations.extend(stale.map(|question| violation!("question {} outlives its epoch", question.id)));
     violations
 }

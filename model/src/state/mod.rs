@@ -5,6 +5,7 @@ pub mod canonical; // A deterministic serialisation, for hashes and sizes.
 mod channels;
 mod digest;
 mod event_log;
+mod forges;
 mod inbox;
 mod index;
 pub mod invariant;
@@ -74,8 +75,10 @@ pub struct State {
     /// What coding agents have asked people.
     questions: inbox::Questions,
     /// The rules that answer such questions automatically.
-    mailboxes: BTreeMap<Uuid, Arc<crate::session::mailbox::Mailbox>>,
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
+    mailboxes: BTreeMap<Uuid, Arc<crate::session::mailbox::Mailbox>>,
+    forges: BTreeMap<ProjectName, Arc<crate::forge::ForgeRecord>>,
+    pulls: BTreeMap<String, Arc<crate::forge::PullRecord>>,
     /// People's destinations for notifications.
     channels: BTreeMap<String, Arc<ChannelRecord>>,
     /// Lookup tables and totals that are derived from the rows.
@@ -127,6 +130,8 @@ impl State {
             .chain(self.policies.values().map(|row| Row::Policy(row.clone())))
             .chain(self.channels.values().map(|row| Row::Channel(row.clone())))
             .chain(self.mailboxes.values().map(|row| Row::Mailbox(row.clone())))
+            .chain(self.forges.values().map(|row| Row::Forge(row.clone())))
+            .chain(self.pulls.values().map(|row| Row::Pull(row.clone())))
     }
 
     /// The digest of all rows (rule P24 in docs/protocol.md). Equal states have equal digests.

@@ -9,6 +9,7 @@ use crate::apply::dedup::DedupRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::event::SegmentRecord;
 use crate::event::history::ExportRecord;
+use crate::forge::{ForgeRecord, PullRecord};
 use crate::host::HostRecord;
 use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::secret::SecretRecord;
@@ -59,11 +60,13 @@ pub enum Table {
     Channel = 110,
     /// The messages that wait for a session.
     Mailbox = 120,
+    Forge = 130,
+    Pull = 131,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 22] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -84,6 +87,8 @@ impl Table {
         Self::Policy,
         Self::Channel,
         Self::Mailbox,
+        Self::Forge,
+        Self::Pull,
     ];
 
     /// The number under which this table is stored.
@@ -126,6 +131,8 @@ pub enum RowKey {
     Policy(String),
     Channel(String),
     Mailbox(Uuid),
+    Forge(ProjectName),
+    Pull(String),
 }
 
 impl RowKey {
@@ -153,6 +160,8 @@ impl RowKey {
             Self::Policy(_) => Table::Policy,
             Self::Channel(_) => Table::Channel,
             Self::Mailbox(_) => Table::Mailbox,
+            Self::Forge(_) => Table::Forge,
+            Self::Pull(_) => Table::Pull,
         }
     }
 
@@ -168,10 +177,10 @@ impl RowKey {
             Self::Schedule(id) | Self::Question(id) | Self::Policy(id) => id.clone().into_bytes(),
             Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
             Self::Spending(key) => key.as_bytes().to_vec(),
-            Self::Channel(id) => id.clone().into_bytes(),
+            Self::Channel(id) | Self::Pull(id) => id.clone().into_bytes(),
             Self::Key(spki) => spki.to_vec(),
             Self::Token(id) => id.as_str().as_bytes().to_vec(),
-            Self::Project(name) => name.as_str().as_bytes().to_vec(),
+            Self::Project(name) | Self::Forge(name) => name.as_str().as_bytes().to_vec(),
             Self::Runner(id) => id.as_str().as_bytes().to_vec(),
             // The id has a fixed length, so no separator is needed.
             Self::Dedup(id, actor) => [id.as_bytes().as_slice(), actor.to_string().as_bytes()].concat(),
@@ -211,6 +220,8 @@ pub enum Row {
     Policy(Arc<PolicyRecord>),
     Channel(Arc<ChannelRecord>),
     Mailbox(Arc<Mailbox>),
+    Forge(Arc<ForgeRecord>),
+    Pull(Arc<PullRecord>),
 }
 
 impl Row {
@@ -238,6 +249,8 @@ impl Row {
             Self::Question(row) => RowKey::Question(row.id.clone()),
             Self::Policy(row) => RowKey::Policy(row.id.clone()),
             Self::Mailbox(row) => RowKey::Mailbox(row.session),
+            Self::Forge(row) => RowKey::Forge(row.project.clone()),
+            Self::Pull(row) => RowKey::Pull(row.id.clone()),
         }
     }
 
@@ -274,4 +287,6 @@ from_record! {
     Question QuestionRecord,
     Policy PolicyRecord,
     Mailbox Mailbox,
+    Forge ForgeRecord,
+    Pull PullRecord,
 }

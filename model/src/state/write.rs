@@ -35,6 +35,8 @@ impl State {
             Row::Schedule(row) => self.schedules.insert(row.id.clone(), row).map(Row::Schedule),
             Row::Question(row) => self.questions.insert(row).map(Row::Question),
             Row::Mailbox(row) => self.mailboxes.insert(row.session, row).map(Row::Mailbox),
+            Row::Forge(row) => self.forges.insert(row.project.clone(), row).map(Row::Forge),
+            Row::Pull(row) => self.pulls.insert(row.id.clone(), row).map(Row::Pull),
             Row::Policy(row) => self.policies.insert(row.id.clone(), row).map(Row::Policy),
             Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
             Row::Runner(row) => {
@@ -73,6 +75,8 @@ impl State {
             RowKey::Schedule(id) => self.schedules.remove(id).map(Row::Schedule),
             RowKey::Question(id) => self.questions.remove(id).map(Row::Question),
             RowKey::Mailbox(id) => self.mailboxes.remove(id).map(Row::Mailbox),
+            RowKey::Forge(project) => self.forges.remove(project).map(Row::Forge),
+            RowKey::Pull(id) => self.pulls.remove(id).map(Row::Pull),
             RowKey::Policy(id) => self.policies.remove(id).map(Row::Policy),
             RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
             RowKey::Runner(id) => {
@@ -108,6 +112,8 @@ impl State {
             RowKey::Schedule(id) => self.schedules.get(id).cloned().map(Row::Schedule),
             RowKey::Question(id) => self.questions.rows.get(id).cloned().map(Row::Question),
             RowKey::Mailbox(id) => self.mailboxes.get(id).cloned().map(Row::Mailbox),
+            RowKey::Forge(project) => self.forges.get(project).cloned().map(Row::Forge),
+            RowKey::Pull(id) => self.pulls.get(id).cloned().map(Row::Pull),
             RowKey::Policy(id) => self.policies.get(id).cloned().map(Row::Policy),
             RowKey::Project(name) => self.projects.get(name).cloned().map(Row::Project),
             RowKey::Runner(id) => self.runners.get(id).cloned().map(Row::Runner),
@@ -178,6 +184,8 @@ impl State {
             | Row::Question(_)
             | Row::Policy(_)
             | Row::Mailbox(_)
+            | Row::Forge(_)
+            | Row::Pull(_)
             | Row::Project(_)
             | Row::Secret(_)
             | Row::History(_) => {}

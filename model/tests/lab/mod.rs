@@ -198,6 +198,7 @@ impl Lab {
             time_zone: None,
             isolation: None,
             sandbox: None,
+            tells_overlaps: None,
             repository: Some(Box::new(change)),
         }))
     }

@@ -9,6 +9,7 @@ mod ends;
 mod inbox;
 mod messages;
 mod placement;
+mod pulls;
 mod repositories;
 mod rest;
 mod sessions;

@@ -100,6 +100,7 @@ fn projects(lab: &mut Lab) {
         time_zone: None,
         isolation: None,
         sandbox: None,
+        tells_overlaps: None,
         repository: None,
     }))
     .unwrap();

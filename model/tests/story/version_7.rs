@@ -25,6 +25,7 @@ pub(super) fn story(lab: &mut Lab, outstanding: Uuid) {
     copied(lab, host);
     super::messages::life(lab);
     super::repositories::life(lab);
+    super::pulls::life(lab);
 }
 
 /// A request is retried across the upgrade, and an id is reused with an option that version 6 could not tell from the first.

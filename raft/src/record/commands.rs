@@ -37,7 +37,7 @@ commands! {
     CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone, repository }
     SetQuota { project, max_runners }
     SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured }
-    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository }
+    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository, tells_overlaps }
     RemoveProject { project }
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }
@@ -105,6 +105,12 @@ commands! {
     WithdrawMessage { session, id }
     RecordNodePresence { node: node_id, is_reachable }
     RecordAction { action, details }
+    ConnectForge { project, login, rules, secret_key, since }
+    DisconnectForge { project }
+    RecordPoll { project, cursor, problem, is_alarm, is_poke }
+    PublishSession { session }
+    AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks }
+    RecordOverlaps { session, overlaps }
     Preempt { runner, host, victims }
     DeleteSession { session }
     DropSessions { deleted, long_unused: rested }

@@ -10,6 +10,7 @@ mod channel;
 mod commands;
 mod event;
 mod fields;
+mod forge;
 mod parts;
 pub(crate) mod raft_types;
 #[cfg(test)]

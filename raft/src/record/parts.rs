@@ -102,7 +102,8 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
     text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
 message!(model::SessionSpec as SessionSpec {
-    id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments
+    id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
+    checks, publishing, guarded
 });
 message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
@@ -118,7 +119,8 @@ message!(model::session::JournalPosition as Point { epoch, offset });
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start
+    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start,
+    checks
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

@@ -2,6 +2,7 @@
 //! nothing.
 
 mod channel;
+mod forge;
 mod host;
 mod inbox;
 mod people;
@@ -425,6 +426,7 @@ fn every_row_round_trips() {
     ];
     let mut rows = miscellaneous_rows();
     rows.extend(session::sample_rows());
+    rows.extend(forge::sample_rows());
     rows.push(channel::sample_row());
     rows.extend(people::rows());
     rows.extend(inbox::sample_rows());

@@ -25,7 +25,7 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox
+        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox, Forge, Pull
     ]
 );
 
@@ -68,7 +68,7 @@ message!(model::inbox::PolicyRecord as PolicyRow {
 });
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
-    max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository
+    max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository, tells_overlaps
 });
 
 // `covered` lists the runners that a fence has declared dead.
@@ -99,7 +99,7 @@ message!(model::PastStart as LastStart { epoch, host, exit });
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms,
-    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts
+    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });

@@ -28,6 +28,7 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
     };
     let from_store = SessionRecord {
         allowed_hosts: Vec::new(),
+        overlaps: Vec::new(),
         id,
         name: "web-2".parse().unwrap(),
         project: "web".parse().unwrap(),

@@ -50,6 +50,7 @@ pub(super) fn project_row() -> Row {
         max_runners: 1,
         created_at: Millis(2),
         names_given: 3,
+        tells_overlaps: true,
         agent: String::new(),
         weight: 4,
         isolation: stratavore_model::Isolation::User,

@@ -37,6 +37,12 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         })),
         inputs: "i".into(),
         environments: vec!["e".into()],
+        checks: Some(Box::new(model::session::checks::Checks {
+            commands: vec!["c".into()],
+            rounds: Some(0),
+        })),
+        publishing: Some(Box::default()),
+        guarded: true,
     })
 }
 
@@ -46,6 +52,11 @@ fn session_record() -> SessionRecord {
         Some(Box::new(Start { phases, waits_for: "w".into(), notes: vec!["n".into()], inputs: "i".into() }));
     SessionRecord {
         allowed_hosts: vec!["example.com:443".into()],
+        overlaps: vec![model::session::overlap::Overlap {
+            other: Some(SESSION_ID),
+            files: vec!["f".into()],
+            more_files: 1,
+        }],
         id: SESSION_ID,
         name: "n".parse().unwrap(),
         project: "p".parse().unwrap(),

@@ -172,6 +172,8 @@ impl StateStore {
             // runner.
             if let Some(stratavore_model::Row::Session(session)) = row {
                 batch.runners.extend(session.runner);
+            } else if let Some(stratavore_model::Row::Pull(pull)) = row {
+                batch.sessions.extend(&pull.sessions);
             }
             match key {
                 RowKey::Runner(id) => batch.runners.push(id),

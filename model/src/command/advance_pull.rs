@@ -1,0 +1,171 @@
+//! The replicated command `AdvancePull`: one step that the leader has decided for a pull. What the step has read on the forge and what it
+//! causes in the cluster happen together or not at all (rule G1 in docs/protocol.md).
+
+use uuid::Uuid;
+
+use crate::apply::reply::{Code, Rejected, Reply};
+use crate::apply::tx::Tx;
+use crate::command::{
+    BacklogRefusal, Command, CommandHandler, CommandResult, Kill, Launch, Selector, Senders, Success,
+    VERSION_7,
+};
+use crate::event::EventKind;
+use crate::forge::{PullRecord, PullState, PullStatus, publishing, require_forge};
+use crate::id::{HostId, ProjectName, RunnerId};
+use crate::identity::{Actor, role};
+use crate::inbox::{NO_EPOCH, QuestionContent, QuestionRecord, question_id};
+use crate::session::{SessionRecord, mailbox};
+use crate::state::row::RowKey;
+
+/// How many ended pulls a project keeps. The markers on the forge remember the others.
+const ENDED_MAX: usize = 1000;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdvancePull {
+    pub id: String,
+    pub project: ProjectName,
+    /// That of the row which the leader has read, or 0 for a new pull.
+    pub revision: u64,
+    /// The session's last runner, as the leader has read it. A person may have resumed the session since, with less isolation.
+    pub runner: Option<RunnerId>,
+    pub status: PullStatus,
+    pub notes: String,
+    /// The session that a marker names, after a restore.
+    pub adopts: Option<Uuid>,
+    pub launch: Option<PullLaunch>,
+    pub messages: Vec<PullMessage>,
+    /// Whether the session's runner is stopped.
+    pub stops: bool,
+    /// Whether its question is closed, which happens before `asks`.
+    pub withdraws: bool,
+    pub asks: Option<QuestionContent>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PullLaunch {
+    pub person: Actor,
+    pub launch: Launch,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PullMessage {
+    pub id: String,
+    pub text: String,
+}
+
+impl AdvancePull {
+    /// The code of the refusal after which the leader reads again and decides anew.
+    pub const OUTDATED: Code = Code::Fenced;
+}
+
+impl CommandHandler for AdvancePull {
+    const NAME: &'static str = "advance_pull";
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
+    const NEEDS_TERM: bool = true;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
+
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        require_forge(tx.state(), &self.project)?;
+        let read = |tx: &Tx<'_>| {
+            let row = tx.state().pull(&self.id).cloned();
+            row.unwrap_or_else(|| PullRecord::new(self.id.clone(), self.project.clone()))
+        };
+        let mut pull = read(tx);
+        pull.sessions.extend(self.adopts.filter(|_| pull.sessions.is_empty()));
+        if pull.revision != self.revision
+            || pull.session(tx.state()).and_then(|row| row.runner) != self.runner
+        {
+            return Err(Rejected::new(Self::OUTDATED, "the pull has changed meanwhile", ""));
+        }
+        let before = std::mem::replace(&mut pull.status, self.status.clone());
+        pull.notes.clone_from(&self.notes);
+        if self.withdraws {
+            pull.close_question(tx);
+        }
+        if let Some((asked, session)) = self.asks.as_ref().zip(pull.session(tx.state()).cloned()) {
+            pull.question = ask(tx, &session, asked).unwrap_or_default();
+        }
+        pull.store(tx);
+        if let Some(PullLaunch { person, launch }) = &self.launch {
+            let allowed = role::check(tx.state(), person, &Command::Launch(launch.clone()));
+            allowed
+                .and_then(|()| launch.apply_for(tx, person))
+                .map_err(|refusal| refusal.with_field("launch"))?;
+        }
+        if let Some(session) = read(tx).session(tx.state()).cloned() {
+            self.apply_to_session(tx, session)?;
+        }
+        self.emit_events(tx, &before);
+        if before.state.is_open() && !self.status.state.is_open() {
+            trim(tx, &self.project);
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl AdvancePull {
+    fn apply_to_session(&self, tx: &mut Tx<'_>, session: SessionRecord) -> Result<(), Rejected> {
+        for PullMessage { id, text } in &self.messages {
+            mailbox::add_from_cluster(tx, &session, id, text)
+                .map_err(|refusal| refusal.with_field("launch"))?;
+        }
+        let live = session.owning_runner(tx.state()).filter(|owner| self.stops && owner.is_live());
+        if let Some(runner) = live.map(|owner| owner.id.to_string()) {
+            Kill { selector: Selector::Runners(vec![runner]), force: false }.apply(tx)?;
+        } else if self.status.state.is_open() && session.spec.publishing().is_none() {
+            // Its row was rebuilt from the store.
+            publishing::attach_later(tx, session, self.id.clone());
+        }
+        Ok(())
+    }
+
+    /// The reasons quote neither the conversation nor the forge, since viewers read events.
+    fn emit_events(&self, tx: &mut Tx<'_>, before: &PullStatus) {
+        let PullStatus { state, number, url, issue_url, .. } = &self.status;
+        let became = |wanted| *state == wanted && before.state != wanted;
+        let reason =
+            format!("{} {} {}", self.id, state.as_str(), if url.is_empty() { issue_url } else { url });
+        for (happened, kind) in [
+            (*number != before.number, EventKind::PullOpened),
+            (became(PullState::Ready), EventKind::PullReady),
+            (became(PullState::Stuck), EventKind::PullStuck),
+            (became(PullState::Merged) || became(PullState::Closed), EventKind::PullEnded),
+        ] {
+            if happened {
+                tx.emit_work_event(kind, &self.project, self.runner, reason.trim_end());
+            }
+        }
+    }
+}
+
+/// Returns the question's id.
+fn ask(tx: &mut Tx<'_>, session: &SessionRecord, asked: &QuestionContent) -> Option<String> {
+    let question = QuestionRecord {
+        id: question_id(session.id, tx.epoch(), AdvancePull::NAME),
+        session: session.id,
+        session_name: session.name.clone(),
+        runner: session.runner?,
+        epoch: NO_EPOCH,
+        // No host may hear or settle it.
+        host: HostId::from_random(Default::default()),
+        project: session.project.clone(),
+        started_by: session.person(tx.state()).clone(),
+        asked: QuestionContent { truncated: false, ..asked.sanitized() },
+        asked_at: tx.now(),
+        answer: None,
+        closed: None,
+    };
+    tx.emit_question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
+    let id = question.id.clone();
+    tx.put(question.into());
+    Some(id)
+}
+
+fn trim(tx: &mut Tx<'_>, project: &ProjectName) {
+    let ended = || tx.state().pulls_of(project).filter(|pull| !pull.status.state.is_open());
+    let oldest = ended().min_by_key(|pull| pull.updated_at).filter(|_| ended().count() > ENDED_MAX);
+    if let Some(id) = oldest.map(|pull| pull.id.clone()) {
+        tx.remove(RowKey::Pull(id));
+    }
+}

@@ -1,0 +1,47 @@
+//! The replicated command `PublishSession`, behind `stratavore pr SESSION`.
+
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::apply::reply::Reply;
+use crate::apply::tx::Tx;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::event::audit::Arguments;
+use crate::forge::{PullState, publishing, require_forge};
+use crate::session::require_session;
+use crate::state::canonical::Format;
+
+/// Gives the session a pull unless it has an open one, and asks the leader to publish what it has now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PublishSession {
+    pub session: Uuid,
+}
+
+impl CommandHandler for PublishSession {
+    const NAME: &'static str = "publish_session";
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
+
+    fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
+        hash_request::<Self>(format, self)
+    }
+
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add("session", self.session);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        let session = require_session(tx.state(), self.session)?.clone();
+        require_forge(tx.state(), &session.project)?;
+        let open = tx.state().pulls_of(&session.project).find(|pull| pull.is_continued_by(session.id));
+        let id = open.map(|pull| pull.id.clone()).unwrap_or_default();
+        let id = publishing::attach_later(tx, session, id);
+        if let Some(mut pull) = tx.state().pull(&id).cloned() {
+            pull.requests = pull.requests.saturating_add(1);
+            // Whoever waits for the outcome must not take the last one for it.
+            (pull.status.state, pull.status.detail) = (PullState::Working, String::new());
+            pull.store(tx);
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}

@@ -1,0 +1,97 @@
+//! The part of the fixed history (see `mod.rs`) in which an issue becomes a session, gets stuck, and is published.
+
+use stratavore_model::command::{
+    AdvancePull, ConnectForge, DisconnectForge, PublishSession, PullLaunch, PullMessage, RecordOverlaps,
+    RecordPoll,
+};
+use stratavore_model::forge::{ForgeLogin, ForgeRules, Publishing, PullState, PullStatus};
+use stratavore_model::inbox::QuestionContent;
+use stratavore_model::session::overlap::Overlap;
+use stratavore_model::{Actor, Command, EventKind, Isolation, SecretBytes, SessionSpec};
+
+use super::super::lab::Lab;
+
+const ID: &str = "cloned/1";
+
+fn connect(lab: &mut Lab) {
+    let [kind, api_url, repository, git_url, default_branch, name, app_id] =
+        ["gitea", "https://example.com/api/v1", "web", "https://example.com/web.git", "main", "bot", ""]
+            .map(String::from);
+    let secret_value = SecretBytes::new(vec![1]);
+    let connect = ConnectForge {
+        project: "cloned".parse().unwrap(),
+        login: ForgeLogin { kind, api_url, repository, git_url, default_branch, name, app_id, secret_value },
+        rules: ForgeRules::default(),
+        secret_key: SecretBytes::new(vec![2]),
+        since: 3,
+    };
+    lab.apply_as_admin(Command::ConnectForge(Box::new(connect))).unwrap();
+}
+
+fn step(lab: &Lab, state: PullState) -> AdvancePull {
+    let row = lab.state.pull(ID);
+    AdvancePull {
+        id: ID.into(),
+        project: "cloned".parse().unwrap(),
+        revision: row.map_or(0, |row| row.revision),
+        runner: row.and_then(|row| row.session(&lab.state)?.runner),
+        status: PullStatus { state, issue: 1, ..PullStatus::default() },
+        notes: "{}".into(),
+        adopts: None,
+        launch: None,
+        messages: Vec::new(),
+        stops: false,
+        withdraws: false,
+        asks: None,
+    }
+}
+
+pub(super) fn life(lab: &mut Lab) {
+    connect(lab);
+    let mut launch = lab.launch_command("cloned", 1);
+    let (project, publishing) =
+        (launch.project.clone(), Some(Box::new(Publishing { pull: ID.into(), ..Publishing::default() })));
+    launch.spec.session = Some(Box::new(SessionSpec { publishing, guarded: true, ..SessionSpec::default() }));
+    launch.spec.isolation = Isolation::Sandbox;
+    let first = Command::AdvancePull(Box::new(AdvancePull {
+        launch: Some(PullLaunch { person: Actor::User("cloned-bot".parse().unwrap()), launch }),
+        messages: vec![PullMessage { id: "l1".into(), text: "the issue".into() }],
+        ..step(lab, PullState::Working)
+    }));
+    lab.apply_as_system(first.clone()).unwrap();
+    assert_eq!(lab.apply_as_system(first).unwrap_err().code, AdvancePull::OUTDATED, "rule G1");
+    let session = lab.state.pull(ID).unwrap().sessions[0];
+    assert_eq!(lab.state.mailbox(session).unwrap().messages.len(), 1);
+
+    let overlaps = vec![Overlap { other: None, files: vec!["a".into()], more_files: 0 }];
+    lab.apply_as_system(Command::RecordOverlaps(RecordOverlaps { session, overlaps })).unwrap();
+    let stuck =
+        AdvancePull { stops: true, asks: Some(QuestionContent::default()), ..step(lab, PullState::Stuck) };
+    lab.apply_as_system(Command::AdvancePull(Box::new(stuck))).unwrap();
+    let question = lab.state.pull(ID).unwrap().question.clone();
+    assert!(lab.state.question(&question).unwrap().is_open(), "it outlives the runner");
+
+    let mut outside = lab.launch_command("cloned", 1);
+    outside.spec.session =
+        Some(Box::new(SessionSpec { id: session, resumes: true, ..SessionSpec::default() }));
+    assert!(
+        lab.apply_as_admin(Command::Launch(outside)).unwrap_err().message.contains("only in a sandbox"),
+        "rule G5"
+    );
+    lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
+    assert_eq!(Vec::from_iter(lab.state.pulls().map(|pull| pull.requests)), [1]);
+
+    let failed = RecordPoll {
+        project: project.clone(),
+        cursor: 9,
+        problem: Some("expired".into()),
+        is_alarm: true,
+        is_poke: true,
+    };
+    (0..2).for_each(|_| _ = lab.apply_as_system(Command::RecordPoll(failed.clone())).unwrap());
+    assert_eq!(lab.events_of(EventKind::ForgeFailed), 1);
+    lab.apply_as_admin(Command::DisconnectForge(DisconnectForge { project })).unwrap();
+    assert!(lab.state.pull(ID).is_none() && !lab.state.question(&question).unwrap().is_open());
+    connect(lab);
+    lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
+}

@@ -1,0 +1,33 @@
+//! How forges, pulls, checks and overlaps are stored.
+
+use model::forge;
+use model::session::{checks, overlap};
+use stratavore_model as model;
+use stratavore_proto::raft as pb;
+
+use super::RecordError;
+use super::fields::{Field, Stored, message, scalar};
+
+message!(forge::ForgeRecord as ForgeRow {
+    project, login, rules, bot, secret_key, since, cursor, problem, failing_since: failing_since_ms, is_alarm, pokes
+});
+message!(forge::ForgeLogin as ForgeLogin { kind, api_url, repository, git_url, default_branch, name, app_id, secret_value });
+message!(forge::ForgeRules as ForgeRules { label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots });
+message!(forge::PullRecord as PullRow {
+    id, project, revision, sessions, schedule, requests, status, notes, question, updated_at: updated_at_ms
+});
+message!(forge::PullStatus as PullStatus {
+    state, detail, title, issue, issue_url, number, url, branch, base, pushed, ci, review
+});
+scalar!(forge::PullState as String: |state: &Self| state.as_str().to_owned(), |word: String| {
+    Self::ALL.into_iter().find(|state| state.as_str() == word).ok_or(RecordError::Unknown("state of a pull"))
+});
+message!(forge::Publishing as Publishing {
+    pull, url, branch, base, pushed, subject, requester, merges_base, woken, settings_branch
+});
+message!(model::command::PullLaunch as PullLaunch { person, launch });
+message!(model::command::PullMessage as PullMessage { id, text });
+message!(checks::Checks as Checks { commands, rounds });
+message!(checks::CheckReport as CheckReport { state, round, results });
+message!(checks::CheckResult as CheckResult { command, failure, fails_on_base });
+message!(overlap::Overlap as Overlap { other, files, more_files });

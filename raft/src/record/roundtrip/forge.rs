@@ -1,0 +1,36 @@
+//! Sample rows of a forge and a pull. Their commands are in the stored log of version 7.
+
+use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, PullRecord, PullState, PullStatus};
+use stratavore_model::{Millis, Row, SecretBytes};
+
+pub(super) fn sample_rows() -> [Row; 2] {
+    let [kind, api_url, repository, git_url, default_branch, name, app_id] =
+        ["k", "a", "r", "g", "d", "n", "i"].map(String::from);
+    let secret_value = SecretBytes::new(vec![1]);
+    let forge = ForgeRecord {
+        project: "p".parse().unwrap(),
+        login: ForgeLogin { kind, api_url, repository, git_url, default_branch, name, app_id, secret_value },
+        rules: ForgeRules { links: [("l".into(), "u".into())].into(), ..ForgeRules::default() },
+        bot: "b".parse().unwrap(),
+        secret_key: SecretBytes::new(vec![2]),
+        since: 3,
+        cursor: 4,
+        problem: "x".into(),
+        failing_since: Millis(5),
+        is_alarm: true,
+        pokes: 6,
+    };
+    let pull = PullRecord {
+        id: "p/1".into(),
+        project: forge.project.clone(),
+        revision: 1,
+        sessions: vec![uuid::Uuid::max()],
+        schedule: "s".into(),
+        requests: 2,
+        status: PullStatus { state: PullState::Stuck, issue: 3, number: 4, ..PullStatus::default() },
+        notes: "{}".into(),
+        question: "q".into(),
+        updated_at: Millis(5),
+    };
+    [forge.into(), pull.into()]
+}
