@@ -13,7 +13,7 @@
 //! configured to run behind a reverse proxy.
 //!
 //! The modules form layers, each of which uses only those below it: foundations; connections and identities; the services
-//! (`backups`, `history`, `notify`, `leader`, `sessions`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
+//! (`backups`, `history`, `notify`, `sessions`, `pulls`, `leader`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
 //! `chaos/tests/architecture.rs` keeps that order.
 //!
 //! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends
@@ -40,6 +40,7 @@ mod cron;
 mod data_dir;
 mod error;
 pub mod exit;
+mod forges;
 mod grpc;
 mod health;
 pub mod history;
@@ -60,6 +61,7 @@ mod persons;
 pub mod program;
 mod project_file;
 mod propose;
+mod pulls;
 pub mod sans_io;
 pub mod server;
 mod sessions;

@@ -22,6 +22,7 @@ use stratavore_proto::v1::audit_service_client::AuditServiceClient;
 use stratavore_proto::v1::budget_service_client::BudgetServiceClient;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use stratavore_proto::v1::event_service_client::EventServiceClient;
+use stratavore_proto::v1::forge_service_client::ForgeServiceClient;
 use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
@@ -102,6 +103,7 @@ pub(crate) struct Client {
     timeout: Option<Duration>,
     /// Whether each attempt is logged on stderr.
     debug: bool,
+    is_patient: Cell<bool>,
     /// The advice that is shown to the user when no node replies.
     unreachable_advice: &'static str,
     /// The CA certificate that the most recently connected node presented.
@@ -118,6 +120,7 @@ impl Client {
             first_endpoint: Cell::new(0),
             timeout,
             debug,
+            is_patient: Cell::new(false),
             unreachable_advice: "",
             current_ca: RefCell::new(None),
         }
@@ -182,6 +185,11 @@ impl Client {
             }
             result => Ok(result?),
         }
+    }
+
+    /// From now on a node gets all the time of a call, for those in which it waits for a server outside the cluster.
+    pub(crate) fn be_patient(&self) {
+        self.is_patient.set(true);
     }
 
     /// Makes a call that is safe to repeat, with the patience of [`Self::mutate`].
@@ -303,7 +311,11 @@ impl Client {
 
     /// The time limit of one attempt, when `time_left` remains for the whole call.
     fn attempt_timeout(&self, time_left: Duration) -> Duration {
-        if self.route.has_other_endpoints() { time_left.min(ATTEMPT_TIMEOUT) } else { time_left }
+        if self.route.has_other_endpoints() && !self.is_patient.get() {
+            time_left.min(ATTEMPT_TIMEOUT)
+        } else {
+            time_left
+        }
     }
 
     /// Returns the current connection, and connects first if there is none.
@@ -448,6 +460,7 @@ services! {
     events: EventServiceClient,
     tokens: TokenServiceClient,
     users: UserServiceClient,
+    forges: ForgeServiceClient,
     schedules: ScheduleServiceClient,
     notify: NotifyServiceClient,
     history: HistoryServiceClient,

@@ -19,6 +19,7 @@ mod events;
 mod exec;
 mod explain;
 mod export;
+mod forge;
 mod forward;
 mod health;
 mod help;
@@ -33,6 +34,7 @@ mod logs;
 mod mcp;
 mod new;
 mod notify;
+mod pr;
 mod prices;
 mod projects;
 mod pull;
@@ -114,6 +116,12 @@ pub(crate) enum Command {
     /// Show or clear the installed dependencies that hosts keep for sandboxes.
     #[command(after_help = "Example:\n  stratavore environments --project web")]
     Environments(environments::EnvironmentsArgs),
+    /// Connect a project to GitHub, Gitea or Forgejo, so that its issues become pull requests.
+    #[command(after_help = "Example:\n  stratavore forge connect web")]
+    Forge(forge::ForgeArgs),
+    /// Show the pull requests, or publish a session's work as one.
+    #[command(after_help = "Examples:\n  stratavore pr\n  stratavore pr web-1")]
+    Pr(pr::PrArgs),
     /// Show runners.
     #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
     #[command(after_help = "Examples:\n  \
@@ -338,6 +346,8 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Inbox(args) => Box::pin(inbox::run(app, args)).await,
         Command::Schedules(args) => Box::pin(schedules::run(app, args)).await,
         Command::Environments(args) => Box::pin(environments::run(app, args)).await,
+        Command::Forge(args) => Box::pin(forge::run(app, args)).await,
+        Command::Pr(args) => Box::pin(pr::run(app, args)).await,
         Command::Runners(args) => runners::run(app, args).await,
         Command::Attach(args) => Box::pin(attach::run(app, args)).await,
         Command::Sessions(args) => Box::pin(sessions::run(app, args)).await,

@@ -18,9 +18,9 @@ pub(crate) mod heading {
 /// Every visible command, under its heading. clap itself has only one heading for commands.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Daily", &["launch", "sessions", "attach", "send", "inbox", "resume", "pull", "kill", "top", "ui"]),
-    ("Session", &["fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
+    ("Session", &["pr", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
     ("Runner", &["runners", "describe", "explain", "screen", "logs", "restart", "wait", "watch"]),
-    ("Project", &["new", "projects", "secrets", "schedules", "environments", "quotas", "resources"]),
+    ("Project", &["new", "projects", "forge", "secrets", "schedules", "environments", "quotas", "resources"]),
     ("Spending", &["budget", "tokens", "prices", "limits"]),
     ("Monitoring", &["status", "doctor", "notify", "events", "history", "audit", "health", "test"]),
     ("Cluster", &["up", "down", "hosts", "cluster", "token", "users", "login", "context"]),

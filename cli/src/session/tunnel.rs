@@ -48,6 +48,7 @@ pub(crate) async fn open(
         Purpose::Port(_) => "connect to",
         Purpose::Checkpoint(_) => "save a checkpoint of",
         Purpose::Rewind(_) => "rewind",
+        Purpose::Commit(_) => "commit the work of",
     };
     let operation = format!("{verb} session {}", session.name);
     let open_message =

@@ -8,6 +8,7 @@ pub(crate) mod device;
 pub(crate) mod environment;
 pub(crate) mod event;
 pub(crate) mod fold;
+pub(crate) mod forge;
 pub(crate) mod format;
 pub(crate) mod health;
 pub(crate) mod host;
@@ -27,6 +28,7 @@ pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod user;
+pub(crate) mod work;
 
 use std::io::Write;
 

@@ -31,6 +31,7 @@ use crate::convert::id;
 use crate::error::ApiError;
 use crate::health::clock;
 use crate::identity::removal::format_nodes;
+use crate::sessions::overlaps::NOTE_PREFIX;
 use crate::tasks::TaskKind;
 
 impl Api {
@@ -117,6 +118,11 @@ impl Api {
             ..self.cluster_status(state, &local, &survey)
         });
         response.quorum = has_quorum;
+        let may_read = |alarm: &String| {
+            let project = alarm.strip_prefix(NOTE_PREFIX).and_then(|rest| rest.split(' ').next());
+            project.is_none_or(|name| self.raft.read(|state| caller.is_allowed_in_project_named(state, name)))
+        };
+        response.nodes.iter_mut().for_each(|node| node.alarms.retain(may_read));
         response.alarms = self.alarms(&local.raft_metrics, has_quorum, &response.nodes);
         response.digest = data_encoding::HEXLOWER.encode(&digest);
         response.info = Some(v1::ReadInfo { applied_index: digest_index, ..info });
@@ -341,7 +347,13 @@ impl Api {
             raft_metrics: self.raft.metrics(),
             quarantined: self.quarantine.reason().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
-            alarms: [self.history.alarms(), self.sessions.alarms(&store), backup_alarm].concat(),
+            alarms: [
+                self.history.alarms(),
+                self.sessions.alarms(&store),
+                self.sessions.overlap_notes(),
+                backup_alarm,
+            ]
+            .concat(),
         })
     }
 
@@ -370,6 +382,7 @@ impl Api {
             let mut state_alarms: Vec<_> = full_hosts.iter().filter_map(name).map(alarm).collect();
             state_alarms.extend(recovery_alarm(state));
             state_alarms.extend(backlog_alarm(state));
+            state_alarms.extend(state.forges().filter_map(super::forges::alarm));
             state_alarms
         }));
         alarms
@@ -379,6 +392,7 @@ impl Api {
 /// Returns the alarms that follow from a node's report about itself.
 fn node_alarms(node: &v1::Node) -> Vec<String> {
     let mut alarms = node.alarms.clone();
+    alarms.retain(|alarm| !alarm.starts_with(NOTE_PREFIX));
     if !node.quarantined.is_empty() {
         alarms.push(format!(
             "node {} is quarantined: {}; it serves nothing until it has copied the state from another node",

@@ -159,6 +159,8 @@ const fn table_name(table: Table) -> &'static str {
         Table::Question => "questions",
         Table::Policy => "policies",
         Table::Mailbox => "mailboxes",
+        Table::Forge => "forges",
+        Table::Pull => "pulls",
     }
 }
 

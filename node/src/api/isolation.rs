@@ -1,6 +1,5 @@
 //! Decides how isolated a launch is, as far as that depends on more than its project (rule X2 in docs/protocol.md).
 
-use stratavore_model::identity::secret;
 use stratavore_model::{Code, HostId, Isolation, Rejected, RunnerRecord, RunnerSpec, State, VERSION_7};
 use stratavore_proto::v1;
 use uuid::Uuid;
@@ -64,11 +63,10 @@ fn source_of<'a>(state: &'a State, spec: &v1::RunnerSpec) -> Option<&'a RunnerSp
 
 /// Names the secrets that a sandbox gets as they are (rule X5).
 pub(super) fn secrets_note(state: &State, runner: &RunnerRecord) -> Option<String> {
-    let secrets = runner
-        .spec
-        .isolation
-        .is_sandboxed()
-        .then(|| secret::variables_for_runner(state, &runner.created_by, &runner.project));
+    let secrets =
+        runner.spec.isolation.is_sandboxed().then(|| {
+            crate::convert::runner::secrets(state, &runner.created_by, &runner.project, &runner.spec)
+        });
     let is_readable = |name: &String| {
         stratavore_proto::is_hidden_in_files(name)
             && !stratavore_proto::is_placeholder_in_sandbox(name)

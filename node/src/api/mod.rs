@@ -16,6 +16,7 @@ mod dry_run;
 mod environments;
 mod events;
 mod export;
+mod forges;
 mod history;
 mod hosts;
 mod inbox;

@@ -100,6 +100,7 @@ impl Api {
             isolation,
             sandbox,
             repository,
+            tells_overlaps,
         } = request;
         // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
         // is true.
@@ -114,7 +115,11 @@ impl Api {
             isolation: crate::convert::isolation::from_proto("isolation", isolation)?,
             sandbox: sandbox.map(crate::convert::sandbox::change_from_proto).transpose()?,
             repository: repository.map(crate::convert::repository::change_from_proto).transpose()?,
+            tells_overlaps,
         };
+        if tells_overlaps.is_some() {
+            self.check_cluster_version(VERSION_7, "--tell-overlaps").await?;
+        }
         if update.repository.is_some() {
             self.check_cluster_version(VERSION_7, "a project with a repository").await?;
         }

@@ -123,6 +123,9 @@ impl RunnerCaller {
         if !requested.env.is_empty() || !requested.workdir.is_empty() {
             return Err(not_allowed_for_runner("set environment variables or a working directory"));
         }
+        if session_spec.publishing.is_some() || session_spec.checks.is_some() {
+            return Err(not_allowed_for_runner("ask for checks or a pull request"));
+        }
         // The session store holds the files of sessions, in areas called scopes. `origin` names the scope from which the new
         // session gets its first files. A runner may name only a temporary scope for uploads. Naming the scope of another session
         // would fork that session.
@@ -269,6 +272,9 @@ impl Api {
             let message = "this runner has ended, is being stopped, or has been started again since";
             Rejected::new(Code::NotAllowed, message, "only a live runner may act without a login")
         })?;
+        if runner.spec.is_guarded() {
+            return Err(not_allowed_for_runner("call the cluster once it has read text from a forge").into());
+        }
         // The hash of the person's public key (`spki`) is left zero, since none of the calls for runners uses it.
         let person = Peer { actor: runner.created_by.clone(), spki: [0; 32] };
         let call_name_in_errors = "anything from a runner";

@@ -41,6 +41,7 @@ pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunn
     let Reply::Launched { runners, queued } = reply else { return None };
     let mut notes = super::quotas::launch_notes(state, runners);
     notes.extend(runners.first().and_then(|id| super::isolation::secrets_note(state, state.runner(*id)?)));
+    notes.extend(runners.first().and_then(|id| super::forges::launch_note(&state.runner(*id)?.spec)));
     Some(LaunchRunnersResponse {
         runners: runners_to_proto(state, runners),
         queued_reason: queued.clone(),
@@ -95,10 +96,7 @@ impl Api {
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
-            let lease =
-                self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
-            spec.hold_ms =
-                self.sessions.config.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms);
+            spec.hold_ms = self.raft.read(|state| self.sessions.config.hold_within(state));
         }
         // A new session can be a copy of stored data, such as another session. That data is its *origin*, and the caller needs
         // permission to read it. A request that has a session id resumes that session instead, so any origin in the request is
@@ -141,6 +139,9 @@ impl Api {
         if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
             if session.repository.is_some() {
                 self.check_cluster_version(VERSION_7, "--branch").await?;
+            }
+            if session.checks.is_some() || session.publishing.is_some() || session.guarded {
+                self.check_cluster_version(VERSION_7, "a launch with --check or --pr").await?;
             }
             // Older nodes would drop the field, and have no sandboxes whose placement it could improve.
             if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {

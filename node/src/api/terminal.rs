@@ -48,6 +48,17 @@ struct Target {
     route: HostRoute,
 }
 
+fn tunnel_opening(first: Option<v1::TunnelRequest>) -> Result<v1::TunnelOpen, Rejected> {
+    let Some(v1::tunnel_request::Message::Open(open)) = first.and_then(|first| first.message) else {
+        return Err(Rejected::bad_argument("open", "the first message of a tunnel must be `open`", ""));
+    };
+    if matches!(open.purpose, Some(v1::tunnel_open::Purpose::Commit(_))) {
+        let message = "only the cluster itself asks for that";
+        return Err(Rejected::bad_argument("open.commit", message, "call PublishSession"));
+    }
+    Ok(open)
+}
+
 impl Api {
     pub(crate) async fn attach(
         &self,
@@ -84,11 +95,7 @@ impl Api {
     ) -> Result<ResponseStream<AttachResponse>, ApiError> {
         use v1::tunnel_request::Message;
         let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, requests.next()).await.ok().flatten();
-        let Some(Message::Open(open)) = first.and_then(|first| first.message) else {
-            return Err(
-                Rejected::bad_argument("open", "the first message of a tunnel must be `open`", "").into()
-            );
-        };
+        let open = tunnel_opening(first)?;
         self.confirm_state_is_current().await?;
         let id = session::parse_session_id(&open.session_id)?;
         self.raft

@@ -51,6 +51,12 @@ impl Default for Sessions {
 }
 
 impl Sessions {
+    /// The hold of a session whose launch names none, within the cluster's limits.
+    pub(crate) fn hold_within(&self, state: &stratavore_model::State) -> u64 {
+        let lease = state.cluster().map(|cluster| cluster.lease).unwrap_or_default();
+        self.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms)
+    }
+
     /// `None` if `hold` is not a valid duration.
     pub(crate) fn hold_ms(&self) -> Option<u64> {
         parse_millis(&self.hold)

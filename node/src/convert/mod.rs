@@ -7,6 +7,7 @@ pub(crate) mod command;
 pub(crate) mod constraints;
 pub(crate) mod event;
 pub(crate) mod explain;
+pub(crate) mod forge;
 pub(crate) mod host;
 pub(crate) mod id;
 pub(crate) mod identity;

@@ -238,6 +238,27 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
     }
 }
 
+/// Whether a variable is a model's login or says where that goes. Only the model proxy gets such a value, outside the sandbox.
+pub(crate) fn is_for_model_proxy(name: &str) -> bool {
+    let is_login = stratavore_proto::is_placeholder_in_sandbox(name) && name != stratavore_proto::GIT_TOKEN;
+    is_login || matches!(name.split("__").next(), Some("ANTHROPIC_BASE_URL" | "OPENAI_BASE_URL"))
+}
+
+/// The secrets that a runner gets. Of a person's own, a guarded session has only those that pay for its model (rule G5).
+pub(crate) fn secrets(
+    state: &State,
+    person: &Actor,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+) -> std::collections::BTreeMap<String, String> {
+    let all = secret::variables_for_runner(state, person, project);
+    if !spec.is_guarded() {
+        return all;
+    }
+    let of_project = secret::variables_for_runner(state, &Actor::System, project);
+    of_project.into_iter().chain(all.into_iter().filter(|(name, _)| is_for_model_proxy(name))).collect()
+}
+
 /// Returns a runner's environment. The result contains secrets, so it must never be sent to anyone but a host.
 ///
 /// It has three parts, and later entries override earlier ones:
@@ -250,7 +271,7 @@ pub(crate) fn environment(
     project: &ProjectName,
     spec: &RunnerSpec,
 ) -> Vec<v1::EnvVar> {
-    let secrets = secret::variables_for_runner(state, person, project).into_iter();
+    let secrets = secrets(state, person, project, spec).into_iter();
     let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == Kind::Claude.name());
     let claude_settings =
         spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
@@ -347,9 +368,7 @@ pub(crate) fn start_request(
         command: record.spec.command.clone(),
         env: environment(state, &record.created_by, &record.project, &record.spec),
         // The names of the variables in `env` that are secrets.
-        secrets: secret::variables_for_runner(state, &record.created_by, &record.project)
-            .into_keys()
-            .collect(),
+        secrets: secrets(state, &record.created_by, &record.project, &record.spec).into_keys().collect(),
         session: record.spec.session.as_deref().map(session::spec_to_proto),
         workdir: record.spec.workdir.clone(),
         tty: record.spec.tty,

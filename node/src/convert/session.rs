@@ -1,13 +1,14 @@
 //! Converts sessions, their specs and their summaries between the protobuf messages of the API and the types of
 //! `stratavore_model`. A *summary* is the host's latest report about a session.
 
+use stratavore_model::session::checks::Checks;
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-use crate::convert::{id, repository, runner};
+use crate::convert::{forge, id, repository, runner};
 
 /// Generates the functions that convert a summary from and to its API message. The listed fields have the same name in both
 /// types.
@@ -18,12 +19,14 @@ macro_rules! summary {
     ($($field:ident),*) => {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
             let start = message.start.map(start_from_proto).map(Box::new);
-            Summary { has_side_data: message.apart, start, $($field: message.$field),* }
+            let checks = message.checks.map(forge::report_from_proto).map(Box::new);
+            Summary { has_side_data: message.apart, start, checks, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
             let start = summary.start.map(|start| start_to_proto(*start));
-            v1::SessionSummary { apart: summary.has_side_data, start, $($field: summary.$field),* }
+            let checks = summary.checks.map(|report| forge::report_to_proto(*report));
+            v1::SessionSummary { apart: summary.has_side_data, start, checks, $($field: summary.$field),* }
         }
     };
 }
@@ -85,6 +88,8 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .map(|parent| parent.runner.to_string())
             .unwrap_or_default(),
         ancestors: record.spec.ancestors().iter().map(Uuid::to_string).collect(),
+        pull: state.pull_of(record).map(|pull| forge::pull_to_proto(pull, state)),
+        overlaps: forge::overlaps_to_proto(record, state),
     }
 }
 
@@ -113,6 +118,13 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         origin: spec.origin.clone().map(origin),
         repository: spec.repository.as_deref().map(repository::of_session_to_proto),
         inputs: spec.inputs.clone(),
+        checks: spec
+            .checks
+            .as_deref()
+            .cloned()
+            .map(|Checks { commands, rounds }| v1::Checks { commands, rounds }),
+        publishing: spec.publishing.as_deref().map(forge::publishing_to_proto),
+        guarded: spec.guarded,
     }
 }
 
@@ -151,6 +163,10 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         repository: repository.map(repository::of_session_from_proto).transpose()?,
         inputs,
         environments: Vec::new(),
+        checks: spec.checks.map(|v1::Checks { commands, rounds }| Box::new(Checks { commands, rounds })),
+        // A client can only ask for a new pull. Apply knows that of a resumed session.
+        publishing: spec.publishing.filter(|asked| asked.pull.is_empty()).map(|_| Box::default()),
+        guarded: spec.guarded,
     }))
 }
 

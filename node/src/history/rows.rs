@@ -198,6 +198,7 @@ mod tests {
             max_runners,
             created_at: Millis(3),
             names_given: 0,
+            tells_overlaps: false,
             agent: String::new(),
             weight: 0,
             isolation: stratavore_model::Isolation::Process,

@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use stratavore_model::{Actor, HostId, HostRecord, HostState, Isolation, State};
-use stratavore_proto::v1::{WarmProblem, WarmStream, stream_header};
+use stratavore_proto::GIT_TOKEN;
+use stratavore_proto::v1::{EnvVar, WarmProblem, WarmStream, stream_header};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::convert::repository::warm_request;
+use crate::forges::Forges;
 use crate::peer::environments::{EnvironmentCalls, keeps_environments};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,11 +77,13 @@ impl Wishes {
 pub(crate) fn shortages(state: &State, default_level: Isolation) -> Vec<WarmProblem> {
     let Wishes { projects, candidates } = Wishes::of(state, default_level);
     let short = projects.into_iter().filter(|(_, level, count)| candidates[level].len() < *count);
-    short.map(|(request, level, count)| {
-let (found, level) = (candidates[&level].len(), level.as_str());
-let problem = format!("--keep-warm is {count}, but {found} ready hosts without a cordon or taint offer --isolation {level}");
-WarmProblem { host: String::new(), project: request.project, problem }
-}).collect()
+    let describe = |(request, level, count): (WarmStream, Isolation, usize)| {
+        let (found, level) = (candidates[&level].len(), level.as_str());
+        let hosts = format!("{found} ready hosts without a cordon or taint");
+        let problem = format!("--keep-warm is {count}, but {hosts} offer --isolation {level}");
+        WarmProblem { host: String::new(), project: request.project, problem }
+    };
+    short.map(describe).collect()
 }
 
 fn is_candidate(host: &HostRecord, level: Isolation) -> bool {
@@ -106,10 +110,22 @@ fn choose(project: &str, candidates: &[Candidate], count: usize) -> Vec<Candidat
     ranked.into_iter().take(count).map(|(_, host)| host).collect()
 }
 
-pub(crate) async fn run(calls: EnvironmentCalls, default_level: Isolation, stop: CancellationToken) {
-    let (calls, caller) = (&calls, &Actor::Node(calls.node));
+pub(crate) async fn run(
+    calls: EnvironmentCalls,
+    forges: Forges,
+    default_level: Isolation,
+    stop: CancellationToken,
+) {
+    let (calls, forges, caller) = (&calls, &forges, &Actor::Node(calls.node));
     let (mut wishes, mut orders, mut under_way) = (Wishes::default(), Orders::new(), FuturesUnordered::new());
-    let send = |key: (String, Candidate), request: WarmStream| async move {
+    let send = |key: (String, Candidate), mut request: WarmStream| async move {
+        if request.secrets.iter().all(|secret| secret.name != GIT_TOKEN)
+            && let Ok(project) = request.project.parse()
+            && let Some(login) = forges.fetch_login(&calls.raft, &project).await
+        {
+            let login = [("GIT_USERNAME", login.username), (GIT_TOKEN, login.token)];
+            request.secrets.extend(login.map(|(name, value)| EnvVar { name: name.into(), value }));
+        }
         let (host, _) = key.1;
         let is_answered = calls.ask(host, caller, stream_header::Request::Warm(request)).await.is_some();
         (key, is_answered)

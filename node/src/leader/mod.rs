@@ -67,6 +67,7 @@ pub(crate) struct Leader {
     /// The quotas in this node's configuration.
     pub(crate) quotas: config::Quotas,
     pub(crate) environments: EnvironmentCalls,
+    pub(crate) sessions: crate::sessions::Sessions,
     /// The level of launches that name none.
     pub(crate) default_isolation: Isolation,
     pub(crate) tasks: Tasks,
@@ -136,8 +137,20 @@ impl Leader {
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
-            keep_warm::run(self.environments.clone(), self.default_isolation, stop.clone()),
+            keep_warm::run(
+                self.environments.clone(),
+                self.sessions.forges.clone(),
+                self.default_isolation,
+                stop.clone(),
+            ),
         );
+        let pulls = crate::pulls::run(
+            term.clone(),
+            self.sessions.clone(),
+            self.notifier.web_url.clone(),
+            stop.clone(),
+        );
+        tasks.spawn_infallible(TaskKind::LeaderLoop, pulls);
         let notifier = || self.notifier.clone();
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,

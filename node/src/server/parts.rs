@@ -317,6 +317,7 @@ impl NodeParts {
             notifier: self.notifier.clone(),
             project_files: self.project_files(),
             quotas: quotas.clone(),
+            sessions: self.sessions.clone(),
             environments: self.environment_calls(),
             default_isolation: stratavore_model::Isolation::parse(&self.sessions.config.isolation)
                 .unwrap_or_default(),

@@ -152,6 +152,7 @@ impl Sessions {
             }
             Some(Call::EgressRules(_)) => answer.egress_rules = Some(self.egress_rules(session_run)?),
             Some(Call::GitLogin(_)) => answer.git_login = Some(self.git_login(session_run)?),
+            Some(Call::ForgeLogin(_)) => answer.git_login = Box::pin(self.forge_login(session_run)).await?,
             Some(Call::Store(request)) => {
                 self.authorize_store_request(session_run, &request).await?;
                 answer.store = Some(self.call(request).await?);

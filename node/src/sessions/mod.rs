@@ -10,13 +10,17 @@ pub(crate) mod mail;
 mod members;
 mod needs;
 mod open_run;
+pub(crate) mod overlaps;
 mod prune;
+mod publishing;
 pub(crate) mod questions;
+pub(crate) mod repositories;
 mod resend;
 mod restored;
 mod share;
 pub(crate) mod store_only;
 mod sweep;
+mod trail;
 mod upkeep;
 mod usage;
 
@@ -55,6 +59,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Sessions {
     pub(crate) store: Store,
+    pub(crate) forges: crate::forges::Forges,
     pub(crate) config: Arc<config::Sessions>,
     /// Whatever answers runners holds this struct, so the reference is weak and is set after construction.
     pub(crate) runner_api: Arc<OnceLock<Weak<dyn calls::RunnerApi>>>,
@@ -65,6 +70,8 @@ pub(crate) struct Sessions {
     /// The gRPC connections to the other nodes.
     channels: Channels,
     earlier_runs: Arc<restored::EarlierRuns>,
+    repositories: Arc<repositories::Repositories>,
+    overlap_problems: Arc<overlaps::Problems>,
     started_at: Instant,
 }
 
@@ -96,12 +103,15 @@ impl Sessions {
             store,
             config: Arc::new(config.clone()),
             runner_api: Arc::default(),
+            forges: crate::forges::Forges::default(),
             started_at: Instant::now(),
             node,
             raft,
             hub,
             channels,
             earlier_runs: Arc::default(),
+            repositories: Arc::new(repositories::Repositories::new(data_dir)),
+            overlap_problems: Arc::default(),
         })
     }
 

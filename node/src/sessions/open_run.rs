@@ -199,5 +199,6 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         isolation: if spec.isolation.is_sandboxed() { spec.isolation.as_str() } else { "" }.into(),
         image: spec.image.clone(),
         unattended: spec.unattended,
+        guarded: session_spec.guarded,
     }
 }

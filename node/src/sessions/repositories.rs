@@ -26,7 +26,8 @@ const FREE_BYTES_MIN: u64 = 500_000_000;
 const REFILL_PAUSE: Duration = Duration::from_mins(10);
 const UNUSED_MAX: Duration = Duration::from_hours(6);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-const NICENESS: i32 = 10;
+/// Half the share of other threads. With much less, a machine that also runs sessions takes minutes to publish.
+const NICENESS: i32 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GitFailure {

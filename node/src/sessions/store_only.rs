@@ -144,8 +144,15 @@ fn build_row(
     // `agent` names the coding agent, or is "command" if the session runs a plain command instead. When the host loses contact
     // with the cluster, a plain command keeps running, but a coding agent is stopped.
     let on_disconnect = if agent == "command" { OnDisconnect::Keep } else { OnDisconnect::Stop };
-    let session =
-        SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
+    let session = SessionSpec {
+        id,
+        agent,
+        needs,
+        chat,
+        guarded: begin_record.guarded,
+        workspace: Workspace::Worktree,
+        ..SessionSpec::default()
+    };
     let session = Some(Box::new(session));
     // A resume point says when and on which host a run began. `after` is the place in an earlier journal from which the run
     // continued the conversation.
@@ -197,5 +204,6 @@ fn build_row(
         loss_accepted_for: None,
         resumed_by: None,
         allowed_hosts: Vec::new(),
+        overlaps: Vec::new(),
     })
 }

@@ -42,6 +42,8 @@ impl Sessions {
             _ = Box::pin(self.store.run()) => {}
             () = Box::pin(self.run_leader_upkeep()) => {}
             () = Box::pin(self.run_sweeps()) => {}
+            () = Box::pin(self.sweep_repositories()) => {}
+            () = Box::pin(self.watch_overlaps()) => {}
             () = Box::pin(self.follow_earlier_runs()) => {}
         }
     }
@@ -178,6 +180,7 @@ mod tests {
     fn every_recently_active_session_is_archived_however_many_there_are() {
         let session = |active_at: u64| SessionRecord {
             allowed_hosts: Vec::new(),
+            overlaps: Vec::new(),
             id: Uuid::new_v4(),
             name: "web-1".parse().unwrap(),
             project: "web".parse().unwrap(),

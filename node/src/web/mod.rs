@@ -46,6 +46,8 @@ const PREFIX: &str = "/api/v1/";
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum body size read from an unauthenticated caller.
 const ANONYMOUS_BODY_BYTES_MAX: usize = 64 * 1024;
+/// A larger webhook is refused, and its event waits for the next poll.
+const WEBHOOK_BYTES_MAX: usize = 512 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const CONTENT_SECURITY_POLICY_VALUE: &str = concat!(
@@ -128,6 +130,14 @@ impl Web {
         if let Some(browser_port) = &self.browser_port {
             // Check the `Host` header, to prevent DNS rebinding.
             browser_port.check_host(&parts)?;
+            if let Some(project) =
+                parts.uri.path().strip_prefix("/forge/").filter(|_| parts.method == Method::POST)
+            {
+                let body = read_body(&parts, body, WEBHOOK_BYTES_MAX).await?;
+                Box::pin(self.api.take_webhook(project, &body, header_text(&parts, "x-hub-signature-256")))
+                    .await?;
+                return Ok(reply::json_response(&parts, "{}".into()));
+            }
             // A link in a notification leads to one of these pages, where a person answers a coding agent's question.
             if parts.uri.path().starts_with("/answer/") {
                 let body = read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?;

@@ -93,7 +93,7 @@ async fn a_write_retried_after_the_leader_dies_takes_effect_once() {
     client.project("demo").await;
     cluster.nodes[leader].halt().await;
     let request = crate::client::launch("demo", 1);
-    let first = with_timeout("the launch", client.runners.launch_runners(request.clone()))
+    let first = Box::pin(with_timeout("the launch", client.runners.launch_runners(request.clone())))
         .await
         .unwrap()
         .into_inner();

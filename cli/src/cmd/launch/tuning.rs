@@ -31,7 +31,7 @@ pub(crate) struct TuningArgs {
     temperature: Option<String>,
 }
 
-fn parse_tokens(text: &str) -> std::result::Result<u64, &'static str> {
+pub(crate) fn parse_tokens(text: &str) -> std::result::Result<u64, &'static str> {
     amount::parse_scaled(text, 0).filter(|tokens| *tokens > 0).ok_or("write it like 500000 or 2.5M")
 }
 

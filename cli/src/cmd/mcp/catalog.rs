@@ -43,18 +43,15 @@ fn integer_schema(description: &str, default: u64, maximum: u64) -> Value {
     json!({"type": "integer", "description": description, "default": default, "minimum": 0, "maximum": maximum})
 }
 
+fn wait_schema(default: u64) -> Value {
+    integer_schema("How many seconds to wait for the end of the session's turn.", default, WAIT_SECONDS_MAX)
+}
+
 pub(super) fn tools() -> Vec<Tool> {
     let session = string_schema("The session's name or id.");
     let project = string_schema(
         "The project's name. Defaults to the project given when this MCP server was started, or else the project that you run in.",
     );
-    let wait_schema = |default| {
-        integer_schema(
-            "How many seconds to wait for the end of the session's turn.",
-            default,
-            WAIT_SECONDS_MAX,
-        )
-    };
     let agents =
         Vec::from_iter(Kind::ALL.into_iter().filter(|kind| kind.names_one_program()).map(Kind::name));
     let start_properties = json!({

@@ -1,0 +1,88 @@
+//! The `pr` command, which lists the pulls, or has a session's work published.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use stratavore_proto::v1::{ListPullsRequest, PublishSessionRequest};
+
+use crate::app::App;
+use crate::errors::{Exit, Failure, OK, Result};
+use crate::filter::one_line;
+use crate::{client, complete, session, view};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct PrArgs {
+    /// Publish this session's work, now and after each later turn.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: Option<String>,
+    /// Do not wait for the pull request.
+    #[arg(short = 'd', long, requires = "session")]
+    detach: bool,
+    /// Only those of this project.
+    #[arg(long, conflicts_with = "session", add = complete::projects())]
+    project: Option<String>,
+    /// Also those that are merged or closed.
+    #[arg(short, long, conflicts_with = "session")]
+    all: bool,
+}
+
+pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
+    if let Some(name) = &args.session {
+        return Box::pin(publish(app, name, args.detach)).await;
+    }
+    let mut request = ListPullsRequest {
+        project: args.project.unwrap_or_default(),
+        all: args.all,
+        page_token: String::new(),
+    };
+    let mut pulls = Vec::new();
+    loop {
+        let call = async |channel| client::forges(channel).list_pulls(request.clone()).await;
+        let page = Box::pin(app.client()?.read("list the pull requests", call)).await?;
+        pulls.extend(page.pulls);
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            pulls.sort_by_key(|pull| (pull.project.clone(), pull.number == 0, pull.number, pull.issue));
+            view::forge::print_pulls(app.output(), &pulls)?;
+            return OK;
+        }
+    }
+}
+
+async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
+    let session = Box::pin(session::get_or_adopt(app, name)).await?;
+    let call = async |channel, request_id| {
+        client::forges(channel)
+            .publish_session(PublishSessionRequest { request_id, session_id: session.id.clone() })
+            .await
+    };
+    let mut pull = Box::pin(app.client()?.mutate(&format!("publish {name}"), None, call))
+        .await?
+        .pull
+        .unwrap_or_default();
+    let mut said = String::new();
+    while pull.state == "working" && !detach {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let now = Box::pin(session::get(app, &session.id)).await?;
+        pull = now.pull.unwrap_or_default();
+        let is_in_turn = session.live && now.state == "working" && pull.detail.is_empty();
+        let reason = if is_in_turn { "the session's turn has not ended yet" } else { &pull.detail };
+        if pull.state == "working" && !reason.is_empty() && reason != said {
+            view::print_message(&one_line(&format!("waiting: {reason}; it goes on after Ctrl-C too")));
+            reason.clone_into(&mut said);
+        }
+    }
+    view::forge::print_pull(app.output(), &pull)?;
+    match pull.state.as_str() {
+        "working" | "draft" | "ready" | "merged" => OK,
+        "stuck" => Err(Failure::new(Exit::Conflict, format!("the work of {name} needs a person"))
+            .cause(one_line(&pull.detail))
+            .advise("stratavore inbox")),
+        _ => Err(Failure::new(Exit::Conflict, format!("cannot publish {name}"))
+            .cause("its pull request or issue was closed, or the forge was disconnected")
+            .advise(format!("stratavore pr {name}"))),
+    }
+}

@@ -1,0 +1,208 @@
+//! Prints forges and pulls as tables or as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use stratavore_proto::v1::{ConnectForgeResponse, Forge, Pull};
+
+use super::json::{self, Object, non_empty};
+use super::table::{Table, format_fields};
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct PullJson {
+    id: String,
+    project: String,
+    session: Option<String>,
+    state: String,
+    detail: Option<String>,
+    title: Option<String>,
+    issue: Option<u64>,
+    issue_url: Option<String>,
+    number: Option<u64>,
+    url: Option<String>,
+    branch: Option<String>,
+    base: String,
+    pushed: Option<String>,
+    ci: Option<String>,
+    review: Option<String>,
+    updated_at: Option<String>,
+}
+
+impl From<&Pull> for PullJson {
+    fn from(pull: &Pull) -> Self {
+        Self {
+            id: pull.id.clone(),
+            project: pull.project.clone(),
+            session: non_empty(&pull.session),
+            state: pull.state.clone(),
+            detail: non_empty(&pull.detail),
+            title: non_empty(&pull.title),
+            issue: (pull.issue > 0).then_some(pull.issue),
+            issue_url: non_empty(&pull.issue_url),
+            number: (pull.number > 0).then_some(pull.number),
+            url: non_empty(&pull.url),
+            branch: non_empty(&pull.branch),
+            base: pull.base.clone(),
+            pushed: non_empty(&pull.pushed),
+            ci: non_empty(&pull.ci),
+            review: non_empty(&pull.review),
+            updated_at: time::format_rfc3339(pull.updated_at_unix_ms),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct ForgeJson {
+    project: String,
+    forge: String,
+    api_url: String,
+    repository: String,
+    login: String,
+    label: String,
+    poll_ms: u64,
+    ci_wait_ms: u64,
+    rounds: u32,
+    token_limit: u64,
+    linked_only: bool,
+    links: BTreeMap<String, String>,
+    bots: Vec<String>,
+    problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct ConnectionJson<'a> {
+    #[serde(flatten)]
+    forge: ForgeJson,
+    webhook_url: Option<String>,
+    webhook_secret: &'a str,
+}
+
+fn forge_json(forge: &Forge) -> ForgeJson {
+    let Forge {
+        project,
+        kind: forge,
+        api_url,
+        repository,
+        login,
+        label,
+        poll_ms,
+        ci_wait_ms,
+        rounds,
+        token_limit,
+        linked_only,
+        links,
+        bots,
+        problem,
+    } = forge.clone();
+    let problem = non_empty(&problem);
+    ForgeJson {
+        project,
+        forge,
+        api_url,
+        repository,
+        login,
+        label,
+        poll_ms,
+        ci_wait_ms,
+        rounds,
+        token_limit,
+        linked_only,
+        links,
+        bots,
+        problem,
+    }
+}
+
+fn print_fields<const N: usize>(fields: [(&str, &str); N]) -> Result<()> {
+    let shown =
+        fields.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name, text.into()));
+    super::print(&format_fields(&Vec::from_iter(shown)))
+}
+
+pub(crate) fn print_forges(output: Output, forges: &[Forge]) -> Result<()> {
+    super::print_list(output, "ForgeList", forges.iter().map(forge_json).collect(), || {
+        let mut table =
+            Table::new(&["PROJECT", "FORGE", "REPOSITORY", "LOGIN", "LABEL", "PROBLEM"]).wrap_last_column();
+        for Forge { project, kind, repository, login, label, problem, .. } in forges {
+            table.add_row(
+                [project, kind, repository, login, label, problem].map(|text| or_dash(text).into()).into(),
+            );
+        }
+        table
+    })
+}
+
+pub(crate) fn print_connection(output: Output, done: &ConnectForgeResponse) -> Result<()> {
+    let (forge, webhook_url, webhook_secret) =
+        (done.forge.clone().unwrap_or_default(), non_empty(&done.webhook_url), done.webhook_secret.as_str());
+    if output == Output::Json {
+        return json::print(&Object::new(
+            "Forge",
+            ConnectionJson { forge: forge_json(&forge), webhook_url, webhook_secret },
+        ));
+    }
+    let [poll, ci_wait] = [forge.poll_ms, forge.ci_wait_ms].map(|ms| time::format_duration(ms.cast_signed()));
+    let links = Vec::from_iter(forge.links.iter().map(|(login, person)| format!("{login}={person}")));
+    print_fields([
+        ("repository", &format!("{} ({})", forge.repository, forge.kind)),
+        (
+            "starts work",
+            &format!(
+                "the label {}, or a comment with @{}",
+                forge.label,
+                forge.login.trim_end_matches("[bot]")
+            ),
+        ),
+        (
+            "who may",
+            if forge.linked_only { "linked people with write access" } else { "everybody with write access" },
+        ),
+        ("links", &links.join(", ")),
+        ("bots", &forge.bots.join(", ")),
+        ("each issue", &format!("at most {} tokens, and {} rounds for CI", forge.token_limit, forge.rounds)),
+        ("polls", &format!("every {poll}; a draft waits {ci_wait} for CI to begin")),
+        (
+            "webhook",
+            &webhook_url
+                .map(|url| format!("{url}, with the secret {webhook_secret} (optional)"))
+                .unwrap_or_default(),
+        ),
+    ])
+}
+
+fn or_dash(text: &str) -> &str {
+    if text.is_empty() { "-" } else { text }
+}
+
+pub(crate) fn print_pulls(output: Output, pulls: &[Pull]) -> Result<()> {
+    super::print_list(output, "PullList", pulls.iter().map(PullJson::from).collect(), || {
+        let mut table = Table::new(&["SESSION", "ISSUE", "PR", "STATE", "CI", "REVIEW", "URL", "ABOUT"])
+            .with_wide_only_columns(&["URL"])
+            .wrap_last_column();
+        for pull in pulls {
+            let [issue, number] = [pull.issue, pull.number]
+                .map(|number| if number > 0 { format!("#{number}") } else { String::new() });
+            let about =
+                Vec::from_iter([&pull.title, &pull.detail].into_iter().filter_map(|text| non_empty(text)))
+                    .join(": ");
+            let cells =
+                [&pull.session, &issue, &number, &pull.state, &pull.ci, &pull.review, &pull.url, &about];
+            table.add_row(cells.map(|text| or_dash(text).into()).into());
+        }
+        table
+    })
+}
+
+pub(crate) fn print_pull(output: Output, pull: &Pull) -> Result<()> {
+    if output == Output::Json {
+        return json::print(&Object::new("Pull", PullJson::from(pull)));
+    }
+    print_fields([
+        ("pull request", &pull.url),
+        ("state", &pull.state),
+        ("branch", &format!("{} into {}", pull.branch, pull.base)),
+    ])
+}

@@ -1,0 +1,120 @@
+//! What the decisions learn from the cluster, and what they order there.
+
+use serde::{Deserialize, Serialize};
+use stratavore_model::RunnerId;
+use stratavore_model::command::PullMessage;
+use stratavore_model::forge::ForgeRecord;
+use stratavore_model::session::checks::CheckReport;
+
+/// What holds for all pulls of a project.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setting {
+    pub forge: ForgeRecord,
+    pub base_branch: String,
+    /// Where the cluster's page is.
+    pub web_url: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Facts {
+    /// `None` before the launch, after a deletion, and if a restore has lost the row.
+    pub session: Option<Session>,
+    /// To the pull's question in the inbox.
+    pub answer: Option<Answer>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Session {
+    pub name: String,
+    pub title: String,
+    /// The name of the user as whom it has run last.
+    pub person: String,
+    pub runner: Option<RunnerId>,
+    pub turns: u32,
+    pub activity: Activity,
+    pub is_live: bool,
+    /// The cluster has started its run, and nobody has asked that to stop.
+    pub is_woken: bool,
+    pub is_sandboxed: bool,
+    pub is_guarded: bool,
+    pub has_model: bool,
+    pub checks: Option<CheckReport>,
+    /// Of all the pull's sessions, as far as the cluster still has their meters.
+    pub cost: Cost,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Activity {
+    /// It waits for a host, a quota or a budget.
+    Queued,
+    #[default]
+    Working,
+    /// It has a question in the inbox.
+    Asking,
+    /// Its program does not say what it does.
+    Running,
+    /// A chat or terminal waits for its person.
+    Idle { takes_messages: bool },
+    /// It has ended, and the store has its files.
+    Done,
+    /// It has ended, and its host has not stored its last files.
+    Unstored,
+    /// It has ended before its work was done. The text says why.
+    Failed(String),
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cost {
+    pub tokens: u64,
+    pub micro_usd: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answer {
+    pub question: String,
+    pub person: String,
+    /// Empty if there is a text.
+    pub choice: String,
+    pub text: String,
+}
+
+/// What happens in the cluster together with a change of the pull.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Orders {
+    pub run: Option<Run>,
+    pub messages: Vec<PullMessage>,
+    pub stops: bool,
+    pub withdraws: bool,
+    pub asks: Option<Question>,
+}
+
+/// A launch of the pull's session, or a resume if it has one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Run {
+    pub person: String,
+    pub is_guarded: bool,
+    pub merges_base: bool,
+    /// For its commits, like `requester`.
+    pub subject: String,
+    pub requester: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Question {
+    pub text: String,
+    pub choices: Vec<String>,
+}
+
+impl Session {
+    /// Changes whenever the session may have new work to publish.
+    pub(crate) fn stage(&self) -> String {
+        let runner = self.runner.as_ref().map_or("", RunnerId::as_str);
+        format!("{runner} {} {}", self.turns, if self.is_live { "live" } else { "ended" })
+    }
+}
+
+impl Facts {
+    pub(crate) fn stage(&self) -> String {
+        self.session.as_ref().map(Session::stage).unwrap_or_default()
+    }
+}

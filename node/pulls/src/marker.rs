@@ -1,0 +1,103 @@
+//! The hidden markers by which the cluster recognises what it has written on a forge (rules G1 and G3).
+
+use data_encoding::{BASE64_NOPAD, HEXLOWER};
+use hmac::{Hmac, Mac};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use stratavore_forge::{EventKind, Thread};
+use stratavore_model::forge::ForgeRecord;
+use uuid::Uuid;
+
+use crate::hearing::Heard;
+
+const MEMO: &str = "<!-- stratavore-memo ";
+const CLOSE: &str = " -->";
+
+/// Enough of a pull to go on with it after a restore. The status comment and the description each have one. Writers can edit those,
+/// so it is signed: otherwise they could have any session published.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Memo {
+    pub(crate) id: String,
+    pub(crate) session: Option<Uuid>,
+    pub(crate) requester: String,
+    pub(crate) issue: u64,
+    /// Only in a status comment, and `pushed` only in a description. That saves edits.
+    pub(crate) number: u64,
+    pub(crate) is_about_pull: bool,
+    pub(crate) branch: String,
+    pub(crate) base: String,
+    pub(crate) pushed: String,
+    pub(crate) has_ended: bool,
+    /// Of the thread that it stands in.
+    pub(crate) heard: Heard,
+}
+
+pub(crate) fn digest(text: &str) -> String {
+    HEXLOWER.encode(&Sha256::digest(text)[..8])
+}
+
+fn sign(forge: &ForgeRecord, text: &str) -> String {
+    let mac = Hmac::<Sha256>::new_from_slice(forge.secret_key.reveal())
+        .map(|mac| mac.chain_update(text).finalize());
+    // HMAC takes a key of any length.
+    mac.map(|mac| HEXLOWER.encode(&mac.into_bytes()[..16])).unwrap_or_default()
+}
+
+/// With this the forge signs its webhooks. It does not give away the key of the memos.
+#[must_use]
+pub fn webhook_secret(forge: &ForgeRecord) -> String {
+    sign(forge, "the webhook")
+}
+
+pub(crate) fn marker(pull: &str, key: &str) -> String {
+    format!("<!-- stratavore {}{CLOSE}", digest(&format!("{pull} {key}")))
+}
+
+/// The ids and texts of the comments that the cluster's login has written.
+pub(crate) fn own_comments<'a>(
+    thread: &'a Thread,
+    forge: &'a ForgeRecord,
+) -> impl Iterator<Item = (u64, &'a str)> {
+    thread.events.iter().filter_map(|event| match &event.kind {
+        EventKind::Comment(text) if event.by.login.eq_ignore_ascii_case(&forge.login.name) => {
+            Some((event.id, text.as_str()))
+        }
+        _ => None,
+    })
+}
+
+impl Memo {
+    pub(crate) fn write(&self, forge: &ForgeRecord) -> String {
+        let content = BASE64_NOPAD.encode(&serde_json::to_vec(self).unwrap_or_default());
+        format!("{MEMO}{content} {}{CLOSE}", sign(forge, &content))
+    }
+
+    fn read(text: &str, forge: &ForgeRecord) -> Option<Self> {
+        let (content, signature) = text.split_once(MEMO)?.1.split_once(CLOSE)?.0.split_once(' ')?;
+        let json =
+            BASE64_NOPAD.decode(content.as_bytes()).ok().filter(|_| signature == sign(forge, content))?;
+        serde_json::from_slice(&json).ok()
+    }
+
+    /// That of the description, if the cluster has opened this pull request.
+    pub(crate) fn of_description(thread: &Thread, forge: &ForgeRecord) -> Option<Self> {
+        let pull =
+            thread.pull.as_ref().filter(|_| thread.author.login.eq_ignore_ascii_case(&forge.login.name))?;
+        Self::read(&thread.body, forge).filter(|memo| memo.branch == pull.branch)
+    }
+
+    /// Those of the thread's status comments.
+    pub(crate) fn of_comments(thread: &Thread, forge: &ForgeRecord) -> Vec<Self> {
+        let memos = own_comments(thread, forge).filter_map(|(_, text)| Self::read(text, forge));
+        memos.filter(|memo| memo.issue == thread.number).collect()
+    }
+}
+
+/// Replaces the cluster's part of a description, and keeps what people have written around it.
+pub(crate) fn splice(description: &str, begin: &str, own: &str) -> String {
+    let parts = description
+        .split_once(begin)
+        .and_then(|(before, rest)| Some((before, rest.split_once(MEMO)?.1.split_once(CLOSE)?.1)));
+    parts.map_or_else(|| format!("{description}\n\n{own}"), |(before, after)| [before, own, after].concat())
+}

@@ -1,0 +1,330 @@
+//! `ForgeService`: connects projects to their forges, and lists and requests pulls. The leader does the rest, in `pulls`.
+
+use stratavore_forge::{Access, Address, Error, Kind};
+use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
+use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
+use stratavore_model::identity::secret;
+use stratavore_model::state::query::require_project;
+use stratavore_model::{
+    Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State, VERSION_7,
+};
+use stratavore_proto::v1::{
+    ConnectForgeRequest, ConnectForgeResponse, DisconnectForgeRequest, DisconnectForgeResponse,
+    ListForgesRequest, ListForgesResponse, ListPullsRequest, ListPullsResponse, PublishSessionRequest,
+    PublishSessionResponse,
+};
+use stratavore_pulls::webhook_secret;
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Manage, Operate};
+use crate::convert::session::parse_session_id;
+use crate::convert::{forge, id};
+use crate::error::ApiError;
+
+const PAGE_MAX: usize = 500;
+const SECRET_BYTES_MAX: usize = 16 << 10;
+
+pub(super) fn alarm(forge: &ForgeRecord) -> Option<String> {
+    let ForgeRecord { project, problem, .. } = forge;
+    forge.is_alarm.then(|| format!("project {project} cannot read its forge: {problem}; `stratavore forge connect {project}` takes a new login"))
+}
+
+pub(super) fn launch_note(spec: &stratavore_model::RunnerSpec) -> Option<String> {
+    let guarded =
+        "the session has read text from a forge, so it runs without your personal settings and secrets";
+    let publishing =
+        spec.publishing().map(|_| "its work goes into a pull request, which `stratavore pr` shows");
+    spec.is_guarded().then_some(guarded).or(publishing).map(String::from)
+}
+
+fn refusal(error: Error) -> Rejected {
+    let next = match error {
+        Error::Login(_) => "give a valid token of the bot's account, or the App's private key with --app-id",
+        Error::Gone(_) => "check the project's --repo, and give the bot's account write access there",
+        Error::Limited { .. } => "try again later",
+        Error::Away(_) | Error::Refused(_) => {
+            "check that the nodes reach the forge; --kind and --api-url say what and where it is"
+        }
+    };
+    Rejected::bad_argument("secret", error.to_string(), next)
+}
+
+fn changed_rules(mut rules: ForgeRules, request: &ConnectForgeRequest) -> Result<ForgeRules, Rejected> {
+    let normal = |login: &str| login.trim().trim_start_matches('@').to_lowercase();
+    rules.links.extend(
+        request
+            .links
+            .iter()
+            .map(|(login, person)| (normal(login), person.trim().trim_start_matches("user/").to_lowercase())),
+    );
+    rules.links.retain(|_, person| !person.is_empty());
+    let named: std::collections::BTreeMap<_, _> =
+        request.bots.iter().map(|(login, counts)| (normal(login), *counts)).collect();
+    rules.bots.retain(|login| !named.contains_key(login));
+    rules.bots.extend(named.into_iter().filter_map(|(login, counts)| counts.then_some(login)));
+    let rules = ForgeRules {
+        label: request.label.as_deref().map_or(rules.label, |label| label.trim().into()),
+        poll_ms: request.poll_ms.unwrap_or(rules.poll_ms),
+        ci_wait_ms: request.ci_wait_ms.unwrap_or(rules.ci_wait_ms),
+        rounds: request.rounds.unwrap_or(rules.rounds),
+        token_limit: request.token_limit.unwrap_or(rules.token_limit),
+        linked_only: request.linked_only.unwrap_or(rules.linked_only),
+        ..rules
+    };
+    rules.check().map(|()| rules)
+}
+
+/// The login that a request brings, at the place where the project has been connected so far unless it names another.
+async fn new_login(
+    request: &ConnectForgeRequest,
+    secret: &str,
+    url: &str,
+    former: Option<&ForgeLogin>,
+) -> Result<ForgeLogin, Rejected> {
+    if secret.is_empty()
+        || secret.len() > SECRET_BYTES_MAX
+        || secret.contains("PRIVATE KEY") == request.app_id.is_empty()
+    {
+        return Err(Rejected::bad_argument(
+            "secret",
+            "a login is a token, or a private key together with --app-id",
+            "give it again",
+        ));
+    }
+    let kind = Some(&request.kind).filter(|kind| !kind.is_empty()).or_else(|| Some(&former?.kind));
+    let unknown =
+        || Rejected::bad_argument("kind", "that kind of forge is unknown", "use gitea, forgejo or github");
+    let kind = kind.map(|kind| Kind::parse(&kind.to_lowercase()).ok_or_else(unknown)).transpose()?;
+    let api_url = Some(&request.api_url).filter(|url| !url.is_empty()).or_else(|| Some(&former?.api_url));
+    let Address { kind, api_url, repository, git_url } =
+        stratavore_forge::locate(url, kind, api_url.map(String::as_str)).await.map_err(refusal)?;
+    let (app_id, secret_value) = (request.app_id.trim().into(), SecretBytes::new(secret.into()));
+    Ok(ForgeLogin {
+        kind: kind.name().into(),
+        api_url,
+        repository,
+        git_url,
+        default_branch: String::new(),
+        name: String::new(),
+        app_id,
+        secret_value,
+    })
+}
+
+/// Tries the login, completes it, and creates the label. Returns the forge's time, and whether the label is new.
+async fn try_login(login: &mut ForgeLogin, label: &str) -> Result<(u64, bool), Rejected> {
+    let client = crate::forges::connect(login).map_err(refusal)?;
+    let Access { login: name, repository, default_branch, lacks, now } =
+        client.access().await.map_err(refusal)?;
+    if !lacks.is_empty() {
+        let message = format!("{name} lacks these rights in {repository}: {}", lacks.join(", "));
+        return Err(Rejected::bad_argument("secret", message, "grant them on the forge, and connect again"));
+    }
+    login.git_url = login.git_url.replace(&login.repository, &repository);
+    (login.name, login.repository, login.default_branch) = (name, repository, default_branch);
+    Ok((now.cast_unsigned(), client.ensure_label(label).await.map_err(refusal)?))
+}
+
+/// What would keep the first issue from being worked on.
+fn warnings(state: &State, forge: &ForgeRecord) -> impl Iterator<Item = String> {
+    let project = &forge.project;
+    let secrets = secret::variables_for_runner(state, &Actor::System, project);
+    let has_key = secrets
+        .keys()
+        .any(|name| name != stratavore_proto::GIT_TOKEN && stratavore_proto::is_placeholder_in_sandbox(name));
+    let no_key = (!has_key && !forge.rules.linked_only)
+        .then(|| format!("the project has no key for a model, and its bot has no other; next: stratavore secrets set ANTHROPIC_API_KEY --project {project}"));
+    let no_sandbox = (!state.hosts().any(|host| Isolation::Sandbox.is_offered_by(host)))
+        .then(|| "no host offers a sandbox, so issues will wait; next: stratavore doctor".into());
+    no_key.into_iter().chain(no_sandbox)
+}
+
+impl Api {
+    pub(crate) async fn connect_forge(
+        &self,
+        caller: Authorized<Manage>,
+        request: ConnectForgeRequest,
+    ) -> Result<ConnectForgeResponse, ApiError> {
+        let project: ProjectName = id::parse("project", &request.project)?;
+        self.prepare_read(None).await?;
+        let (repository, former) = self.raft.read(|state| {
+            caller.require_permission(state, Some(&project))?;
+            Ok::<_, Rejected>((
+                require_project(state, &project)?.repository.clone(),
+                require_forge(state, &project).cloned(),
+            ))
+        })?;
+        self.check_cluster_version(VERSION_7, "a forge").await?;
+        let repository = repository.ok_or_else(|| {
+            Rejected::bad_argument(
+                "project",
+                format!("project {project} has no repository"),
+                format!("stratavore projects set {project} --repo URL"),
+            )
+        })?;
+        let rules =
+            changed_rules(former.as_ref().map(|forge| forge.rules.clone()).unwrap_or_default(), &request)?;
+        let is_first = former.is_err();
+        let mut login = match &request.secret {
+            Some(secret) => {
+                Box::pin(new_login(
+                    &request,
+                    secret.trim(),
+                    &repository.url,
+                    former.as_ref().ok().map(|forge| &forge.login),
+                ))
+                .await?
+            }
+            None if [&request.kind, &request.api_url, &request.app_id].iter().all(|text| text.is_empty()) => {
+                former?.login
+            }
+            // Otherwise the stored token could be sent anywhere.
+            None => {
+                return Err(Rejected::bad_argument(
+                    "secret",
+                    "another address needs the login again",
+                    "add the token",
+                )
+                .into());
+            }
+        };
+        let (since, is_label_new) = Box::pin(try_login(&mut login, &rules.label)).await?;
+        let label_note = match is_label_new {
+            true => Some(format!("the label {} has been created", rules.label)),
+            false => is_first.then(|| {
+                format!("the label {} exists; an issue that has it already needs it set again", rules.label)
+            }),
+        };
+        let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
+        let connect = ConnectForge {
+            project: project.clone(),
+            login,
+            rules,
+            secret_key: SecretBytes::new(key.into()),
+            since,
+        };
+        let respond = |state: &State, _: &_| {
+            let row = state.forge(&project)?;
+            Some(ConnectForgeResponse {
+                forge: Some(forge::to_proto(row)),
+                notes: label_note.into_iter().chain(warnings(state, row)).collect(),
+                webhook_url: self
+                    .web_origin
+                    .as_ref()
+                    .map(|origin| format!("{origin}/forge/{project}"))
+                    .unwrap_or_default(),
+                webhook_secret: webhook_secret(row),
+            })
+        };
+        Box::pin(self.propose_and_respond(
+            &caller,
+            &request.request_id,
+            Ok(Command::ConnectForge(Box::new(connect))),
+            respond,
+        ))
+        .await
+    }
+
+    pub(crate) async fn disconnect_forge(
+        &self,
+        caller: Authorized<Manage>,
+        request: DisconnectForgeRequest,
+    ) -> Result<DisconnectForgeResponse, ApiError> {
+        let command = id::parse("project", &request.project)
+            .map(|project| Command::DisconnectForge(DisconnectForge { project }));
+        self.propose_and_respond(&caller, &request.request_id, command, |_, _| {
+            Some(DisconnectForgeResponse {})
+        })
+        .await
+    }
+
+    pub(crate) async fn list_forges(
+        &self,
+        caller: Authorized<Operate>,
+        _: ListForgesRequest,
+    ) -> Result<ListForgesResponse, ApiError> {
+        self.prepare_read(None).await?;
+        let list = |state: &State| {
+            state
+                .forges()
+                .filter(|row| caller.is_allowed(state, Some(&row.project)))
+                .map(forge::to_proto)
+                .collect()
+        };
+        Ok(ListForgesResponse { forges: self.raft.read(list) })
+    }
+
+    pub(crate) async fn publish_session(
+        &self,
+        caller: Authorized<Operate>,
+        request: PublishSessionRequest,
+    ) -> Result<PublishSessionResponse, ApiError> {
+        let session = parse_session_id(&request.session_id)?;
+        let respond = |state: &State, _: &_| {
+            Some(PublishSessionResponse {
+                pull: Some(forge::pull_to_proto(state.pull_of(state.session(session)?)?, state)),
+            })
+        };
+        self.propose_and_respond(
+            &caller,
+            &request.request_id,
+            Ok(Command::PublishSession(PublishSession { session })),
+            respond,
+        )
+        .await
+    }
+
+    pub(crate) async fn list_pulls(
+        &self,
+        caller: Authorized<Operate>,
+        request: ListPullsRequest,
+    ) -> Result<ListPullsResponse, ApiError> {
+        self.prepare_read(None).await?;
+        self.check_project_permission(&caller, &request.project)?;
+        let project: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        self.raft.read(|state| {
+            project.iter().try_for_each(|project| require_project(state, project).map(drop))?;
+            let mut rows = state.pulls().filter(|row| {
+                row.id >= request.page_token
+                    && project.as_ref().is_none_or(|project| *project == row.project)
+                    && (request.all || row.status.state.is_open())
+                    && caller.is_allowed(state, Some(&row.project))
+            });
+            let pulls = rows.by_ref().take(PAGE_MAX).map(|row| forge::pull_to_proto(row, state)).collect();
+            Ok(ListPullsResponse {
+                pulls,
+                next_page_token: rows.next().map(|row| row.id.clone()).unwrap_or_default(),
+            })
+        })
+    }
+
+    /// A webhook only makes the leader poll now, so nothing in its body is read (rule G7).
+    pub(crate) async fn take_webhook(
+        &self,
+        project: &str,
+        body: &[u8],
+        signature: &str,
+    ) -> Result<(), ApiError> {
+        let row = self.raft.read(|state| state.forge(&project.parse().ok()?).cloned());
+        let row =
+            row.filter(|row| stratavore_forge::is_signed(webhook_secret(row).as_bytes(), body, signature));
+        let denied = || {
+            ApiError::Denied("the signature is not that of this project's webhook; `stratavore forge set PROJECT` shows its secret".into())
+        };
+        let poke = RecordPoll {
+            project: row.ok_or_else(denied)?.project,
+            cursor: 0,
+            problem: None,
+            is_alarm: false,
+            is_poke: true,
+        };
+        let entry = Entry {
+            actor: Actor::Node(self.node),
+            request_id: None,
+            at: id::now(),
+            term: None,
+            command: Command::RecordPoll(poke),
+        };
+        Ok(Box::pin(self.raft.propose(entry)).await.map(drop)?)
+    }
+}

@@ -1,0 +1,121 @@
+//! Converts forges, pulls, checks and overlaps.
+
+use stratavore_model::forge::{
+    ForgeLogin, ForgeRecord, ForgeRules, Publishing, PullRecord, PullState, PullStatus,
+};
+use stratavore_model::session::checks::{CheckReport, CheckResult};
+use stratavore_model::session::overlap::Overlap;
+use stratavore_model::{SessionRecord, State};
+use stratavore_proto::v1;
+
+pub(crate) fn to_proto(forge: &ForgeRecord) -> v1::Forge {
+    let ForgeLogin { kind, api_url, repository, name: login, .. } = forge.login.clone();
+    let ForgeRules { label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots } =
+        forge.rules.clone();
+    let (project, problem) = (forge.project.to_string(), forge.problem.clone());
+    v1::Forge {
+        project,
+        kind,
+        api_url,
+        repository,
+        login,
+        label,
+        poll_ms,
+        ci_wait_ms,
+        rounds,
+        token_limit,
+        linked_only,
+        links,
+        bots,
+        problem,
+    }
+}
+
+pub(crate) fn pull_to_proto(pull: &PullRecord, state: &State) -> v1::Pull {
+    let PullStatus {
+        state: phase,
+        mut detail,
+        title,
+        issue,
+        issue_url,
+        number,
+        url,
+        branch,
+        base,
+        pushed,
+        ci,
+        review,
+    } = pull.status.clone();
+    if let Some(forge) = state.forge(&pull.project).filter(|forge| !forge.problem.is_empty())
+        && phase.is_open()
+        && phase != PullState::Stuck
+    {
+        detail = format!("waits for the forge: {}", forge.problem);
+    }
+    v1::Pull {
+        id: pull.id.clone(),
+        project: pull.project.to_string(),
+        session: pull.session(state).map(|session| session.name.to_string()).unwrap_or_default(),
+        state: phase.as_str().into(),
+        updated_at_unix_ms: super::id::millis_to_proto(pull.updated_at),
+        detail,
+        title,
+        issue,
+        issue_url,
+        number,
+        url,
+        branch,
+        base,
+        pushed,
+        ci,
+        review,
+    }
+}
+
+pub(crate) fn publishing_to_proto(publishing: &Publishing) -> v1::Publishing {
+    let Publishing {
+        pull,
+        url,
+        branch,
+        base,
+        pushed,
+        subject,
+        requester,
+        merges_base,
+        woken,
+        settings_branch,
+    } = publishing.clone();
+    v1::Publishing {
+        pull,
+        url,
+        branch,
+        base,
+        pushed,
+        subject,
+        requester,
+        merges_base,
+        woken,
+        settings_branch,
+    }
+}
+
+pub(crate) fn overlaps_to_proto(session: &SessionRecord, state: &State) -> Vec<v1::Overlap> {
+    let convert = |Overlap { other, files, more_files }| {
+        let session =
+            other.map_or_else(|| Some(String::new()), |id| Some(state.session(id)?.name.to_string()))?;
+        Some(v1::Overlap { session, files, more_files })
+    };
+    session.overlaps.iter().cloned().filter_map(convert).collect()
+}
+
+pub(super) fn report_from_proto(v1::CheckReport { state, round, results }: v1::CheckReport) -> CheckReport {
+    let convert =
+        |v1::CheckResult { command, failure, fails_on_base }| CheckResult { command, failure, fails_on_base };
+    CheckReport { state, round, results: results.into_iter().map(convert).collect() }
+}
+
+pub(super) fn report_to_proto(CheckReport { state, round, results }: CheckReport) -> v1::CheckReport {
+    let convert =
+        |CheckResult { command, failure, fails_on_base }| v1::CheckResult { command, failure, fails_on_base };
+    v1::CheckReport { state, round, results: results.into_iter().map(convert).collect() }
+}

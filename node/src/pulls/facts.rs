@@ -1,0 +1,117 @@
+//! Reads from the state what the decisions about a pull need.
+
+use stratavore_model::session::{SessionState, checks, mailbox};
+use stratavore_model::spending::{self, Usage};
+use stratavore_model::{Actor, ProjectName, SessionRecord, State, Want};
+use stratavore_pulls::{Activity, Answer, Cost, Facts, Pull, Session};
+
+/// See docs/checks.md.
+const NOT_COMMITTED_EXIT_CODE: i32 = 11;
+
+pub(super) fn session_of<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    pull: &Pull,
+) -> Option<&'a SessionRecord> {
+    state.session(pull.session?).filter(|session| !session.deleted && session.project == *project)
+}
+
+fn name_of(person: &Actor) -> String {
+    if let Actor::User(name) = person { name.to_string() } else { String::new() }
+}
+
+pub(super) fn of(state: &State, project: &ProjectName, pull: &Pull) -> Facts {
+    let row = state.pull(&pull.id);
+    let question = row.and_then(|row| state.question(&row.question));
+    let answer = question.and_then(|question| {
+        let answer = question.answer.clone()?;
+        Some(Answer {
+            question: question.id.clone(),
+            person: name_of(&answer.by?),
+            choice: answer.choice,
+            text: answer.text,
+        })
+    });
+    let session = session_of(state, project, pull).map(|session| {
+        let mut usage = Usage::default();
+        for id in row.iter().flat_map(|row| &row.sessions).map(ToString::to_string) {
+            usage = spending::meters(state, Some(&id))
+                .flat_map(|meter| &meter.readings)
+                .fold(usage, |sum, reading| sum.plus(reading.usage));
+        }
+        let owner = session.owning_runner(state);
+        Session {
+            name: session.name.to_string(),
+            title: session.summary.title.clone(),
+            person: name_of(session.person(state)),
+            runner: session.runner,
+            turns: session.summary.turns,
+            activity: activity(state, session),
+            is_live: owner.is_some(),
+            is_woken: is_woken(session)
+                && owner.is_some_and(|owner| {
+                    owner.is_live() && (owner.want == Want::Run || owner.restart_wanted)
+                }),
+            is_sandboxed: session.spec.isolation.is_sandboxed(),
+            is_guarded: session.spec.is_guarded(),
+            has_model: session.spec.has_coding_agent(),
+            checks: session.summary.checks.as_deref().cloned(),
+            cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd },
+        }
+    });
+    Facts { session, answer }
+}
+
+fn is_woken(session: &SessionRecord) -> bool {
+    session.spec.publishing().is_some_and(|publishing| publishing.woken)
+}
+
+fn activity(state: &State, session: &SessionRecord) -> Activity {
+    let (is_live, ends_by_itself) =
+        (session.owning_runner(state).is_some(), session.summary.task || is_woken(session));
+    match session.shown_state(state) {
+        SessionState::Pending
+            if session.owning_runner(state).is_some_and(|owner| !owner.reason.is_empty()) =>
+        {
+            Activity::Queued
+        }
+        SessionState::Parked => Activity::Queued,
+        SessionState::Waiting => Activity::Asking,
+        SessionState::Running if !is_woken(session) => Activity::Running,
+        SessionState::Idle | SessionState::Failed if is_live && !ends_by_itself => {
+            Activity::Idle { takes_messages: mailbox::takes_messages(state, session) }
+        }
+        SessionState::Resting | SessionState::Failed if !is_live => {
+            match failure(state, session, ends_by_itself) {
+                Some(reason) => Activity::Failed(reason),
+                None if session.summary.closed && session.summary.problem.is_empty() => Activity::Done,
+                None => Activity::Unstored,
+            }
+        }
+        _ => Activity::Working,
+    }
+}
+
+/// Why the work of a session that has ended is unfinished. Work whose checks fail is published, as a draft.
+fn failure(state: &State, session: &SessionRecord, ends_by_itself: bool) -> Option<String> {
+    let (summary, name) = (&session.summary, &session.name);
+    let runner = session.runner.and_then(|id| state.runner(id));
+    let is_committed = runner.and_then(|runner| runner.exit.as_ref()?.code) != Some(NOT_COMMITTED_EXIT_CODE);
+    if summary.check_state() == checks::FAILED && is_committed {
+        return None;
+    }
+    if summary.state() == SessionState::Failed {
+        return Some(format!("the session has failed: {}", summary.detail));
+    }
+    let has_exited = |exit: &stratavore_model::Exit| exit.code == Some(0) && exit.reason == "exited";
+    // Being stopped is how a chat or terminal ends.
+    let must_exit = ends_by_itself || !session.spec.has_coding_agent() || summary.turns == 0;
+    match runner.filter(|runner| must_exit && !runner.exit.as_deref().is_some_and(has_exited)) {
+        Some(runner) if runner.want != Want::Run => {
+            Some(format!("the session was stopped; `stratavore pr {name}` publishes what it has"))
+        }
+        Some(_) => Some(format!("the session has ended with an error; `stratavore logs {name}` says which")),
+        None => (mailbox::waiting_count(state, session.id) > 0 && summary.closed)
+            .then(|| "the session has ended before it has read its last message".into()),
+    }
+}

@@ -1,0 +1,92 @@
+//! Builds the launch with which the cluster starts or wakes a pull's session.
+
+use stratavore_launch::ANY_AGENT;
+use stratavore_model::command::PullLaunch;
+use stratavore_model::forge::{Publishing, require_forge};
+use stratavore_model::state::query::require_project;
+use stratavore_model::{
+    Actor, Isolation, ProjectName, Rejected, RestartPolicy, RunnerName, RunnerSpec, SessionRecord, State,
+};
+use stratavore_proto::v1;
+use stratavore_pulls::{Pull, Run};
+
+use crate::convert::{command, id, project, runner};
+use crate::{config, persons};
+
+pub(super) fn build(
+    state: &State,
+    config: &config::Sessions,
+    project: &ProjectName,
+    pull: &Pull,
+    run: Run,
+) -> Result<PullLaunch, Rejected> {
+    let Run { person, is_guarded, merges_base, subject, requester } = run;
+    let person = Actor::User(id::parse("person", &person)?);
+    let mut launch = command::parse_launch(v1::LaunchRunnersRequest {
+        project: project.to_string(),
+        ..Default::default()
+    })?;
+    if let Some(session) = super::facts::session_of(state, project, pull) {
+        launch.spec = resumed(session, is_guarded, *session.person(state) == person);
+        if launch.spec.token_limit == 0 && launch.spec.has_coding_agent() && is_guarded {
+            launch.spec.token_limit = require_forge(state, project)?.rules.token_limit;
+        }
+    } else {
+        launch.spec = first(state, config, project, pull)?;
+        let name = format!("{project}-issue-{}", pull.status.issue).parse::<RunnerName>();
+        launch.name = name.ok().filter(|name| state.live_runner_named(name).is_none());
+    }
+    if let Some(session) = &mut launch.spec.session {
+        let publishing = Publishing {
+            pull: pull.id.clone(),
+            subject,
+            requester,
+            merges_base,
+            woken: true,
+            ..Publishing::default()
+        };
+        (session.publishing, session.guarded) = (Some(Box::new(publishing)), is_guarded);
+    }
+    Ok(PullLaunch { person, launch })
+}
+
+fn first(
+    state: &State,
+    config: &config::Sessions,
+    name: &ProjectName,
+    pull: &Pull,
+) -> Result<RunnerSpec, Rejected> {
+    let (project, forge) = (require_project(state, name)?, require_forge(state, name)?);
+    let choices =
+        v1::LaunchChoices { agent: ANY_AGENT.into(), branch: pull.status.base.clone(), ..Default::default() };
+    // With a terminal, for the person who resumes it.
+    let spec = stratavore_launch::complete(
+        v1::RunnerSpec { tty: true, ..Default::default() },
+        choices,
+        project::defaults(project),
+    );
+    let spec = spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
+    Ok(RunnerSpec {
+        isolation: Isolation::parse(&config.isolation).unwrap_or_default().max(Isolation::Sandbox),
+        unattended: true,
+        token_limit: forge.rules.token_limit,
+        hold_ms: config.hold_within(state),
+        ..runner::spec_from_proto(spec)?
+    })
+}
+
+fn resumed(session: &SessionRecord, is_guarded: bool, is_same_person: bool) -> RunnerSpec {
+    let mut spec = (*session.spec).clone();
+    let may_stay = |name: &str, value: &str| {
+        !is_guarded
+            || !persons::is_personal(name, value)
+            || (is_same_person && runner::is_for_model_proxy(name))
+    };
+    spec.env.retain(|(name, value)| value != persons::HIDDEN && may_stay(name, value));
+    (spec.priority, spec.exemption, spec.restart) =
+        (spec.priority.min(0), String::new(), RestartPolicy::Never);
+    if let Some(own) = &mut spec.session {
+        (own.resumes, own.origin, own.message) = (true, None, String::new());
+    }
+    spec
+}

@@ -1,0 +1,155 @@
+//! Runs the lanes of `stratavore_pulls` on the leader, for each project that has a forge.
+
+mod cluster;
+mod facts;
+mod launch;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use stratavore_forge::Forge;
+use stratavore_model::ProjectName;
+use stratavore_pulls::Setting;
+use stratavore_pulls::lanes::{GitLane, PollLane, Project, SessionLane, WriteLane};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::cluster::ProjectCluster;
+use crate::sessions::Sessions;
+use crate::term::Term;
+
+/// The shortest and the longest pause of a lane. Any change of the state ends the latter.
+const PAUSE: Duration = Duration::from_millis(200);
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(term: Term, sessions: Sessions, web_url: Option<String>, stop: CancellationToken) {
+    let (mut served, mut running) = (BTreeSet::<ProjectName>::new(), FuturesUnordered::new());
+    loop {
+        for project in
+            term.raft.read(|state| Vec::from_iter(state.forges().map(|forge| forge.project.clone())))
+        {
+            if served.insert(project.clone()) {
+                running.push(Box::pin(serve(
+                    ProjectCluster::new(term.clone(), sessions.clone(), project),
+                    web_url.clone(),
+                )));
+            }
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = sleep(IDLE_PAUSE) => {}
+            Some(project) = running.next() => {
+                served.remove(&project);
+            }
+        }
+    }
+}
+
+/// Returns when the project has no forge any more.
+async fn serve(cluster: ProjectCluster, web_url: Option<String>) -> ProjectName {
+    // A new leader may not have applied its predecessor's last claim yet.
+    if cluster.term.raft.linearize().await.is_ok() {
+        let (shell, (caught_up, mut has_caught_up)) =
+            (Shell { cluster: &cluster, web_url }, watch::channel(false));
+        let others = async {
+            has_caught_up.wait_for(|has| *has).await.map(drop).ok()?;
+            tokio::select! {
+                end = Box::pin(shell.follow_sessions()) => end,
+                end = Box::pin(shell.publish()) => end,
+                end = Box::pin(shell.write()) => end,
+            }
+        };
+        tokio::select! {
+            _ = Box::pin(shell.poll(caught_up)) => {}
+            _ = others => {}
+        }
+    }
+    sleep(IDLE_PAUSE).await;
+    cluster.project
+}
+
+/// Its loops end only with `None`.
+struct Shell<'a> {
+    cluster: &'a ProjectCluster,
+    web_url: Option<String>,
+}
+
+impl Shell<'_> {
+    fn read(&self) -> Option<(Arc<dyn Forge>, Setting)> {
+        let ProjectCluster { term, sessions, project, .. } = self.cluster;
+        let setting = term.raft.read(|state| {
+            let forge = state.forge(project)?;
+            Some(Setting {
+                forge: forge.clone(),
+                base_branch: forge.base_branch(state).into(),
+                web_url: self.web_url.clone(),
+            })
+        })?;
+        let client = sessions.forges.client(&setting.forge);
+        Some((
+            client.inspect_err(|error| tracing::error!(%project, %error, "the forge cannot be used")).ok()?,
+            setting,
+        ))
+    }
+
+    /// Waits until there may be something to do.
+    async fn next(&self, applied: &mut watch::Receiver<u64>) -> Option<(Arc<dyn Forge>, Setting)> {
+        sleep(PAUSE).await;
+        timeout(IDLE_PAUSE, applied.changed()).await.ok();
+        self.read()
+    }
+
+    async fn poll(&self, caught_up: watch::Sender<bool>) -> Option<()> {
+        let (mut lane, cluster) = (PollLane::default(), self.cluster);
+        loop {
+            let ((forge, setting), began) = (self.read()?, Instant::now());
+            let project = Project { cluster, forge: &*forge, setting };
+            Box::pin(lane.round(&project)).await;
+            caught_up.send_replace(lane.has_caught_up());
+            let polled = &project.setting.forge;
+            // A webhook, a new token and a new setting all end the wait.
+            let is_same = || {
+                cluster.term.raft.read(|state| {
+                    state.forge(&cluster.project).is_some_and(|row| {
+                        (row.pokes, &row.login, &row.rules) == (polled.pokes, &polled.login, &polled.rules)
+                    })
+                })
+            };
+            while began.elapsed() < Duration::from_millis(polled.rules.poll_ms) && is_same() {
+                sleep(PAUSE).await;
+            }
+            tokio::time::sleep_until(began + IDLE_PAUSE).await;
+        }
+    }
+
+    async fn follow_sessions(&self) -> Option<()> {
+        let (mut lane, mut applied) =
+            (SessionLane::default(), self.cluster.term.raft.subscribe_to_applied_index());
+        loop {
+            let (forge, setting) = self.next(&mut applied).await?;
+            Box::pin(lane.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
+        }
+    }
+
+    async fn publish(&self) -> Option<()> {
+        let (mut lane, mut applied) =
+            (GitLane::default(), self.cluster.term.raft.subscribe_to_applied_index());
+        loop {
+            let (forge, setting) = self.next(&mut applied).await?;
+            Box::pin(lane.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
+        }
+    }
+
+    async fn write(&self) -> Option<()> {
+        let (mut lane, mut applied) =
+            (WriteLane::default(), self.cluster.term.raft.subscribe_to_applied_index());
+        loop {
+            let (forge, setting) = self.next(&mut applied).await?;
+            Box::pin(lane.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! What publishing needs of a session's host and journal, and the logins for a project's repository.
+
+use stratavore_checkpoint::Remote;
+use stratavore_journal::Record;
+use stratavore_journal::conversation::{self, Records};
+use stratavore_model::forge::Publishing;
+use stratavore_model::{Actor, ProjectName, SessionRecord};
+use stratavore_proto::v1::attach_response::Message;
+use stratavore_proto::v1::host_stream_reply::Reply;
+use stratavore_proto::v1::{self, stream_header, tunnel_open};
+use uuid::Uuid;
+
+use super::Sessions;
+use super::calls::SessionRun;
+use crate::convert::{forge, repository, runner};
+use crate::error::ApiError;
+use crate::hub::relay::RelayError;
+use crate::peer::terminal::HostRoute;
+
+const OUTPUT_BYTES_MAX: usize = 8 << 10;
+/// More than a description quotes.
+const ANSWER_BYTES_MAX: usize = 16 << 10;
+
+impl Sessions {
+    /// The host is given the login only if it will send that to the forge, and not to a repository that the project had earlier.
+    pub(super) async fn forge_login(&self, run: SessionRun) -> Result<Option<v1::GitLogin>, ApiError> {
+        let (SessionRecord { project, spec, .. }, _) = self.current_run(run)?;
+        let present = self.raft.read(|state| Some(state.project(&project)?.repository.as_ref()?.url.clone()));
+        let url = spec
+            .publishing()
+            .map(|publishing| &publishing.url)
+            .or_else(|| Some(&spec.session.as_ref()?.repository.as_ref()?.url));
+        Ok(if url == present.as_ref() { self.forges.fetch_login(&self.raft, &project).await } else { None })
+    }
+
+    /// The project's repository, as this node reads it.
+    pub(crate) async fn project_remote(&self, project: &ProjectName) -> Option<Remote> {
+        let (url, own) = self.raft.read(|state| {
+            let url = &state.project(project)?.repository.as_ref()?.url;
+            let url = state.forge(project).map_or(url, |forge| &forge.login.git_url);
+            Some((url.clone(), repository::git_login(state, &Actor::System, project)))
+        })?;
+        let v1::GitLogin { username, token } =
+            self.forges.fetch_login(&self.raft, project).await.unwrap_or(own);
+        let username = if username.is_empty() { "x-access-token".into() } else { username };
+        Some(Remote { url, login: (!token.is_empty()).then_some((username, token)), proxy: None })
+    }
+
+    /// Has the host of a live session commit, merge and store its tree. Returns the exit code and the output.
+    pub(crate) async fn commit_tree(
+        &self,
+        session: &SessionRecord,
+        publishing: &Publishing,
+    ) -> Result<(i32, String), RelayError> {
+        let purpose = Some(tunnel_open::Purpose::Commit(forge::publishing_to_proto(publishing)));
+        let open = Some(v1::TunnelOpen { session_id: session.id.to_string(), purpose });
+        let found = self.raft.read(|state| {
+            let (host, person) = (state.host(session.resume_point?.host)?, session.person(state));
+            let env = runner::environment(state, person, &session.project, &session.spec);
+            let secrets =
+                runner::secrets(state, person, &session.project, &session.spec).into_keys().collect();
+            let (route, _) = HostRoute::for_host(host, self.node, &self.hub, &self.channels)?;
+            Some((
+                route,
+                host.id,
+                person.clone(),
+                v1::TunnelStream { open, env, secrets, person: person.to_string() },
+            ))
+        });
+        let (route, host, person, tunnel) =
+            found.ok_or_else(|| RelayError::Broken("the session's host is not connected".into()))?;
+        let (_requests, mut replies) =
+            Box::pin(route.open(host, &person, stream_header::Request::Tunnel(tunnel))).await?;
+        let mut output = Vec::new();
+        while let Some(Reply::Attach(response)) = replies.next().await? {
+            match response.message {
+                Some(Message::Output(piece)) if output.len() < OUTPUT_BYTES_MAX => output.extend(piece.data),
+                Some(Message::Exit(end)) => {
+                    return Ok((
+                        end.exit.and_then(|exit| exit.code).unwrap_or(1),
+                        String::from_utf8_lossy(&output).trim().into(),
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Err(RelayError::UnexpectedReply)
+    }
+
+    /// What the model has said last before each further message, and at the end.
+    pub(crate) async fn answers(&self, session: Uuid) -> Result<Vec<String>, ApiError> {
+        let scope = session.to_string();
+        let end = conversation::journal_ends(self, &scope).await?.pop();
+        let (mut records, mut answers, mut last) =
+            (Records::until(self, &scope, end).await?, Vec::new(), None);
+        while let Some(record) = records.next(self).await? {
+            let Record::Said { role, text } = record else { continue };
+            match role.as_str() {
+                "agent" => last = Some(text[..text.floor_char_boundary(ANSWER_BYTES_MAX)].to_owned()),
+                "person" => answers.extend(last.take()),
+                // It was only an announcement.
+                "tool" => last = None,
+                _ => {}
+            }
+        }
+        answers.extend(last);
+        Ok(answers)
+    }
+}
