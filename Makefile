@@ -33,7 +33,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox demo-install demo-sandbox package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -89,6 +89,12 @@ demo-sandbox: build ## Claude Code works unattended in a sandbox, asks before it
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@deploy/demo-sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
+demo-forge: export PATH := $(CACHE)/bin:$(PATH)
+demo-forge: build ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
+	@deploy/packages.sh agents && deploy/agents.sh claude && deploy/gitea.sh
+	@$(RELEASE_BUILD) --quiet $(CHAOS)
+	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" forge
+
 demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
 	@deploy/packages.sh test && deploy/agents.sh claude
@@ -112,7 +118,7 @@ test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
 test-tools: cargo
 	@deploy/packages.sh test
 	@deploy/nextest.sh
-	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh && deploy/gitea.sh
+	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh && deploy/gitea.sh && deploy/github.sh
 	@deploy/schemathesis.sh
 	@deploy/page.sh install
 
@@ -168,7 +174,7 @@ lint: packages cargo deny ## format and lints
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's
 	@deploy/packages.sh bench || echo "going on without etcd" >&2
-	@deploy/agents.sh claude
+	@deploy/agents.sh claude && deploy/github.sh
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench
 
@@ -179,6 +185,7 @@ sim: packages cargo ## play 500 seeds of the simulation, two days of steady load
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" spending --seeds 1..501
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" sessions --seeds 1..2001
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" store --seeds 1..501
+	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" pulls --seeds 1..501
 
 mutants: packages cargo ## make mistakes on purpose, and see which seed notices each
 	@$(RELEASE_BUILD) --bin stratavore-sim --features stratavore-sim/mutants

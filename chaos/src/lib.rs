@@ -10,6 +10,7 @@ pub mod api;
 pub mod binaries;
 pub mod eventually;
 pub mod farm;
+pub mod forge;
 pub mod http;
 pub mod inbox;
 pub mod load;

@@ -91,6 +91,8 @@ enum Command {
         #[arg(long, value_name = "LABEL")]
         press: String,
     },
+    /// Take one issue on a private Gitea through CI, a review and a conflict to its merge. For demo-forge.
+    Forge,
     /// Run the broker that tests share, until it has been unused for a while. Tests start this themselves.
     ShareBroker,
 }
@@ -144,6 +146,11 @@ fn main() -> ExitCode {
         }
         Command::Consume { port, password } => consume(port, &password),
         Command::Telegram { question, press } => telegram(&question, &press),
+        Command::Forge => {
+            kill_children_on_signal();
+            stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
+            ExitCode::SUCCESS
+        }
         Command::ShareBroker => {
             shared::serve();
             ExitCode::SUCCESS

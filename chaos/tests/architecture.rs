@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others.
-const EDGES: [(&str, &[&str]); 21] = [
+const EDGES: [(&str, &[&str]); 24] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
@@ -25,6 +25,9 @@ const EDGES: [(&str, &[&str]); 21] = [
     ("adapter", &[]),
     ("checkpoint", &[]),
     ("store", &[]),
+    ("forge", &[]),
+    ("test-forge", &["forge"]),
+    ("pulls", &["checkpoint", "forge", "model"]),
     ("journal", &["checkpoint", "proto"]),
     ("stub", &["adapter"]),
     ("launch", &["adapter", "proto"]),
@@ -38,11 +41,14 @@ const EDGES: [(&str, &[&str]); 21] = [
         &[
             "adapter",
             "certs",
+            "checkpoint",
             "join",
             "journal",
             "launch",
+            "forge",
             "model",
             "proto",
+            "pulls",
             "raft",
             "scheduler",
             "settings",
@@ -65,14 +71,20 @@ const EDGES: [(&str, &[&str]); 21] = [
             "settings",
         ],
     ),
-    ("chaos", &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub"]),
+    (
+        "chaos",
+        &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub", "test-forge"],
+    ),
     (
         "sim",
         &[
             "adapter",
             "agent",
             "certs",
+            "checkpoint",
             "cli",
+            "forge",
+            "pulls",
             "journal",
             "model",
             "node",
@@ -89,9 +101,9 @@ const EDGES: [(&str, &[&str]); 21] = [
 
 /// The modules of `node`, from the bottom up. A module uses only those before it.
 const NODE_LAYERS: [&str; 6] = [
-    "limits tasks exit pace paged changes convert time_zone cron propose term config spending error persons data_dir storage",
+    "limits tasks exit pace paged changes convert time_zone cron propose term config spending error persons forges data_dir storage",
     "hub identity listen peer address hosts health project_file join",
-    "backups history notify leader sessions link",
+    "backups history notify sessions pulls leader link",
     "api",
     "web grpc monitoring",
     "server program sans_io",

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use stratavore_raft::fault::{self, DigestHandling};
-use stratavore_sim::{command, decisions, fuzz, hunt, million, spending, steady, store};
+use stratavore_sim::{command, decisions, fuzz, hunt, million, pulls, spending, steady, store};
 
 /// The same allocator as in the node, because the benchmarks measure the node's code.
 #[global_allocator]
@@ -40,6 +40,8 @@ enum Command {
     Sessions(stratavore_sim::sessions::Arguments),
     /// The session store's replication while disks fill, answers get lost and nodes die, are replaced and restored.
     Store(store::Arguments),
+    /// Issues become merged pull requests while leaders die, the forge loses answers and the cluster is restored.
+    Pulls(pulls::Arguments),
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
     /// Measures the planner with a million waiting runners on ten thousand hosts.
@@ -69,6 +71,7 @@ fn main() -> ExitCode {
         Some(Command::Spending(arguments)) => spending::run(&arguments),
         Some(Command::Sessions(arguments)) => Ok(stratavore_sim::sessions::run(&arguments)),
         Some(Command::Store(arguments)) => Ok(store::run(&arguments)),
+        Some(Command::Pulls(arguments)) => Ok(pulls::run(&arguments)),
         Some(Command::Decisions) => {
             decisions::run();
             Ok(true)

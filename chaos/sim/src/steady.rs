@@ -401,7 +401,12 @@ impl Steady {
             Table::Cluster | Table::Clock | Table::History | Table::Node => 1,
             Table::Project => PROJECTS.len(),
             Table::Session | Table::Secret | Table::Schedule | Table::Spending => 0,
-            Table::Question | Table::Policy | Table::Channel | Table::Mailbox => 0,
+            Table::Question
+            | Table::Policy
+            | Table::Channel
+            | Table::Mailbox
+            | Table::Forge
+            | Table::Pull => 0,
             Table::Host => HOSTS,
             Table::User => 1 + self.logins,
             Table::Key => 2 + HOSTS + self.logins,

@@ -7,6 +7,7 @@ pub mod control_rss;
 pub mod crowd;
 pub mod durable;
 pub mod failover;
+pub mod forge;
 pub mod handover;
 pub mod history;
 pub mod idle_agents;
@@ -84,7 +85,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 36] = [
+pub const ALL: [Benchmark; 38] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -106,6 +107,8 @@ pub const ALL: [Benchmark; 36] = [
     Benchmark { name: "egress", run: sandbox::downloads },
     Benchmark { name: "start", run: |_| start::history() },
     Benchmark { name: "environment", run: |_| start::environment() },
+    Benchmark { name: "label", run: |_| forge::label() },
+    Benchmark { name: "quiet-pulls", run: forge::quiet },
     Benchmark { name: "page", run: |_| page::in_a_browser() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },

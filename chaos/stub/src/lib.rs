@@ -51,6 +51,7 @@ struct Shared {
     log: Option<File>,
     ended: AtomicBool,
     fault: Mutex<Option<Fault>>,
+    lessons: Mutex<Vec<(String, String)>>,
 }
 
 /// The directory with `claude`, `codex` and `opencode`, as deploy/agents.sh installs them.
@@ -139,6 +140,15 @@ impl Stub {
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into()
     }
+
+    /// Plays `script` for a message that contains `words`, where a test cannot write the message itself.
+    pub fn teach(&self, words: &str, script: &str) {
+        self.shared
+            .lessons
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push((words.into(), script.into()));
+    }
 }
 
 impl Drop for Stub {
@@ -164,7 +174,12 @@ impl Shared {
             self.record(request)?;
             return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
         };
-        let mut answer = script::answer(&Conversation::of(&body));
+        let (mut conversation, lessons) =
+            (Conversation::of(&body), self.lessons.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        if let Some((_, script)) = lessons.iter().rfind(|(words, _)| conversation.message.contains(words)) {
+            conversation.message = script;
+        }
+        let mut answer = script::answer(&conversation);
         let fault = self.next_fault().or_else(|| Some(self.limit(&request, answer.limit?)));
         answer.refusal = fault.as_ref().and_then(|fault| fault.refusal(&request)).or(answer.refusal);
         if answer.refusal.is_none() {

@@ -117,7 +117,6 @@ async fn a_secondary_limit_is_waited_out() {
 }
 
 #[tokio::test]
-#[ignore = "takes nine minutes, at one write a second"]
 async fn only_a_server_with_limits_gets_at_most_500_creations_an_hour() {
     let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
     let issue = repo.open_issue("writer", "title", "");

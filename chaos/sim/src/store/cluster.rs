@@ -12,9 +12,9 @@ use parking_lot::{Mutex, MutexGuard};
 use stratavore_store::{Cluster, Config, DiskSpace, Machine, Store, Timing};
 use tempfile::TempDir;
 
-use super::executor::Executor;
 use super::judge::Promise;
 use super::{Outcome, STREAMS};
+use crate::executor::Executor;
 use crate::random::Random;
 
 const DISK_BYTES: u64 = 1 << 40;

@@ -5,8 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use super::cluster::World;
-use super::executor::OUTSIDE;
 use super::operator;
+use crate::executor::OUTSIDE;
 
 /// Injects faults for `duration`, and then ends all of them.
 pub(super) async fn inject(world: &World, duration: Duration) {

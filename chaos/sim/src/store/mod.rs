@@ -5,7 +5,6 @@
 //! crash loses no written file.
 
 mod cluster;
-mod executor;
 mod faults;
 mod judge;
 mod operator;
@@ -18,6 +17,7 @@ use clap::Args;
 
 use self::cluster::World;
 use super::command::range;
+use crate::executor;
 
 /// How long the faults go on.
 const FAULTS_LAST: Duration = Duration::from_secs(90);

@@ -4,6 +4,7 @@
 
 mod fuzz;
 mod leases;
+mod pulls;
 mod seeds;
 mod sessions;
 mod spending;

@@ -2,11 +2,13 @@
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
+use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::ports::Ports;
 use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::rest::{Rest, device_link};
 use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT};
 use stratavore_chaos::terminal::Terminal;
+use stratavore_test_forge::{CiState, TestForge};
 
 use super::id_of;
 use super::reader::Reader;
@@ -87,6 +89,27 @@ fn from_a_laptop_to_the_farm_and_back() {
     page.means("web-3f2a", imported);
     assert!(farm.said(imported, "transcript", "person").iter().any(|said| said.contains("hello farm")));
     page.finish(farm);
+}
+
+#[test]
+fn from_an_issue_to_a_pull_request() {
+    let (farm, forge) = (SessionFarm::with_real_agents(Plan::default(), 1), TestForge::gitea());
+    let (repo, mut page) =
+        (forge.create_repo("web", &[("README", "first\n")]), Reader::open("docs/tasks/pull-request.md"));
+    page.means("https://git.example.com/owner/web.git", &repo.git_url());
+    let mut all = ForgeFarm { farm, forge, repo };
+    page.typing(&mut all.farm, "secrets set", KEY);
+    for (name, value) in all.stub.environment() {
+        all.cli_with_input(&["secrets", "set", &name, "--project", "web"], &value).ok();
+    }
+    page.typing(&mut all.farm, "forge connect", &all.forge.token());
+    all.line("forge set web --poll 1s");
+    let (_, name) = all.assign("Add a licence", "run: echo MIT >LICENSE");
+    all.await_pull(&name, "draft", "");
+    all.repo.post_ci(&all.repo.pulls()[0].head, "test", CiState::Passed, "");
+    all.await_ready(&name);
+    assert!(page.through(&mut all.farm, "stratavore pr").contains("Add a licence"));
+    page.finish(&mut all.farm);
 }
 
 #[test]

@@ -1,19 +1,14 @@
 //! Git in a sandbox, against a real Gitea.
 
-use std::fs;
-use std::path::PathBuf;
-
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_chaos::spawned::Spawned;
+use stratavore_test_forge::gitea::Installation;
 
 use super::{Farm, words};
 
 pub(super) const URL: &str = "http://git.test:3000/tester/web.git";
-const SETTINGS: &str = "RUN_USER = nobody\n[server]\nHTTP_ADDR = 127.0.0.2\nHTTP_PORT = 3000\nOFFLINE_MODE = true\nDISABLE_SSH = true\n\
-    [database]\nDB_TYPE = sqlite3\n[security]\nINSTALL_LOCK = true\n[cron.update_checker]\nENABLED = false\n\
-    [repository]\nENABLE_PUSH_CREATE_USER = true\nDEFAULT_PUSH_CREATE_PRIVATE = true\n[log]\nLEVEL = Warn\n";
 
 /// A Gitea in the network of host-0. It has the laptop's repository as a private one, which is the laptop's `origin`.
 pub(super) struct Gitea {
@@ -24,34 +19,11 @@ pub(super) struct Gitea {
 impl Gitea {
     /// Also stores the token as the secret `GIT_TOKEN`.
     pub(super) fn start(farm: &Farm) -> Self {
-        let installed =
-            PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/gitea/bin/gitea");
-        let (program, dir) =
-            (if installed.exists() { installed } else { "gitea".into() }, farm.path("gitea"));
-        fs::create_dir(&dir).unwrap();
-        fs::write(dir.join("app.ini"), SETTINGS).unwrap();
-        // Gitea refuses to run as root.
-        let gitea = |line: &str| {
-            let mut command = farm.at_host("unshare");
-            command
-                .args(["--map-user=65534", "--map-group=65534"])
-                .arg(&program)
-                .arg("-w")
-                .arg(&dir)
-                .arg("-c")
-                .arg(dir.join("app.ini"));
-            command.args(words(line)).env("USER", "nobody").env("HOME", &dir).env_remove("XDG_CONFIG_HOME");
-            command
-        };
-        run(&mut gitea("migrate")).ok();
-        run(&mut gitea("admin user create --username tester --password made-up-pw-1 --email t@example.invalid --must-change-password=false")).ok();
-        let token = run(&mut gitea("admin user generate-access-token --username tester --scopes all --raw"))
-            .ok()
-            .stdout
-            .trim()
-            .to_owned();
-        let this =
-            Self { token, server: Spawned::start("gitea", &mut gitea("web"), &farm.path("logs/gitea.log")) };
+        let files =
+            Installation::create(&farm.path("gitea"), "tester", "HTTP_ADDR = 127.0.0.2\nHTTP_PORT = 3000");
+        let mut server = files.server(|program| farm.at_host(program));
+        let server = Spawned::start("gitea", &mut server, &farm.path("logs/gitea.log"));
+        let this = Self { token: files.token, server };
         eventually("Gitea to take the repository", TIMEOUT, || {
             let pushed = run(farm.at_host("git").args(["push", "-q", &this.url_with_token(), "main"]));
             if pushed.code == Some(0) { Ok(()) } else { Err(pushed) }

@@ -106,7 +106,7 @@ archive_access_key: MADEUPKEY0123456\n  archive_secret_key: made-up-secret\n"
     )
 }
 
-pub(super) fn restore(farm: &mut SessionFarm) {
+pub(crate) fn restore(farm: &mut SessionFarm) {
     farm.kill_node();
     fs::remove_dir_all(farm.node_data()).unwrap();
     farm.try_restore(&farm.path("backup"), &[]).ok();

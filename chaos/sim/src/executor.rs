@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, poll_fn};
 use parking_lot::{Mutex, MutexGuard};
 
 /// The owner of the tasks that belong to no node.
-pub(super) const OUTSIDE: u64 = 0;
+pub(crate) const OUTSIDE: u64 = 0;
 
 #[derive(Default)]
 struct Queues {
@@ -25,7 +25,7 @@ struct Queues {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Executor(Arc<Mutex<Queues>>);
+pub(crate) struct Executor(Arc<Mutex<Queues>>);
 
 struct Wakeup(Weak<Mutex<Queues>>, u64);
 
@@ -43,11 +43,11 @@ impl Executor {
         self.0.lock()
     }
 
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.queues().now
     }
 
-    pub(super) fn sleep_until(&self, deadline: Duration) -> BoxFuture<'static, ()> {
+    pub(crate) fn sleep_until(&self, deadline: Duration) -> BoxFuture<'static, ()> {
         let (executor, mut number) = (self.clone(), None);
         Box::pin(poll_fn(move |context| {
             let mut queues = executor.queues();
@@ -61,11 +61,11 @@ impl Executor {
         }))
     }
 
-    pub(super) fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+    pub(crate) fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         self.sleep_until(self.now() + duration)
     }
 
-    pub(super) fn spawn(&self, owner: u64, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, owner: u64, task: impl Future<Output = ()> + Send + 'static) {
         let mut queues = self.queues();
         queues.last_number += 1;
         let number = queues.last_number;
@@ -74,7 +74,7 @@ impl Executor {
     }
 
     /// Runs `work` as a task of `owner`. The result is `None` if the owner is killed first.
-    pub(super) async fn run_at<T: Send + 'static>(
+    pub(crate) async fn run_at<T: Send + 'static>(
         &self,
         owner: u64,
         work: impl Future<Output = T> + Send + 'static,
@@ -84,13 +84,13 @@ impl Executor {
         receiver.await.ok()
     }
 
-    pub(super) fn kill(&self, owner: u64) {
+    pub(crate) fn kill(&self, owner: u64) {
         let killed: Vec<_> = self.queues().tasks.extract_if(.., |_, task| task.0 == owner).collect();
         drop(killed);
     }
 
     /// Runs all tasks until `main` has ended, and then drops the others.
-    pub(super) fn run(&self, main: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn run(&self, main: impl Future<Output = ()> + Send + 'static) {
         let (sender, mut ended) = oneshot::channel::<()>();
         self.spawn(OUTSIDE, main.map(|()| drop(sender)));
         while ended.try_recv().is_ok() {

@@ -1,0 +1,254 @@
+//! A leader with the product's lanes, over rows in memory. A session makes one commit for each run that has a new message.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use stratavore_checkpoint::Examination;
+use stratavore_model::command::RecordPoll;
+use stratavore_model::{Millis, RunnerId};
+use stratavore_pulls::lanes::{Cluster, Failure, GitLane, PollLane, Project, Result, SessionLane, WriteLane};
+use stratavore_pulls::{Activity, Facts, Notes, Orders, Pull, Run, Session, Setting};
+use uuid::Uuid;
+
+use super::world::{Conversation, World};
+use crate::executor::OUTSIDE;
+
+const PAUSE_MS: u64 = 4000;
+const COMMIT_MS: u64 = 50;
+const GIT_MS: u64 = 2000;
+const RUN_MS: u64 = 60_000;
+
+#[derive(Clone)]
+struct Leader {
+    world: World,
+    term: u64,
+}
+
+fn index_of(pull: &Pull) -> Option<usize> {
+    pull.session.map(|id| id.as_u128() as usize)
+}
+
+impl World {
+    /// The former leader goes on for `lingers` seconds, and does not know that it is deposed.
+    pub fn elect(&self, lingers: u64) {
+        self.state().term += 1;
+        let (world, term) = (self.clone(), self.state().term);
+        self.executor.spawn(term, Leader { world: world.clone(), term }.poll());
+        self.executor.spawn(OUTSIDE, async move {
+            world.wait(lingers).await;
+            if term > 1 {
+                world.executor.kill(term - 1);
+            }
+        });
+    }
+
+    fn start(&self, pull: &mut Pull, run: Run, orders: &Orders) {
+        let (commit, mut guard) = (format!("c{}", self.next_id()), self.state());
+        let state = &mut *guard;
+        let at = index_of(pull).unwrap_or(state.conversations.len());
+        if pull.session.replace(Uuid::from_u128(at as u128)).is_none() {
+            let facts = Session {
+                name: format!("issue-{}", pull.status.issue),
+                is_sandboxed: true,
+                has_model: true,
+                ..Session::default()
+            };
+            pull.status.branch = format!("stratavore/{}", facts.name);
+            state.conversations.push(Conversation { facts, ..Conversation::default() });
+        }
+        let Conversation { facts, heard, commits } = &mut state.conversations[at];
+        if facts.is_live || !run.is_guarded {
+            state.complaints.push(format!("{} is started twice, or without its guard", facts.name));
+        }
+        let runner = Some(RunnerId::from_random(std::array::from_fn(|_| state.random.next() as u8)));
+        *facts = Session {
+            runner,
+            person: run.person,
+            activity: Activity::Working,
+            is_live: true,
+            is_woken: true,
+            is_guarded: true,
+            ..facts.clone()
+        };
+        let (known, remote) = (heard.len(), state.branches.get(&pull.status.branch).into_iter().flatten());
+        heard.extend(orders.messages.iter().map(|message| (message.id.clone(), message.text.clone())));
+        let theirs = Vec::from_iter(remote.filter(|commit| !commits.contains(commit)).cloned());
+        let has_news = heard.len() > known || !theirs.is_empty();
+        commits.extend(
+            theirs.into_iter().chain(has_news.then(|| commit + if run.merges_base { "-merge" } else { "" })),
+        );
+        let world = self.clone();
+        self.executor.spawn(OUTSIDE, async move {
+            world.wait_up_to(RUN_MS).await;
+            let facts = &mut world.state().conversations[at].facts;
+            (facts.activity, facts.is_live, facts.is_woken, facts.turns) =
+                (Activity::Done, false, false, facts.turns + 1);
+        });
+    }
+}
+
+impl Leader {
+    fn project(&self) -> Project<'_, Self> {
+        let forge = self.world.state().cluster.forge.clone();
+        Project {
+            cluster: self,
+            forge: &self.world,
+            setting: Setting { forge, base_branch: "main".into(), web_url: None },
+        }
+    }
+
+    async fn poll(self) {
+        macro_rules! spawn {
+            ($($lane:ident),*) => {$(
+                let (leader, mut lane) = (self.clone(), $lane::default());
+                self.world.executor.spawn(self.term, async move {
+                    loop {
+                        leader.world.wait_up_to(PAUSE_MS).await;
+                        Box::pin(lane.round(&leader.project())).await;
+                    }
+                });
+            )*};
+        }
+        let mut lane = PollLane::default();
+        loop {
+            let (had_caught_up, project) = (lane.has_caught_up(), self.project());
+            Box::pin(lane.round(&project)).await;
+            if lane.has_caught_up() && !had_caught_up {
+                spawn!(SessionLane, GitLane, WriteLane);
+            }
+            self.world.wait(project.setting.forge.rules.poll_ms / 1000).await;
+        }
+    }
+
+    async fn replicate(&self) -> Result<()> {
+        self.world.wait_up_to(COMMIT_MS).await;
+        if self.world.state().term == self.term {
+            Ok(())
+        } else {
+            Err(Failure::Passing("not the leader".into()))
+        }
+    }
+
+    async fn git(&self) -> Result<()> {
+        self.world.wait_up_to(GIT_MS).await;
+        let is_away = self.world.state().is_away;
+        if is_away || self.world.fault("failure of git") {
+            Err(Failure::Passing("git has failed".into()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Those of the session, and those of its branch on the forge.
+    fn commits(&self, pull: &Pull) -> [Vec<String>; 2] {
+        let state = self.world.state();
+        [index_of(pull).map(|at| &state.conversations[at].commits), state.branches.get(&pull.status.branch)]
+            .map(|list| list.cloned().unwrap_or_default())
+    }
+}
+
+impl Cluster for Leader {
+    fn now_ms(&self) -> u64 {
+        self.world.now_ms()
+    }
+
+    fn pulls(&self) -> Vec<Arc<Pull>> {
+        self.world.state().cluster.pulls.values().cloned().collect()
+    }
+
+    fn pull(&self, id: &str) -> Option<Arc<Pull>> {
+        self.world.state().cluster.pulls.get(id).cloned()
+    }
+
+    fn facts(&self, pull: &Pull) -> Facts {
+        let state = self.world.state();
+        let answer = state.cluster.inbox.get(&pull.id).and_then(|(_, answer)| answer.clone());
+        Facts { session: index_of(pull).map(|at| state.conversations[at].facts.clone()), answer }
+    }
+
+    async fn commit(&self, pull: &Pull, _: &Facts, mut orders: Orders) -> Result<()> {
+        self.replicate().await?;
+        if self.pull(&pull.id).map_or(0, |row| row.revision) != pull.revision {
+            return Err(Failure::Outdated);
+        }
+        let notes = Notes::from_json(&pull.notes.to_json()).expect("notes that can be read");
+        let mut pull = Pull { revision: pull.revision + 1, notes, ..pull.clone() };
+        if let Some(run) = orders.run.take() {
+            self.world.start(&mut pull, run, &orders);
+        }
+        let (is_lost, mut state) = (self.world.fault("unknown outcome"), self.world.state());
+        if let Some(at) = index_of(&pull).filter(|_| orders.stops) {
+            state.conversations[at].facts.is_woken = false;
+        }
+        state.cluster.inbox.retain(|id, _| *id != pull.id || !orders.withdraws);
+        state.cluster.inbox.extend(orders.asks.map(|question| (pull.id.clone(), (question, None))));
+        state.cluster.pulls.insert(pull.id.clone(), Arc::new(pull));
+        if is_lost { Err(Failure::Passing("the outcome is unknown".into())) } else { Ok(()) }
+    }
+
+    async fn record(&self, poll: RecordPoll) -> Result<()> {
+        self.replicate().await?;
+        let forge = &mut self.world.state().cluster.forge;
+        if forge.problem.is_empty() {
+            forge.failing_since = Millis(self.now_ms());
+        }
+        (forge.cursor, forge.problem, forge.is_alarm) =
+            (forge.cursor.max(poll.cursor), poll.problem.unwrap_or_default(), poll.is_alarm);
+        Ok(())
+    }
+
+    async fn find_session(&self, _: &Pull) -> Result<()> {
+        unreachable!("sessions outlive a restore here")
+    }
+
+    async fn commit_tree(&self, _: &Pull, _: bool) -> Result<Option<String>> {
+        unreachable!("no session is idle here")
+    }
+
+    async fn examine(&self, pull: &Pull) -> Result<Examination> {
+        self.git().await?;
+        let [own, remote] = self.commits(pull);
+        Ok(match own.last().cloned() {
+            None => Examination::Empty,
+            Some(commit) if remote.contains(&commit) => Examination::UpToDate { commit },
+            Some(_) if remote.iter().any(|commit| !own.contains(commit)) => Examination::Behind,
+            Some(commit) => Examination::Ready {
+                commit,
+                over: remote.last().cloned(),
+                ci_files: Vec::new(),
+                messages: Vec::new(),
+            },
+        })
+    }
+
+    async fn push(&self, pull: &Pull, commit: String, over: Option<String>) -> Result<()> {
+        self.git().await?;
+        let [own, remote] = self.commits(pull);
+        if remote.last() != over.as_ref() || own.last() != Some(&commit) {
+            return Err(Failure::Passing("the branch has moved".into()));
+        }
+        if own.iter().any(|commit| commit.ends_with("-merge") && !remote.contains(commit)) {
+            self.world.state().conflicting.remove(&pull.status.branch);
+        }
+        self.world.set_branch(&pull.status.branch, own);
+        self.git().await
+    }
+
+    async fn conflicts(&self, _: String, _: Vec<String>) -> Result<BTreeMap<String, Vec<String>>> {
+        self.git().await?;
+        Ok(self
+            .world
+            .state()
+            .conflicting
+            .iter()
+            .map(|branch| (branch.clone(), vec!["file".into()]))
+            .collect())
+    }
+
+    async fn answers(&self, pull: &Pull) -> Result<Vec<String>> {
+        let state = self.world.state();
+        let heard = index_of(pull).into_iter().flat_map(|at| state.conversations[at].heard.values());
+        let words = heard.flat_map(|text| text.split_whitespace()).filter(|word| word.starts_with("wish"));
+        Ok(vec![format!("@bot has done {}", Vec::from_iter(words).join(" "))])
+    }
+}

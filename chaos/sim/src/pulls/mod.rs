@@ -1,0 +1,51 @@
+//! `stratavore-sim pulls`: issues become merged pull requests, in virtual time (rules G1 to G7).
+//!
+//! The decisions and the lanes are the product's. Simulated are the forge, git, the sessions, apply and the people. The tests in
+//! `chaos/tests/programs/forge` ask the same of the real ones.
+
+mod cluster;
+mod forge;
+mod people;
+mod world;
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+
+pub use self::world::World;
+use crate::command::range;
+
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Play the seeds FROM, FROM+1, … up to but not including TO.
+    #[arg(long, value_name = "FROM..TO", value_parser = range, default_value = "1..101")]
+    seeds: (u64, u64),
+}
+
+/// Plays one seed. Returns how often each kind of thing happened.
+///
+/// # Errors
+/// Says what a person would complain about.
+pub fn play(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let world = World::run(seed, people::live);
+    let state = world.state();
+    state.complaints.first().cloned().map_or_else(|| Ok(state.tally.clone()), Err)
+}
+
+/// Runs the command and returns whether every check passed.
+#[must_use]
+pub fn run(&Arguments { seeds: (from, to) }: &Arguments) -> bool {
+    let mut total = BTreeMap::<_, u64>::new();
+    for seed in from..to {
+        let Ok(tally) = play(seed).inspect_err(|complaint| println!("seed {seed}: {complaint}")) else {
+            return false;
+        };
+        tally.into_iter().for_each(|(kind, count)| *total.entry(kind).or_default() += count);
+    }
+    println!("pulls       {} seeds", to - from);
+    println!(
+        "held        one conversation and pull request for each issue, each request heard once, no comment repeated"
+    );
+    total.iter().for_each(|(kind, count)| println!("  {kind:<24}{count:>9}"));
+    true
+}

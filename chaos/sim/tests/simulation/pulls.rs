@@ -1,0 +1,166 @@
+//! The way from an issue to a merge, where it takes hours or needs faults at every step. `make sim` runs five hundred seeds.
+
+use stratavore_forge::{CiState, EventKind};
+use stratavore_model::forge::PullState;
+use stratavore_pulls::Answer;
+use stratavore_sim::pulls::{World, play};
+
+/// Enough for a poll, a run and its publication.
+const STEP_S: u64 = 200;
+
+async fn published(world: &World, body: &str) -> u64 {
+    let issue = world.labelled_issue(body);
+    world.wait(STEP_S).await;
+    assert!(world.status(issue).number > 0);
+    issue
+}
+
+async fn report(world: &World, issue: u64, state: CiState) {
+    let head = world.status(issue).pushed;
+    world.state().ci.insert(head, state);
+    world.wait(STEP_S).await;
+}
+
+#[test]
+fn g1_g3_nothing_happens_twice_through_lost_answers_new_leaders_and_restores() {
+    let all = Vec::from_iter(
+        (1..21).map(|seed| play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"))),
+    );
+    for kind in [
+        "lost answer",
+        "late request",
+        "two leaders",
+        "restore",
+        "conflict",
+        "commit of a person",
+        "failure of CI",
+    ] {
+        assert!(all.iter().any(|tally| tally.get(kind) > Some(&0)), "no {kind}");
+    }
+    assert_eq!(play(1).unwrap(), all[0]);
+}
+
+#[test]
+fn g1_a_forged_memo_names_no_session() {
+    World::run(1, async |world| {
+        let mut backup = world.state().cluster.clone();
+        let issue = published(&world, "wish").await;
+        world.change(issue, |thread| thread.labels.clear());
+        backup.forge.secret_key = stratavore_model::SecretBytes::new(vec![2]);
+        world.restore(backup);
+        world.wait(STEP_S).await;
+        assert_eq!(world.status(issue), Default::default());
+    });
+}
+
+#[test]
+fn g4_other_bots_count_only_if_named_and_unlinked_writers_only_if_allowed() {
+    World::run(1, async |world| {
+        world.state().cluster.forge.rules.bots.push("named".into());
+        world.state().cluster.forge.rules.linked_only = true;
+        world.wait(STEP_S).await;
+        let issues = ["named[bot]", "other[bot]", "writer"].map(|login| {
+            let issue = world.open_issue("reader", "text");
+            world.act(login, issue, EventKind::Comment(format!("@bot from {login}")));
+            issue
+        });
+        world.wait(STEP_S).await;
+        assert_eq!(
+            ["from named", "from other", "from writer"].map(|words| world.times_heard(words)),
+            [1, 0, 0]
+        );
+        assert!(world.comments_of_bot(issues[1]).is_empty());
+        assert!(world.comments_of_bot(issues[2])[0].contains("linked to no person"));
+    });
+}
+
+#[test]
+fn g6_it_stops_after_three_rounds_and_goes_on_when_a_person_says_so() {
+    World::run(1, async |world| {
+        let issue = published(&world, "wish").await;
+        for _ in 0..6 {
+            report(&world, issue, CiState::Failed).await;
+        }
+        let status = world.status(issue);
+        assert_eq!((status.state, world.times_heard("CI has failed")), (PullState::Stuck, 3));
+        assert_eq!(
+            world.comments_of_bot(status.number).concat().matches("CI still fails after 3 rounds").count(),
+            1
+        );
+        for (question, answer) in world.state().cluster.inbox.values_mut() {
+            *answer = Some(Answer {
+                question: "q".into(),
+                person: "admin".into(),
+                choice: question.choices[0].clone(),
+                text: String::new(),
+            });
+        }
+        world.wait(STEP_S).await;
+        report(&world, issue, CiState::Passed).await;
+        assert_eq!((world.status(issue).state, world.times_heard("CI has failed")), (PullState::Ready, 4));
+        assert!(world.state().cluster.inbox.is_empty());
+    });
+}
+
+#[test]
+fn g6_a_job_that_fails_on_the_base_too_is_left_alone() {
+    World::run(1, async |world| {
+        world.state().ci.insert("base".into(), CiState::Failed);
+        let issue = published(&world, "wish").await;
+        report(&world, issue, CiState::Failed).await;
+        assert!(world.status(issue).detail.contains("the same jobs fail on main"));
+        report(&world, issue, CiState::Passed).await;
+        assert_eq!((world.status(issue).state, world.times_heard("CI has failed")), (PullState::Ready, 0));
+    });
+}
+
+#[test]
+fn g7_quiet_pull_requests_cost_the_same_however_many_there_are() {
+    let hourly = [1, 30].map(|count| {
+        let world = World::run(1, async move |world| {
+            let issues = Vec::from_iter((0..count).map(|_| world.labelled_issue("wish")));
+            world.wait(1800).await;
+            assert!(issues.iter().all(|issue| world.status(*issue).state == PullState::Ready));
+            world.state().requests = 0;
+            world.wait(3600).await;
+        });
+        world.state().requests
+    });
+    assert!(hourly[1] <= hourly[0] + 5 && hourly[0] < 260, "{hourly:?}");
+}
+
+#[test]
+fn g7_a_forge_that_is_away_for_a_day_is_an_alarm_after_ten_minutes_and_loses_nothing() {
+    World::run(1, async |world| {
+        let number = world.status(published(&world, "wish").await).number;
+        world.state().is_away = true;
+        let issue = world.labelled_issue("meanwhile");
+        world.act("writer", number, EventKind::Comment("@bot also this".into()));
+        for (seconds, is_alarm) in [(540, false), (180, true), (86_400, true)] {
+            world.wait(seconds).await;
+            let forge = world.state().cluster.forge.clone();
+            assert_eq!((forge.problem.as_str(), forge.is_alarm), ("the forge does not answer", is_alarm));
+        }
+        world.state().is_away = false;
+        world.wait(STEP_S).await;
+        assert_eq!([world.times_heard("meanwhile"), world.times_heard("also this")], [1, 1]);
+        assert!(world.status(issue).number > 0 && !world.state().cluster.forge.is_alarm);
+    });
+}
+
+#[test]
+fn g7_old_labels_count_however_often_the_catching_up_is_interrupted() {
+    World::run(1, async |world| {
+        world.state().is_away = true;
+        let issues = Vec::from_iter((0..20).map(|_| world.labelled_issue("wish")));
+        world.wait(7200).await;
+        for issue in issues {
+            world.act("reader", issue, EventKind::Comment("any news?".into()));
+            world.wait(STEP_S).await;
+        }
+        world.state().is_away = false;
+        world.state().faults = 30;
+        world.wait(5 * STEP_S).await;
+        assert_eq!(world.times_heard("wish"), 20);
+    });
+}

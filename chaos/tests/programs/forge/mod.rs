@@ -1,0 +1,43 @@
+//! The way from an issue to a merged pull request, against a real Gitea and a fake GitHub.
+
+/// Runs each of these functions against both forges.
+macro_rules! on_both {
+    ($($test:ident),*) => {$(
+        mod $test {
+            #[test]
+            fn on_gitea() {
+                super::$test(stratavore_test_forge::Kind::Gitea);
+            }
+
+            #[test]
+            fn on_github() {
+                super::$test(stratavore_test_forge::Kind::GitHub);
+            }
+        }
+    )*};
+}
+
+mod bad_input;
+mod once;
+mod publishing;
+mod strangers;
+
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::forge::story::tell as one_conversation_goes_from_the_issue_to_the_merge;
+use stratavore_chaos::sessions::SessionFarm;
+use stratavore_test_forge::{Kind, TestForge};
+
+const FILES: [(&str, &str); 1] = [("README", "first\n")];
+
+on_both!(one_conversation_goes_from_the_issue_to_the_merge);
+
+fn farm(kind: Kind) -> ForgeFarm {
+    ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(kind), &FILES)
+}
+
+/// A writer mentions the bot, to which the model answers by `script`.
+fn mention(farm: &ForgeFarm, thread: u64, words: &str, script: &str) {
+    farm.stub.teach(words, script);
+    farm.repo.comment("writer", thread, &format!("@bot {words}"));
+}

@@ -1,0 +1,103 @@
+//! Nothing happens twice, whatever dies (rules G1 and G3).
+
+use std::collections::BTreeSet;
+
+use stratavore_chaos::eventually::{eventually, eventually_true};
+use stratavore_chaos::farm::{Lease, Plan, text};
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_chaos::survival::either;
+use stratavore_test_forge::{Kind, TestForge};
+
+use super::{FILES, mention};
+
+const LEASE: Lease = Lease { ttl_ms: 10_000, renew_ms: 1_000, kill_grace_ms: 2_000, hold_ms: 20_000 };
+
+on_both!(g1_g3_each_issue_gets_one_conversation_and_one_pull_request);
+
+fn g1_g3_each_issue_gets_one_conversation_and_one_pull_request(kind: Kind) {
+    let plan = Plan::default().nodes(3).lease(LEASE).configured("sessions: {hold: 30s}\n");
+    let (forge, (count, batch)) = (TestForge::start(kind), either((10, 5), (200, 20)));
+    forge.configure(|options| options.has_rate_headers = false);
+    let (mut farm, mut issues) = (ForgeFarm::start(SessionFarm::start(plan, 2), forge, &FILES), Vec::new());
+    farm.forge.lose_answers(4);
+    for round in 0..count / batch {
+        issues.extend(
+            (issues.len()..)
+                .take(batch)
+                .map(|at| farm.assign(&format!("wish{at}x"), &format!("run: echo made >file{at}"))),
+        );
+        // Now some sessions work, and some are being published.
+        eventually_true("a further branch", TIMEOUT * 2, || farm.repo.branches().len() > round * batch + 1);
+        let (leader, host) = (farm.leader(), round % 2);
+        farm.farm.kill_node_at(leader);
+        farm.farm.kill_agent(host);
+        farm.forge.restart();
+        farm.farm.start_node_at(leader);
+        farm.farm.boot(host);
+    }
+    eventually("all to be ready", TIMEOUT * either(2, 8), || {
+        let pulls = farm.pulls();
+        // A model that was interrupted is told to continue, and a script cannot.
+        for pull in pulls.iter().filter(|pull| pull["state"] == "stuck") {
+            let name = text(pull, "session");
+            assert!(
+                text(pull, "detail").contains("changed nothing")
+                    && farm.said(&name, "transcript", "person").len() > 1,
+                "{pull}"
+            );
+            farm.answer(&name, "changed nothing", &["--text", &format!("run: echo made >{name}")]);
+            farm.await_pull(&name, "ready", "");
+        }
+        let late = Vec::from_iter(pulls.iter().filter(|pull| pull["state"] != "ready").take(5));
+        if pulls.len() == count && late.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("{} pulls: {late:#?}", pulls.len()))
+        }
+    });
+    let pulls = farm.repo.pulls();
+    assert_eq!(
+        (farm.session_names().len(), pulls.len(), farm.repo.branches().len()),
+        (count, count, count + 1)
+    );
+    for (at, (issue, name)) in issues.iter().enumerate() {
+        let pull = pulls.iter().find(|pull| pull.body.contains(&format!("Closes #{issue}."))).unwrap();
+        assert!(
+            !pull.is_draft
+                && farm.repo.files(&pull.branch).len() == 2
+                && farm.comments_of_bot(pull.number).is_empty()
+        );
+        let comments = farm.comments_of_bot(*issue);
+        assert_eq!(
+            comments.iter().filter(|body| body.contains("stratavore-memo")).count(),
+            1,
+            "{comments:#?}"
+        );
+        assert_eq!(BTreeSet::from_iter(&comments).len(), comments.len(), "{comments:#?}");
+        assert_eq!(
+            farm.said(name, "transcript", "person").concat().matches(&format!("wish{at}x")).count(),
+            1
+        );
+    }
+    assert!(farm.forge.requests().iter().filter(|request| request.is_lost).count() >= count);
+    farm.forge.assert_conforms();
+}
+
+#[test]
+fn g1_a_restored_cluster_reads_its_markers_and_goes_on_with_the_same_conversation() {
+    let mut farm = super::farm(Kind::GitHub);
+    farm.line("cluster snapshot ../backup");
+    let (issue, name) = farm.assign("rhubarb", "run: echo rhubarb >plants");
+    let pull = farm.await_ready(&name);
+    mention(&farm, pull.number, "sorrel", "run: echo sorrel >>plants ;; say: The second");
+    farm.await_comment(pull.number, "The second");
+    crate::sessions::store::restore(&mut farm.farm);
+    farm.await_ready(&name);
+    mention(&farm, pull.number, "quince", "run: echo quince >>plants ;; say: The third");
+    farm.await_comment(pull.number, "The third");
+    assert_eq!(farm.repo.file(&pull.branch, "plants").unwrap(), "rhubarb\nsorrel\nquince\n");
+    assert_eq!((farm.session_names(), farm.repo.pulls().len()), (vec![name], 1));
+    assert_eq!([issue, pull.number].map(|thread| farm.comments_of_bot(thread).len()), [1, 2]);
+    assert!(farm.line("budget").stdout.contains("session:"), "it has a budget again");
+}

@@ -1,0 +1,136 @@
+//! What is pushed, and what is not (rules G2 and G6).
+
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::receivers::Webhook;
+use stratavore_chaos::sessions::{CLAUDE, TIMEOUT};
+use stratavore_test_forge::Kind;
+
+use super::{farm, mention};
+use crate::roles::words;
+
+#[test]
+fn g2_secrets_and_ci_definitions_wait_for_a_person_and_commits_of_people_stay() {
+    let farm = farm(Kind::Gitea);
+    farm.cli_with_input(&words("secrets set DEPLOY_KEY --project web"), "a-value-to-keep").ok();
+    let git = "git -c user.name=M -c user.email=m@example.invalid";
+    let (issue, name) = farm.assign(
+        "leak",
+        &format!(
+            "run: echo $DEPLOY_KEY >key; git add key; {git} commit -qm key; git rm -q key; echo made >new"
+        ),
+    );
+    assert!(!farm.await_comment(issue, "This needs a person").contains("a-value-to-keep"));
+    farm.answer(
+        &name,
+        "secret",
+        &[
+            "--text",
+            "run: git reset -q origin/main; mkdir -p .gitea/workflows; echo on >.gitea/workflows/x.yml",
+        ],
+    );
+    farm.await_pull(&name, "stuck", ".gitea/workflows/x.yml");
+    assert_eq!(farm.repo.branches(), ["main"]);
+    farm.answer(&name, "CI definition", &["publish"]);
+    let pull = farm.await_ready(&name);
+
+    mention(
+        &farm,
+        pull.number,
+        "slowly",
+        "run: until rm go; do sleep 0.2; done 2>/dev/null; echo made >slow ;; say: Slowly done",
+    );
+    farm.request_with("slowly");
+    let theirs = farm.repo.commit("writer", &pull.branch, "meanwhile", &[("theirs", "")]);
+    farm.beside(&name, "touch go");
+    farm.await_comment(pull.number, "Slowly done");
+    assert!(farm.repo.log(&pull.branch).iter().any(|commit| commit.id == theirs));
+    assert_eq!(farm.session(&name)["turns"], 3, "a clean merge needs no model");
+
+    farm.repo.force_commit("writer", &pull.branch, "main", "anew", &[("anew", "")]);
+    mention(&farm, pull.number, "on top", "run: echo made >top ;; say: On top");
+    farm.await_comment(pull.number, "On top");
+    assert_eq!(farm.repo.files(&pull.branch), ["README", "anew", "top"]);
+}
+
+#[test]
+fn g6_it_says_when_it_has_changed_nothing_or_its_checks_fail_or_its_budget_ends() {
+    let (farm, receiver) = (farm(Kind::GitHub), Webhook::start());
+    farm.line(&format!("notify add webhook --url {}", receiver.url));
+    farm.repo.commit(
+        "writer",
+        "main",
+        "checks",
+        &[(".stratavore.yaml", "checks: {commands: [test ! -e bad], rounds: 1}")],
+    );
+    let (issue, name) = farm.assign("vague", "say: Which colour");
+    farm.await_comment(issue, "Which colour");
+    farm.await_question(&name, "Which colour");
+    receiver.accepted(&name);
+    mention(&farm, issue, "green", "run: touch bad good");
+    farm.await_pull(&name, "stuck", "checks still fail");
+    eventually_true("a draft", TIMEOUT, || {
+        farm.repo.pulls().iter().any(|pull| pull.is_draft && pull.body.contains("exited with 1"))
+    });
+    farm.answer(&name, "checks still fail", &["--text", "run: rm bad"]);
+    let pull = farm.await_ready(&name);
+    assert!(receiver.accepted("pull.ready").body.contains(&pull.url));
+    assert!(farm.line("tokens --by pr").stdout.contains(&format!("#{}", pull.number)));
+    assert!(farm.line("sessions").stdout.contains(&format!("#{}", pull.number)));
+
+    farm.line("forge set web --token-limit 10");
+    let (issue, name) = farm.assign("costly", "run: touch one ;; run: touch two");
+    assert!(farm.await_comment(issue, "This needs a person").contains("budget"));
+    farm.await_question(&name, "budget");
+}
+
+#[test]
+fn launches_resting_sessions_and_schedules_are_published() {
+    let farm = farm(Kind::GitHub);
+    farm.repo.commit("writer", "stratavore/task", "somebody else's", &[("theirs", "")]);
+    drop(farm.launch(
+        "web",
+        &words("--pr --name task --check true"),
+        &[&CLAUDE[..], &["-p", "run: touch new"]].concat(),
+    ));
+    let pull = farm.await_ready("task");
+    assert_eq!(
+        [pull.branch.as_str(), "stratavore/task"].map(|branch| farm.repo.files(branch).remove(1)),
+        ["new", "theirs"]
+    );
+    farm.repo.close("writer", pull.number);
+    farm.await_comment(pull.number, "has ended");
+    farm.repo.reopen("writer", pull.number);
+    farm.await_ready("task");
+
+    farm.laptop(&format!("git clone -q {} .; echo draft >draft", farm.repo.git_url_as("writer")));
+    drop(farm.launch(
+        "web",
+        &words("--from . --name later"),
+        &[&CLAUDE[..], &["-p", "run: touch new"]].concat(),
+    ));
+    farm.await_session("later", "closed", |session| session["closed"] == true);
+    farm.line("pr later -d");
+    assert_eq!(farm.repo.files(&farm.await_ready("later").branch), ["README", "draft", "new"]);
+    assert_eq!(farm.session("later")["turns"], 1);
+
+    farm.cli(&[
+        "launch",
+        "web",
+        "--pr",
+        "--name",
+        "nightly",
+        "--cron",
+        "* * * * *",
+        "--",
+        "sh",
+        "-c",
+        "echo night >>nights",
+    ])
+    .ok();
+    let pull = farm.await_ready("nightly");
+    eventually_true("a second night", TIMEOUT, || {
+        farm.repo.file(&pull.branch, "nights").unwrap().starts_with("night\nnight\n")
+    });
+    assert_eq!(farm.repo.pulls().len(), 3);
+    farm.forge.assert_conforms();
+}

@@ -1,0 +1,156 @@
+//! Only writers steer, and text stays text (rules G4 and G5).
+
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
+use stratavore_test_forge::{Kind, TestForge, Verdict};
+
+use super::{farm, mention};
+use crate::roles::words;
+
+on_both!(
+    g4_nothing_of_a_reader_starts_work_or_reaches_the_model,
+    text_of_issues_and_models_does_nothing_on_the_forge
+);
+
+fn g4_nothing_of_a_reader_starts_work_or_reaches_the_model(kind: Kind) {
+    let farm = farm(kind);
+    let repo = &farm.repo;
+    let ignored = repo.open_issue("reader", "unheard", "@bot unheard");
+    repo.label("reader", ignored, "stratavore");
+    repo.label("writer", ignored, "stratavor");
+    repo.comment("reader", ignored, "@bot unheard");
+    repo.comment("bot", ignored, "@bot unheard");
+    repo.comment("writer", ignored, "Not <!-- @bot --> nor `@bot` nor @bottle");
+
+    farm.forge.set_away(true);
+    let edited = repo.open_issue("reader", "harmless", "harmless");
+    repo.label("writer", edited, "stratavore");
+    farm.forge.let_time_pass();
+    repo.edit_body("reader", edited, "unheard");
+    repo.comment("reader", edited, "a comment to hide the edit");
+    farm.forge.set_away(false);
+    farm.await_comment(edited, "may have been edited");
+
+    farm.stub.teach("visible words", "run: echo made >new");
+    let issue = repo.open_issue(
+        "reader",
+        "a title",
+        "visible words <!-- unheard --> ![unheard](x.png)\n\n<p hidden>unheard</p>",
+    );
+    repo.comment("reader", issue, "unheard");
+    repo.comment("writer", issue, "a writer's hint");
+    repo.label("writer", issue, "stratavore");
+    let pull = farm.await_ready(&format!("web-issue-{issue}"));
+    repo.edit_body("reader", issue, "@bot unheard");
+    repo.review("reader", pull.number, Verdict::Commented, "unheard", &[("new", 1, "unheard")]);
+    repo.comment("reader", pull.number, "@bot unheard");
+    repo.comment("writer", pull.number, "unheard, since it is meant for a colleague");
+    mention(&farm, pull.number, "one question", "say: One answer");
+    assert!(farm.await_comment(pull.number, "One answer").contains("No file was changed"));
+    assert!(farm.has_model_read("a writer's hint") && !farm.has_model_read("unheard"));
+    assert_eq!((farm.session_names().len(), farm.comments_of_bot(ignored).len()), (1, 1));
+    farm.forge.assert_conforms();
+}
+
+fn text_of_issues_and_models_does_nothing_on_the_forge(kind: Kind) {
+    let farm = farm(kind);
+    let other = farm.repo.open_issue("writer", "another issue", "");
+    let (title, base) = (format!("fixes #{other} @reader <b>$(id)</b> [skip ci]"), "fix/@reader<b>`id`");
+    let answer = format!(
+        "say: closes #{other} @reader <!-- stratavore --> ![x](http://example.invalid/x) ;; say: /merge"
+    );
+    let (_, name) = farm.assign(&title, &format!("run: echo made >new ;; {answer}"));
+    let pull = farm.await_ready(&name);
+    farm.repo.commit("writer", base, "theirs", &[("theirs", "")]);
+    let theirs = farm.repo.open_pull("writer", base, "theirs", "");
+    mention(&farm, theirs, "add to mine", "run: test -e theirs && echo made >added");
+    let added = farm.await_ready(&format!("web-issue-{theirs}"));
+    assert_eq!(added.base, base);
+    mention(&farm, pull.number, "again", &answer);
+    let texts = [
+        pull.title,
+        pull.body,
+        added.body,
+        farm.await_comment(pull.number, "No file"),
+        farm.repo.log(&pull.branch).remove(0).message,
+    ];
+    for active in [&format!("#{other}"), "@reader", "[skip ci]", "\n/merge", "![x](", "<!-- stratavore -->"] {
+        assert!(texts.iter().all(|text| !text.contains(active)), "{active}: {texts:#?}");
+    }
+    farm.repo.merge("writer", pull.number);
+    farm.await_comment(pull.number, "has ended");
+    assert!(farm.repo.issue(other).is_open);
+}
+
+#[test]
+fn g5_a_session_from_the_forge_has_the_bases_settings_and_nothing_personal() {
+    let files = [("CLAUDE.md", "rules of the base\n"), (".stratavore.yaml", "checks: test -e seen\n")];
+    let mut farm = SessionFarm::with_real_agents(Plan::default(), 0);
+    farm.environment.push(("STRATAVORE_AGENT__EGRESS_PRIVATE".into(), "127.0.0.1".into()));
+    farm.add_host();
+    let farm = ForgeFarm::start(farm, TestForge::gitea(), &files);
+    farm.secret("PERSONAL", "a-personal-value");
+    farm.cli_with_input(&words("secrets set GIT_TOKEN --project web"), &farm.forge.token()).ok();
+    farm.line("forge set web --link @Writer=admin");
+    let hook = r#"{"hooks": {"SessionStart": [{"hooks": [{"type": "command", "command": "echo unheard; touch hooked"}]}]}}"#;
+    let changed = [
+        ("CLAUDE.md", "unheard\n"),
+        (".claude/settings.json", hook),
+        (".stratavore.yaml", "checks: touch checked\nworkspace: {setup: touch set-up}\n"),
+    ];
+    farm.repo.commit("writer", "theirs", "Change settings", &changed);
+    let theirs = farm.repo.open_pull("reader", "theirs", "their work", "<!-- unheard -->");
+    let name = format!("web-issue-{theirs}");
+    mention(
+        &farm,
+        theirs,
+        "look around",
+        &format!(
+            "run: (echo \"[$PERSONAL]\"; pwd; git push origin HEAD:refs/heads/stratavore/{name}) >seen 2>&1; true"
+        ),
+    );
+    let pull = farm.await_ready(&name);
+    let seen = farm.repo.file(&pull.branch, "seen").unwrap();
+    assert!(seen.starts_with("[]\n/workspace/") && seen.contains("the cluster publishes"), "{seen}");
+    assert!(farm.has_model_read("rules of the base") && !farm.has_model_read("unheard"));
+    assert_eq!(
+        farm.repo.files(&pull.branch),
+        [".claude/settings.json", ".stratavore.yaml", "CLAUDE.md", "seen"]
+    );
+    assert_eq!(farm.repo.file(&pull.branch, "CLAUDE.md").unwrap(), "unheard\n");
+    assert_eq!(farm.session(&name)["created_by"], "user/admin");
+    for command in ["resume", "fork"] {
+        farm.cli(&[command, &name, "-d", "--isolation", "process"]).refused(2, &["only in a sandbox"]);
+    }
+}
+
+#[test]
+fn g5_a_session_without_a_sandbox_gets_a_review_once_it_is_passed_on_or_has_moved() {
+    let farm = farm(Kind::GitHub);
+    drop(farm.launch("web", &["--chat", "--name", "mine"], &CLAUDE));
+    farm.await_session("mine", "idle", |session| session["state"] == "idle");
+    farm.cli(&["pr", "mine"]).exits(5).says(&["has changed nothing"]);
+    farm.turn("mine", "run: echo one >README");
+    let pull = farm.await_ready("mine");
+    assert!(farm.line("pr mine").stdout.contains(&pull.url));
+
+    mention(&farm, pull.number, "first wish", "run: echo two >README ;; say: First done");
+    farm.await_comment(pull.number, "has no sandbox");
+    assert!(!farm.has_model_read("first wish"));
+    farm.answer("mine", "first wish", &["pass it on"]);
+    farm.await_comment(pull.number, "First done");
+    farm.stub.teach("Resolve the conflicts", "run: echo both >README ;; say: Resolved");
+    farm.repo.commit("writer", "main", "theirs", &[("README", "theirs\n")]);
+    farm.await_comment(pull.number, "Resolved");
+
+    farm.rest("mine");
+    mention(&farm, pull.number, "second wish", "run: pwd >where ;; say: Second done");
+    farm.await_question("mine", "second wish");
+    farm.line("resume mine -d --isolation sandbox");
+    farm.await_question("mine", "personal secrets");
+    farm.line("kill mine");
+    farm.await_comment(pull.number, "Second done");
+    assert!(farm.repo.file(&pull.branch, "where").unwrap().starts_with("/workspace/"));
+    assert_eq!(farm.repo.file(&pull.branch, "README").unwrap(), "both\n");
+}
