@@ -225,9 +225,11 @@ impl Pull {
         self.notes.waiting.push(message);
     }
 
-    /// Queues what no person has written. The revision makes its id new.
+    /// Queues what no person has written. The revision makes its id new, except after a restore, which repeats revisions.
+    /// There the head tells two notices apart.
     pub(crate) fn queue_notice(&mut self, cause: Cause, text: String) {
-        let id = digest(&format!("{} {} {text}", self.id, self.revision));
+        let Head { commit, since_ms, .. } = &self.notes.head;
+        let id = digest(&format!("{} {} {commit} {since_ms} {text}", self.id, self.revision));
         self.queue(Message { id, is_from_forge: cause == Cause::Ci, cause, text });
     }
 }
