@@ -46,6 +46,13 @@ pub(crate) async fn list_project_for_launch(app: &App, name: &str) -> Result<Lis
     app.client()?.mutate(&format!("launch in {name}"), request_id, call).await
 }
 
+/// The profiles that a launch in `project` can name, or with an empty one all that the person can see.
+pub(crate) async fn fetch_profiles(app: &App, project: &str) -> Result<Vec<stratavore_proto::v1::Profile>> {
+    let request = stratavore_proto::v1::ListProfilesRequest { project: project.into() };
+    let call = async |channel| client::profiles(channel).list_profiles(request.clone()).await;
+    Ok(app.client()?.read("list the profiles", call).await?.profiles)
+}
+
 /// Fetches all pages of the runners that match a filter. Also returns the Raft index at which the last page was read.
 pub(crate) async fn fetch_runners(
     app: &App,
@@ -123,4 +130,10 @@ pub(crate) async fn fetch_status(
 pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
     let info = info.filter(|info| info.incarnation > 0)?;
     Some(Epoch { incarnation: info.incarnation, index: info.applied_index })
+}
+
+pub(crate) async fn fetch_pools(app: &App) -> Result<Vec<stratavore_proto::v1::Pool>> {
+    let call =
+        async |channel| client::pools(channel).list_pools(stratavore_proto::v1::ListPoolsRequest {}).await;
+    Ok(app.client()?.read("list the pools", call).await?.pools)
 }

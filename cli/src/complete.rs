@@ -106,6 +106,17 @@ pub(crate) fn users() -> ArgValueCompleter {
     })
 }
 
+/// Names of pools.
+pub(crate) fn pools() -> ArgValueCompleter {
+    cluster_completer(async |app| {
+        let pools = cluster_reads::fetch_pools(app).await?;
+        Ok(pools
+            .into_iter()
+            .map(|pool| (pool.name, format!("{} of {} machines", pool.orders.len(), pool.max)))
+            .collect())
+    })
+}
+
 /// Ids of schedules.
 pub(crate) fn schedules() -> ArgValueCompleter {
     cluster_completer(async |app| {
@@ -127,6 +138,14 @@ pub(crate) fn tokens() -> ArgValueCompleter {
             async |connection| client::tokens(connection).list_tokens(ListTokensRequest::default()).await;
         let tokens = app.client()?.read("list the tokens", call).await?.tokens;
         Ok(tokens.into_iter().map(|token| (token.id, token.state)).collect())
+    })
+}
+
+/// Names of profiles.
+pub(crate) fn profiles() -> ArgValueCompleter {
+    cluster_completer(async |app| {
+        let profiles = cluster_reads::fetch_profiles(app, "").await?;
+        Ok(profiles.into_iter().map(|profile| (profile.name, profile.description)).collect())
     })
 }
 

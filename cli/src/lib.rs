@@ -2,4 +2,6 @@
 //! so that other crates can test them.
 
 pub mod clock_skew;
+pub mod destination;
 pub mod filter;
+pub mod task_file;

@@ -157,6 +157,7 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Accepted, Rejected>
     crate::identity::role::check(tx.state(), &entry.actor, &entry.command)?;
     // `stored` is the short form of the reply that is remembered for retries.
     let Success { reply, stored } = entry.command.apply(tx)?;
+    crate::workflow::advance(tx);
     if let Some((request_id, payload)) = dedup_identity {
         let (actor, at) = (entry.actor.clone(), tx.now());
         tx.put(Row::from(DedupRecord { actor, request_id, payload, at, reply: stored }));

@@ -200,6 +200,15 @@ define_event_kinds! {
     PullReady = "pull.ready",
     PullStuck = "pull.stuck",
     PullEnded = "pull.ended",
+    /// In this and all other pool events, the reason begins with the pool's name. In the last three, an order's id follows.
+    PoolSet = "pool.set",
+    PoolRemoved = "pool.removed",
+    PoolOrdered = "pool.ordered",
+    PoolReleased = "pool.released",
+    PoolFailed = "pool.failed",
+    SessionChosen = "session.chosen",
+    ProfileSet = "profile.set",
+    ProfileRemoved = "profile.removed",
 }
 
 impl fmt::Display for EventKind {

@@ -25,6 +25,8 @@ mod id;
 pub mod identity;
 pub mod inbox; // Questions that coding agents ask people.
 pub mod limits;
+pub mod pool;
+pub mod profile;
 pub mod project;
 pub mod quota;
 pub mod repository;
@@ -33,6 +35,7 @@ pub mod session;
 pub mod spending;
 pub mod state;
 mod time;
+pub mod workflow;
 
 pub use apply::apply;
 pub use apply::changes::{Change, Changes, Rows};

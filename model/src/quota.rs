@@ -261,6 +261,7 @@ fn usage_after_queue<'a>(
         if (has_global_quota || runner.project == *project)
             && runner.backoff_until(state.now()).is_none()
             && !crate::session::parking::waits_for_budget(state, runner)
+            && !runner.run_details.is_paused
             && usage.exceeded_quota(&runner.project, &runner.spec, 1).is_none()
             && !fits_nowhere(state.hosts(), &Need::of(runner))
         {

@@ -201,6 +201,9 @@ pub struct QueuePlace {
 /// The [`RunnerRecord::reason`] of a pending runner that waits because its project has reached a quota.
 pub const QUOTA_REACHED: &str = "quota_reached";
 
+/// The [`RunnerRecord::reason`] of a pending runner that is not placed until it is unpaused.
+pub const PAUSED: &str = "paused";
+
 /// A runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RunnerRecord {
@@ -308,6 +311,12 @@ pub struct RunDetails {
     /// For a pending runner: the host on which sessions were parked to make room for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nominated: Option<HostId>,
+    /// Whether a person has paused the runner. It lasts through restarts: a paused runner that has lost its host is not placed.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_paused: bool,
+    /// For a pending runner: it waits for other tasks, and not yet for a quota or a host.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub awaits_predecessors: bool,
 }
 
 impl RunDetails {

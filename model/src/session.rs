@@ -89,6 +89,15 @@ pub struct SessionSpec {
     /// A session is *guarded* once it has been given text from a forge, and so are its forks (rule G5).
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub guarded: bool,
+    /// The name of the [profile](crate::profile) that it was launched with.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub profile: String,
+    /// What the coding agent is told in every turn.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub instructions: String,
+    /// Its first files are those of other tasks. Only apply sets this.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub has_predecessors: bool,
 }
 
 impl SessionSpec {
@@ -269,6 +278,11 @@ pub struct SessionRecord {
     pub allowed_hosts: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub overlaps: Vec<overlap::Overlap>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<Box<crate::workflow::Step>>,
+    /// Whether its last runner has exited with 0, for when that runner's row is gone.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub has_succeeded: bool,
 }
 
 impl SessionRecord {
@@ -330,6 +344,10 @@ impl SessionRecord {
         // An owner that is not live has ended, but there is no proof yet that its processes are gone.
         if owner.lost.is_some() || !owner.is_live() {
             SessionState::Lost
+        } else if owner.state == RunnerState::Paused
+            || (owner.state == RunnerState::Pending && owner.run_details.is_paused)
+        {
+            SessionState::Paused
         } else if owner.state == RunnerState::Pending {
             // Parking a session stops its runner, sets `run_details.parked`, and puts the runner back in the queue as `Pending`.
             if owner.run_details.parked.is_some() { SessionState::Parked } else { SessionState::Pending }
@@ -354,7 +372,9 @@ impl SessionRecord {
         let pending_owner = self.owning_runner(state).filter(|owner| owner.state == RunnerState::Pending);
         let new_host = self.owning_runner(state).and_then(|owner| owner.host);
         pending_owner
-            .and_then(|owner| parking::describe_reason(state, owner))
+            .filter(|owner| owner.run_details.awaits_predecessors)
+            .map(|owner| owner.reason.clone())
+            .or_else(|| parking::describe_reason(state, pending_owner?))
             .or_else(|| self.unsaved_work(state, Some(new_host?)))
             .or_else(|| {
                 self.start_waits_for(state).filter(|_| self.summary.detail.is_empty()).map(Into::into)

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use stratavore_certs::{PublicKey, Secret};
-use stratavore_model::command::Joiner;
+use stratavore_model::command::{AdvanceOrder, Joiner};
 use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, Reply, State};
 use stratavore_proto::v1::join_service_server::JoinService;
 use stratavore_proto::v1::{JoinRequest, JoinResponse};
@@ -83,9 +83,24 @@ impl JoinHandler {
         let secret_sha256 = Secret::from_bytes(&request.secret).map_or([0; 32], |secret| secret.hash());
         let command = command::redeem_token(request, secret_sha256, key.hash().0)?;
         self.check_reachable(&command, caller_ip)?;
-        let entry =
-            Entry { actor: Actor::Node(self.node), request_id: None, at: id::now(), term: None, command };
-        let reply = self.raft.propose(entry).await?.reply.into_result()?;
+        let token = if let Command::RedeemToken(redeem) = &command { Some(redeem.token) } else { None };
+        let entry = |command| Entry {
+            actor: Actor::Node(self.node),
+            request_id: None,
+            at: id::now(),
+            term: None,
+            command,
+        };
+        let outcome = self.raft.propose(entry(command)).await?.reply.into_result();
+        // A pool's machine that cannot join still costs money, so the cluster must hear of it.
+        if let Err(refusal) = &outcome
+            && let Some(stray) =
+                self.raft.read(|state| AdvanceOrder::for_refused_join(state, token?, refusal.code))
+            && let Err(error) = self.raft.propose(entry(Command::AdvanceOrder(stray))).await
+        {
+            tracing::warn!(%error, "a pool's stray machine could not be recorded");
+        }
+        let reply = outcome?;
         // The response is built from this node's state, so wait until this node has applied the entry.
         self.raft.linearize().await?;
         match reply {

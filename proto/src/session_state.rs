@@ -13,6 +13,7 @@ pub enum SessionState {
     Idle,
     Throttled,
     Parked,
+    Paused,
     Lost,
     Failed,
     Storing,
@@ -21,14 +22,14 @@ pub enum SessionState {
 }
 
 impl SessionState {
-    pub const ALL: [Self; 13] = {
+    pub const ALL: [Self; 14] = {
         use SessionState::{
-            Failed, Found, Idle, Lost, Parked, Pending, Resting, Running, Starting, Storing, Throttled,
-            Waiting, Working,
+            Failed, Found, Idle, Lost, Parked, Paused, Pending, Resting, Running, Starting, Storing,
+            Throttled, Waiting, Working,
         };
         [
-            Pending, Starting, Running, Working, Waiting, Idle, Throttled, Parked, Lost, Failed, Storing,
-            Resting, Found,
+            Pending, Starting, Running, Working, Waiting, Idle, Throttled, Parked, Paused, Lost, Failed,
+            Storing, Resting, Found,
         ]
     };
 
@@ -43,6 +44,7 @@ impl SessionState {
             Self::Idle => "idle",
             Self::Throttled => "throttled",
             Self::Parked => "parked",
+            Self::Paused => "paused",
             Self::Lost => "lost",
             Self::Failed => "failed",
             Self::Storing => "storing",

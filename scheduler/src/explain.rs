@@ -49,6 +49,10 @@ pub struct HostVerdict {
 #[must_use]
 pub fn explain(view: &View<'_>, runner: RunnerId, now: Millis) -> Option<Explanation> {
     let runner = view.state.runner(runner)?;
+    if runner.run_details.awaits_predecessors {
+        let summary = format!("after: it {}", runner.reason);
+        return Some(Explanation { summary, advice: String::new(), hosts: Vec::new(), queue_position: 0 });
+    }
     let reservations = match runner.state {
         RunnerState::Pending => place_or_reserve_large(&mut Planner::new(view, now), now).reservations,
         _ => Vec::new(),
@@ -68,6 +72,7 @@ pub fn explain(view: &View<'_>, runner: RunnerId, now: Millis) -> Option<Explana
     let queue_position = position(view, runner, now);
     let summary =
         crate::preempt::extend_summary(view, runner, summary(view, runner, &hosts, &reservations, now), now);
+    let (summary, advice) = crate::pools::extend_explanation(view, runner, (summary, advice), now);
     Some(Explanation { summary, advice, hosts, queue_position })
 }
 
@@ -307,6 +312,12 @@ fn pending_summary(
     now: Millis,
 ) -> String {
     let project = &runner.project;
+    if runner.run_details.is_paused {
+        return format!(
+            "paused: it has left its host, and starts again after `stratavore unpause {}`",
+            runner.name
+        );
+    }
     // A runner that fits no host may have had to give its admission to another runner. The quota is then not what blocks it.
     let nowhere =
         !hosts.is_empty() && fits_nowhere(view.hosts.iter().map(|(host, _)| *host), &Need::of(runner));

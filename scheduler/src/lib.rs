@@ -16,6 +16,7 @@ mod filter;
 mod host_rank;
 mod plan;
 mod planner;
+pub mod pools;
 pub mod preempt;
 mod preview;
 mod queue;

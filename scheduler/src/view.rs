@@ -21,7 +21,7 @@ pub struct View<'a> {
     pub(crate) history_is_full: bool,
     /// Whether hosts that joined after a restored backup may still connect. They may be running runners from before the restore, so those
     /// runners must not be placed yet (rule P30).
-    expects_hosts: bool,
+    pub(crate) expects_hosts: bool,
 }
 
 impl<'a> View<'a> {
@@ -56,11 +56,12 @@ impl<'a> View<'a> {
     }
 
     /// Whether a runner waits only for a host. It must not be possibly running from before a restore, waiting before a restart, waiting
-    /// for preempted sessions to stop, or waiting for a spending budget.
+    /// for preempted sessions to stop, waiting for a spending budget, or paused.
     pub(crate) fn may_start(&self, runner: &RunnerRecord, now: Millis) -> bool {
         let may_be_running = self.state.might_run_on_unreported_host(runner)
             || (self.expects_hosts && self.state.might_predate_recovery(runner));
         !may_be_running
+            && !runner.run_details.is_paused
             && runner.backoff_until(now).is_none()
             && !self.nominees.has(runner)
             && !parking::waits_for_budget(self.state, runner)

@@ -9,6 +9,8 @@ mod brute_force;
 mod environments;
 #[path = "large.rs"]
 mod large;
+#[path = "pools.rs"]
+mod pools;
 #[path = "preempt.rs"]
 mod preempt;
 #[path = "properties.rs"]

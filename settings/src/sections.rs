@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 14] = [
+pub const SECTIONS: [&str; 15] = [
     "agent",
     "backup",
     "cli",
     "daemon",
     "database",
+    "embeddings",
     "history",
     "lease",
     "log",

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::dialogue::Dialogue;
 use crate::reader::Thread;
-use crate::{Env, Mode, Result, Start, Status, TranscriptEntry};
+use crate::{Env, Mode, Result, Start, Status, ToolDetails, TranscriptEntry};
 
 /// Starts one kind of coding agent and interprets its files.
 ///
@@ -73,6 +73,11 @@ pub(crate) trait Adapter {
     /// Applies one line of a transcript to `_thread`, the state of the conversation. Returns the entries to show to people for
     /// that line.
     fn apply_transcript_line(&self, _thread: &mut Thread, _line: &Value) -> Vec<TranscriptEntry> {
+        Vec::new()
+    }
+
+    /// The tool calls and results in one line of a transcript.
+    fn tool_details(&self, _line: &Value) -> Vec<ToolDetails> {
         Vec::new()
     }
 
@@ -150,10 +155,16 @@ impl Host<'_> {
     /// `start.message`, the message that was given for this run. If the session already has a conversation, `prompt` was sent in
     /// an earlier run and is left out.
     pub(crate) fn first_message(&self, prompt: Option<&String>, start: &Start) -> Option<String> {
-        match (prompt.filter(|_| !self.has_conversation), &start.message) {
+        let message = match (prompt.filter(|_| !self.has_conversation), &start.message) {
             (Some(prompt), Some(message)) if prompt != message => Some(format!("{prompt}\n\n{message}")),
             (prompt, message) => prompt.or(message.as_ref()).cloned(),
+        };
+        if self.has_conversation || start.briefing.is_empty() {
+            return message;
         }
+        let wait =
+            || format!("{}Do nothing yet: the user will say what comes next.", crate::mail::NOTICE_MARK);
+        Some(format!("{}\n\n{}", start.briefing, message.unwrap_or_else(wait)))
     }
 }
 

@@ -29,6 +29,7 @@ mod run;
 mod status;
 mod table;
 mod task;
+mod tool_details;
 mod transcript_text;
 
 use std::path::{Path, PathBuf};
@@ -44,6 +45,7 @@ pub use run::{Start, has_own_endpoint_or_proxy, run};
 pub use status::{Activity, Status, remove_run_state};
 pub use table::{CODING_AGENTS, CodingAgent, how_to_install};
 pub use task::Task;
+pub use tool_details::{Edit, ToolDetails};
 pub use transcript_text::TranscriptEntry;
 
 /// The folder in the private home where the program keeps its memory files (notes that last across conversations).

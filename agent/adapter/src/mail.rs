@@ -18,6 +18,11 @@ use crate::{Mode, Result, Start, files, status};
 
 /// Begins everything that Stratavore itself tells the model, except the request to continue.
 pub const NOTICE_MARK: &str = "[Stratavore] ";
+
+/// Marks each line of `text` as a quotation within a notice.
+pub fn quoted(text: &str) -> String {
+    Vec::from_iter(text.lines().map(|line| format!("> {line}").trim_end().to_owned())).join("\n")
+}
 const ASKING_FILE: &str = "run/mail-asking.json";
 const HANDED_FILE: &str = "run/mail-handed.json";
 const TYPED_FILE: &str = "run/mail-typed.jsonl";

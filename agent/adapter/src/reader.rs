@@ -128,8 +128,11 @@ impl Thread {
     fn apply_entry(&mut self, TranscriptEntry { role, text }: &TranscriptEntry) {
         match role.as_str() {
             "person" if self.title.is_empty() && self.in_turn => {
-                let mut own_lines =
-                    text.lines().skip_while(|line| line.starts_with(NOTICE_MARK) || line.is_empty());
+                let mut own_lines = text.lines().skip_while(|line| {
+                    line.starts_with(NOTICE_MARK)
+                        || line.is_empty()
+                        || (line.starts_with('>') && text.starts_with(NOTICE_MARK))
+                });
                 self.title = transcript_text::sanitize(own_lines.next().unwrap_or(""), 80);
             }
             "agent" => self.last_sentence = transcript_text::last_sentence(text),

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::adapter::{Host, Launch};
 use crate::drive::{UserInput, drive, terminal};
-use crate::mail::MailStart;
+use crate::mail::{MailStart, NOTICE_MARK, quoted};
 use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, status, transcript_text};
 
 /// The time limit of [`capture_stdout`]. It is long because the host might be very busy.
@@ -72,6 +72,12 @@ pub struct Start {
     /// Whether the repository can have commits of strangers, which the program must not show to the model by itself.
     #[serde(default)]
     pub is_guarded: bool,
+    /// What the model is to follow in every turn.
+    #[serde(default)]
+    pub instructions: String,
+    /// See [`Start::brief`].
+    #[serde(default)]
+    pub briefing: String,
     /// The executable that the program runs as a hook to ask the user a question (see [`crate::questions::HOOK_SUBCOMMAND`]). If
     /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]
@@ -90,6 +96,17 @@ impl Start {
                 self.command.remove(at);
             }
         }
+    }
+
+    /// Puts `text`, which may be empty, before the first message. The Agent Client Protocol has no place for instructions, so they go
+    /// there too. Call it once `mail` is set.
+    pub fn brief(&mut self, text: String) {
+        let instructions = (self.kind == Kind::Acp && !self.instructions.is_empty()).then(|| {
+            format!("{NOTICE_MARK}Follow these instructions in every turn:\n{}", quoted(&self.instructions))
+        });
+        let place = if self.mail.is_on { &mut self.mail.notice } else { &mut self.briefing };
+        let parts = instructions.into_iter().chain([text, std::mem::take(place)]);
+        *place = Vec::from_iter(parts.filter(|part| !part.is_empty())).join("\n\n");
     }
 
     /// The directory in which the program starts. That is the top of the tree if the subdirectory is gone.

@@ -5,7 +5,7 @@
 
 mod address;
 pub(crate) mod git;
-mod push;
+pub(crate) mod push;
 pub(crate) mod report;
 pub(crate) mod rules;
 pub(crate) mod splice;

@@ -6,17 +6,17 @@ const FLUSH: &[u8] = b"0000";
 pub(super) const LIST_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Push {
+pub struct Push {
     refs: Vec<String>,
     capabilities: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub struct Malformed;
 
 impl Push {
     /// Returns `None` if the list has not ended yet. A signed push counts as malformed, since its refs stand elsewhere.
-    pub(super) fn parse(mut bytes: &[u8]) -> Result<Option<Self>, Malformed> {
+    pub fn parse(mut bytes: &[u8]) -> Result<Option<Self>, Malformed> {
         let mut push = Self::default();
         while let Some(digits) = bytes.get(..4) {
             if digits == FLUSH {
@@ -52,7 +52,7 @@ impl Push {
     }
 
     /// Why a session that owns `branch` may not do this. One that has a pull request owns none (rule G2).
-    pub(super) fn objection(&self, branch: &str) -> Option<String> {
+    pub fn objection(&self, branch: &str) -> Option<String> {
         if branch.is_empty() {
             Some("the cluster publishes this session's commits when its turn ends".into())
         } else if self.refs.iter().any(|name| name.strip_prefix("refs/heads/") != Some(branch)) {
@@ -64,7 +64,7 @@ impl Push {
     }
 
     /// The answer with which git prints `reason` beside each ref.
-    pub(super) fn rejection(&self, reason: &str) -> Vec<u8> {
+    pub fn rejection(&self, reason: &str) -> Vec<u8> {
         let packet = |content: &[u8]| [format!("{:04x}", content.len() + 4).as_bytes(), content].concat();
         let lines = ["unpack ok\n".into()]
             .into_iter()

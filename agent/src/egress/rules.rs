@@ -18,14 +18,14 @@ const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// A host and a port, in one spelling.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
+pub struct Target {
     /// An IPv6 address has no brackets here.
     pub(super) host: String,
     pub(super) port: u16,
 }
 
 impl Target {
-    pub(crate) fn of(uri: &Uri) -> Option<Self> {
+    pub fn of(uri: &Uri) -> Option<Self> {
         let host = uri.host()?.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         let is_label = |label: &str| {
             !label.is_empty()
@@ -55,16 +55,16 @@ impl fmt::Display for Target {
 /// What the host agent has last learnt from the cluster. The default allows nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Rules {
+pub struct Rules {
     /// `listed` or `open`. Anything else counts as `none`.
-    pub(crate) network: String,
-    pub(crate) hosts: Vec<String>,
+    pub network: String,
+    pub hosts: Vec<String>,
     /// By target, why a person has denied it for this run.
-    pub(crate) denied: BTreeMap<String, String>,
+    pub denied: BTreeMap<String, String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict<'a> {
+pub enum Verdict<'a> {
     Allow,
     Ask,
     Denied(&'a str),
@@ -82,7 +82,7 @@ impl Rules {
             .inspect_err(|_| drop(std::fs::remove_file(run.0.join(FILE))))
     }
 
-    pub(crate) fn judge(&self, target: &Target) -> Verdict<'_> {
+    pub fn judge(&self, target: &Target) -> Verdict<'_> {
         match self.network.as_str() {
             "open" => Verdict::Allow,
             "listed" if self.hosts.iter().any(|pattern| target.matches(pattern)) => Verdict::Allow,

@@ -58,6 +58,9 @@ impl EventLoop {
                 Effect::Stop { key, force, reason } => {
                     self.tasks.spawn(runner::stop(context(), key, force, reason));
                 }
+                Effect::SetPaused { key, paused } => {
+                    self.tasks.spawn(runner::set_paused(context(), key, paused));
+                }
                 // The cluster has acknowledged the runner's end, so the shim is told to exit.
                 Effect::DismissShim { key } => {
                     self.tasks.spawn(runner::dismiss_shim(context(), key));

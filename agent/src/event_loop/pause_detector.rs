@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use rustix::io::Errno;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
+use stratavore_proto::v1::RunnerState;
 use stratavore_settings::clock::signed_unix_ms;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -129,11 +130,11 @@ impl PauseDetector {
 }
 
 /// Freezes or thaws the runners. Runners with the disconnect policy `keep` are skipped: they are allowed to continue without
-/// contact with the cluster, and are never replaced.
+/// contact with the cluster, and are never replaced. So are runners that a person has paused, which must stay frozen.
 fn set_all_frozen(launcher: &Launcher, registry: &Registry, frozen: bool) {
     // `shim.lease()` holds the runner's deadline and disconnect policy. It is `None` if the shim does not support deadlines.
     for (key, shim) in registry.shim_clients() {
-        if shim.lease().is_none_or(|lease| lease.keep) {
+        if shim.lease().is_none_or(|lease| lease.keep) || shim.observation().state() == RunnerState::Paused {
             continue;
         }
         // `epoch_dir` is the directory with the files of this start of the runner.

@@ -264,6 +264,14 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
     }
 }
 
+/// Makes one attempt. The supervisor asks again at the next report or full list, as long as the state differs.
+pub(super) async fn set_paused(context: Arc<Context>, key: RunnerKey, paused: bool) {
+    let Some(client) = context.registry.client(&key) else { return };
+    if let Err(error) = client.set_paused(paused).await {
+        warn!(runner = %key, paused, error = format_error_chain(&error), "the shim did not accept the pause request");
+    }
+}
+
 /// Lets the shim exit after the cluster has acknowledged the runner's end. Then sends `Input::ShimExited`, which causes the
 /// runner's directory to be marked as acknowledged. The order matters, because the host agent never again looks for a running
 /// shim in a marked directory.

@@ -23,12 +23,12 @@ const IGNORED_KEYS: &str = "$schema name customizations extensions settings forw
 pub(crate) type Files = BTreeMap<String, String>;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct DevContainer {
+pub struct DevContainer {
     /// Empty if there is a build.
     pub(super) image: String,
-    pub(super) build: Option<Build>,
+    pub build: Option<Build>,
     /// The keys `features` and `overrideFeatureInstallOrder`, or nothing.
-    pub(super) features: serde_json::Map<String, Value>,
+    pub features: serde_json::Map<String, Value>,
     pub(super) env: Variables,
     /// The shell commands that build the environment, and those for every start.
     pub(super) commands: Vec<String>,
@@ -39,9 +39,9 @@ pub(crate) struct DevContainer {
 
 /// Its paths are relative to the tree.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Build {
-    pub(super) dockerfile: String,
-    pub(super) context: String,
+pub struct Build {
+    pub dockerfile: String,
+    pub context: String,
     pub(super) options: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn read_files_with(text_of: impl Fn(&str) -> io::Result<Option<String
 }
 
 /// `workspace` is the tree's path inside.
-pub(super) fn parse(files: &Files, workspace: &Path) -> Result<DevContainer, String> {
+pub fn parse(files: &Files, workspace: &Path) -> Result<DevContainer, String> {
     let found = CONFIG_PATHS.iter().find_map(|path| Some((*path, files.get(*path)?)));
     let (path, text) = found.ok_or(
         "no image is named, and the session began without a .devcontainer/devcontainer.json; next: add --image REF",
@@ -146,13 +146,26 @@ fn interpret(json: &Value, dir: &Path, workspace: &Path) -> Result<DevContainer,
         .map(|(key, value)| {
             (
                 key.clone(),
-                map_texts(value, &mut |text| substitute(text, workspace, &mut left_out).replace("${", "")),
+                map_texts(value, &mut |text| without_variables(&substitute(text, workspace, &mut left_out))),
             )
         })
         .collect();
     left_out.sort();
     left_out.dedup();
     Ok(DevContainer { image, build, features, env, commands, start_commands, left_out })
+}
+
+/// Removes every `${`, also one that a removal has brought together, as in `$${{`.
+fn without_variables(text: &str) -> String {
+    let mut kept = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c == '{' && kept.ends_with('$') {
+            kept.pop();
+        } else {
+            kept.push(c);
+        }
+    }
+    kept
 }
 
 fn map_texts(value: &Value, change: &mut impl FnMut(&str) -> String) -> Value {
@@ -260,6 +273,12 @@ mod tests {
         assert_eq!(file.left_out.join(", "), left_out);
         let image = [("PATH".into(), "/bin".into())].into();
         assert_eq!(with_image_variables(&file.env["PATH"], &image), "/bin:/workspace/web/bin");
+    }
+
+    #[test]
+    fn x6_no_spelling_gives_a_feature_a_variable_of_the_host() {
+        let file = parsed(r#"{"image": "a", "features": {"b": {"token": "$${{localEnv:TOKEN}"}}}"#).unwrap();
+        assert_eq!(file.features["features"]["b"]["token"], "localEnv:TOKEN}");
     }
 
     #[test]

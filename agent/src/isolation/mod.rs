@@ -27,7 +27,7 @@ pub(crate) mod runtime;
 pub(crate) mod sandbox;
 pub mod setup;
 pub(crate) mod warden;
-mod wire;
+pub(crate) mod wire;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

@@ -32,7 +32,7 @@ pub(super) struct Setup {
 /// The answer to [`Setup`]. It carries the listening sockets of the egress proxy, of the model proxy, and for calls to the cluster.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Ready {
+pub struct Ready {
     pub(super) has_shell: bool,
     pub(super) has_git: bool,
     /// The variables of the image.
@@ -72,7 +72,7 @@ pub(super) struct Run {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Exit {
+pub enum Exit {
     Code(i32),
     Signal(i32),
 }
@@ -94,7 +94,7 @@ pub(super) fn send(
     stream.write_all(&bytes[sent..])
 }
 
-pub(super) fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
+pub fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let (mut control, mut length) = (RecvAncillaryBuffer::new(&mut space), [0; 4]);
     let receive = || {

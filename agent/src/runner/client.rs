@@ -125,6 +125,14 @@ impl Client {
         self.request(wire::frame(kind::STOP, &stop)).await.map(drop)
     }
 
+    /// Suspends the runner's processes, or lets them continue. [`Client::watch`] reports the new state.
+    ///
+    /// # Errors
+    /// Refused with `unknown_request` by a shim of an earlier release.
+    pub async fn set_paused(&self, paused: bool) -> Result<(), ClientError> {
+        self.request(wire::frame(kind::SET_PAUSED, &paused)).await.map(drop)
+    }
+
     /// The terminal's screen as text.
     ///
     /// # Errors

@@ -6,8 +6,8 @@ use stratavore_proto::v1;
 use crate::shim::deadline;
 
 /// The revision number of an exit record that is built here. A report replaces another only if its revision is higher. A shim
-/// raises the revision by one for each of the runner's few state changes, so it never reaches this number.
-pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
+/// raises the revision by one for each change of the runner's state, such as a pause, so it never reaches this number.
+pub(super) const REV_WITHOUT_SHIM: u64 = 1_000_000_000;
 
 /// What the host can observe about a dead shim that left no record.
 #[derive(Debug, Clone, Default)]

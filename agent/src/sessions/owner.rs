@@ -26,7 +26,7 @@ use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{
     Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, PackDir, RemoteBranch, Settings,
-    SharedHistory, Vault,
+    SharedHistory, Side, Vault,
 };
 use stratavore_journal::Terms;
 
@@ -114,6 +114,8 @@ jobs! {
     LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<NewCheckpoint>;
     LONG_TIMEOUT missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
     LONG_TIMEOUT restore(target: RestoreTarget, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
+    LONG_TIMEOUT import(vault: PathBuf, checkpoint: Checkpoint) -> ();
+    LONG_TIMEOUT merge(vault: PathBuf, first: (String, Checkpoint), sides: Vec<Side>, tree: PathBuf) -> Vec<String>;
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
@@ -383,6 +385,20 @@ fn restore(
     })?;
     vault.restore_agent_files(&checkpoint, &agent_dir)?;
     Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::switch_to_new_branch(&tree, &branch))?)
+}
+
+fn import(vault: PathBuf, checkpoint: Checkpoint) -> Result<(), Error> {
+    Ok(Vault::open(&vault)?.import(&checkpoint)?)
+}
+
+/// Returns the paths that conflict.
+fn merge(
+    vault: PathBuf,
+    (name, first): (String, Checkpoint),
+    sides: Vec<Side>,
+    tree: PathBuf,
+) -> Result<Vec<String>, Error> {
+    Ok(Vault::open(&vault)?.merge((&name, &first), &sides, &tree)?)
 }
 
 /// Changes the files in `tree` from the checkpoint `current` to the checkpoint `to`.

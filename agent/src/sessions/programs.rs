@@ -43,7 +43,7 @@ pub(crate) fn basic_features() -> Vec<String> {
         .iter()
         .map(|agent| &agent.program)
         .filter(|program| find_executable(program).is_some());
-    ["sessions", "project-file", "messages", "repositories", "environments"]
+    ["sessions", "project-file", "messages", "repositories", "environments", "pause"]
         .map(str::to_owned)
         .into_iter()
         .chain(installed.map(|program| format!("program:{program}")))

@@ -19,7 +19,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt, QuestionReply, Words};
 use tokio::net::UnixDatagram;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -41,6 +41,8 @@ const ERROR_DELAY: Duration = Duration::from_secs(10);
 const DIALOG_DELAY: Duration = Duration::from_secs(10);
 /// The time limit for sending the last receipts after the coding agent has ended.
 const LAST_RECEIPTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request for a question's full text waits for the question's id. A node waits a little longer for the reply.
+const ID_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longer texts are truncated before they are sent. Nothing is lost by that, since the cluster's own limit is lower.
 const SENT_BYTES_MAX: usize = 8192;
 /// At most this many of a question's choices are sent.
@@ -52,7 +54,7 @@ pub(crate) struct Inbox {
     /// The questions by id.
     open: Mutex<BTreeMap<String, OpenQuestion>>,
     /// Notified when a question is added.
-    question_added: Notify,
+    question_added: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -69,7 +71,7 @@ impl Inbox {
     /// Waits for the answer to a question that the cluster has. `wake` is notified when [`Self::update`] has it.
     pub(super) fn add(&self, id: String, full_text: QuestionReply, wake: Arc<Notify>) {
         self.open.lock().insert(id, OpenQuestion { full_text, update: None, wake });
-        self.question_added.notify_one();
+        self.question_added.send_replace(());
     }
 
     pub(super) fn update(&self, id: &str) -> Option<QuestionNews> {
@@ -80,8 +82,16 @@ impl Inbox {
         self.open.lock().remove(id);
     }
 
-    pub(crate) fn full_text(&self, id: &str) -> Option<QuestionReply> {
-        self.open.lock().get(id).map(|question| question.full_text.clone())
+    /// Waits for a question that is not here yet: the cluster shows it to people before its id has come back to this host.
+    pub(crate) async fn full_text(&self, id: &str) -> Option<QuestionReply> {
+        let (mut added, deadline) =
+            (self.question_added.subscribe(), tokio::time::Instant::now() + ID_TIMEOUT);
+        loop {
+            if let Some(question) = self.open.lock().get(id) {
+                return Some(question.full_text.clone());
+            }
+            tokio::time::timeout_at(deadline, added.changed()).await.ok()?.ok()?;
+        }
     }
 }
 
@@ -91,6 +101,7 @@ pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
     // The calls below concern no single session, so "" and 0 are passed as the session and the epoch.
     let (inbox, gateway, mut connection) =
         (&sessions.inbox, sessions.gateway("", 0), sessions.node_connection.subscribe());
+    let mut question_added = inbox.question_added.subscribe();
     loop {
         let ids: Vec<_> = inbox
             .open
@@ -103,7 +114,7 @@ pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
         let response = tokio::select! {
             // `Words` is a general-purpose list of strings.
             response = Box::pin(gateway.call_once(Call::AwaitAnswers(Words { words: ids }))), if has_unanswered => response,
-            () = inbox.question_added.notified() => continue,
+            _ = question_added.changed() => continue,
             _ = connection.changed() => continue,
         };
         let updates = response.map(|response| response.questions).unwrap_or_default();
@@ -331,5 +342,25 @@ impl Forwarder<'_> {
         if let Some(sent) = self.sent.remove(key) {
             self.session_run.sessions.inbox.open.lock().remove(&sent.id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_full_text_is_found_if_a_reader_asks_before_the_id_has_come_back() {
+        let inbox = Inbox::default();
+        let reply = QuestionReply { text: "all of it".into(), input_json: String::new() };
+        let add_late = async {
+            for id in ["another", "wanted"] {
+                tokio::task::yield_now().await;
+                inbox.add(id.into(), reply.clone(), Arc::default());
+            }
+        };
+        let (found, unknown, ()) =
+            tokio::join!(inbox.full_text("wanted"), inbox.full_text("unknown"), add_late);
+        assert_eq!((found, unknown), (Some(reply), None));
     }
 }

@@ -153,6 +153,8 @@ impl RunPlan {
             has_egress_list: false,
             is_woken: false,
             is_guarded: spec.guarded,
+            instructions: spec.instructions.clone(),
+            briefing: String::new(),
             dir: PathBuf::new(),
             tree: PathBuf::new(),
             subdirectory: String::new(),

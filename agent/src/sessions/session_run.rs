@@ -154,9 +154,13 @@ impl SessionRun {
         self.run_dir().iter().for_each(door::wake);
     }
 
-    /// Whether the coding agent runs and is not being stopped.
+    /// Whether the coding agent runs or is paused, and is not being stopped.
     pub(super) fn is_running(&self) -> bool {
-        runner_state(&self.sessions, &self.plan) == Some(RunnerState::Running)
+        matches!(runner_state(&self.sessions, &self.plan), Some(RunnerState::Running | RunnerState::Paused))
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        runner_state(&self.sessions, &self.plan) == Some(RunnerState::Paused)
     }
 
     fn shim(&self) -> Option<Client> {
@@ -295,7 +299,7 @@ impl SessionRun {
             let process = if has_ended {
                 let dir = plan.runner.parse().map(|key| sessions.registry.data_dir().epoch_dir(&key));
                 Process::Ended(dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit))
-            } else if run.is_running() {
+            } else if run.is_running() && !run.is_paused() {
                 Process::Running
             } else {
                 Process::Changing

@@ -121,7 +121,7 @@ fn renew(earlier: Option<Terms>, found: Terms) -> Terms {
     match earlier {
         None => found,
         Some(earlier) if found.settings_commit.is_none() && found.checks.commands.is_empty() => earlier,
-        Some(earlier) => Terms { first_commit: earlier.first_commit, ..found },
+        Some(earlier) => Terms { first_commit: earlier.first_commit, conflicts: earlier.conflicts, ..found },
     }
 }
 
@@ -144,6 +144,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
         problem,
         first_commit: git.commit_of("HEAD"),
         settings_commit,
+        conflicts: Vec::new(),
     })
 }
 
@@ -201,6 +202,9 @@ impl SessionRun {
                 Box::pin(fetch(&Progress::unseen(sessions, gateway), (session_dir, plan), &mut publishing))
                     .await;
             note = fetched.err().map(|error| format!("new commits were not fetched, because {error}\n"));
+        }
+        if self.is_paused() {
+            return Err(Error::Transient("the session is paused".into()));
         }
         if self.core.lock().is_within_turn() || (self.is_running() && plan.work.follows(&plan.start)) {
             return Err(Error::Transient("the session is working".into()));

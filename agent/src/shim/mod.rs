@@ -26,6 +26,7 @@ pub mod identity;
 mod input;
 pub(crate) mod listeners;
 pub mod log;
+mod pause;
 pub mod prepared_dir;
 mod program;
 mod queries;

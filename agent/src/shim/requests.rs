@@ -50,6 +50,7 @@ impl Shim {
                 shim.stop(stop.force, &stop.reason);
                 shim.reply_done(index);
             }),
+            kind::SET_PAUSED => self.decode_then(index, body, Self::set_paused),
             kind::GET_SCREEN_TEXT => self.send_screen_text(index),
             // The next two kinds carry input from a client that is not attached. `SEND_INPUT_ONCE` is safe to resend.
             kind::SEND_INPUT => self.decode_then(index, body, Self::handle_send_input),

@@ -59,6 +59,8 @@ pub(super) struct Shim {
     /// The runner's status, which is sent to the watchers.
     pub(super) state: RunnerReport,
     pub(super) stop_sequence: StopSequence,
+    /// The processes that a pause has stopped with a signal, parents first.
+    pub(super) suspended: Vec<i32>,
     /// The time at which the runner must be stopped if its host loses contact with the cluster.
     pub(super) deadline: Deadline,
     pub(super) clients: Vec<Client>,
@@ -119,6 +121,7 @@ impl Shim {
             exit_file,
             state,
             stop_sequence: StopSequence::new(kill_grace_ms),
+            suspended: Vec::new(),
             deadline,
             clients: Vec::new(),
             driver: None,
@@ -294,11 +297,8 @@ impl Shim {
 
     /// Executes one step of the stop sequence.
     pub(super) fn run_stop_step(&mut self, step: StopAction) {
-        if let Some(leaf) = &self.fence.leaf {
-            // The cgroup of a paused runner is frozen, and frozen processes react only to SIGKILL
-            // (rule P11 in docs/protocol.md).
-            leaf.thaw();
-        }
+        // The processes of a paused runner react only to SIGKILL (rule P11 in docs/protocol.md).
+        self.continue_processes();
         match step {
             StopAction::Interrupt => self.program.interrupt(),
             StopAction::Terminate => {

@@ -70,6 +70,18 @@ impl RunnerReport {
         });
     }
 
+    pub fn is_paused(&self) -> bool {
+        self.record
+            .observation
+            .as_ref()
+            .is_some_and(|observation| observation.state() == v1::RunnerState::Paused)
+    }
+
+    /// Records that the processes are suspended, or run again.
+    pub fn mark_paused(&mut self, paused: bool) {
+        self.change_state(if paused { v1::RunnerState::Paused } else { v1::RunnerState::Running }, |_| {});
+    }
+
     /// Whether a stop was requested.
     pub const fn is_stop_requested(&self) -> bool {
         self.stop_reason.is_some()

@@ -64,6 +64,8 @@ pub mod kind {
     pub const SEND_INPUT_ONCE: u8 = 14;
     /// The driver's terminal has answered a [`QUERY`]. Sent only to a shim that has sent a query.
     pub const QUERY_ANSWERED: u8 = 15;
+    /// Suspends the runner's processes, or lets them continue. The body is a boolean.
+    pub const SET_PAUSED: u8 = 16;
 
     pub const WELCOME: u8 = 64;
     pub const STATUS: u8 = 65;

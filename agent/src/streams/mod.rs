@@ -109,7 +109,7 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         // Asks for a project's settings file, `.stratavore.yaml`.
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
         // Asks for the full text of a question that a coding agent has put to its user.
-        Some(Request::Question(stream)) => match sessions.inbox.full_text(&stream.id) {
+        Some(Request::Question(stream)) => match sessions.inbox.full_text(&stream.id).await {
             Some(full_text) => writer.write(Reply::Question(full_text)).await,
             None => Err(StreamFailure::refused(
                 "session",

@@ -58,7 +58,12 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
                 // A new incarnation cancels all starts that an earlier one had ordered.
                 let is_cancelled = key.epoch().incarnation < index.incarnation;
                 let is_start_allowed = !is_stale && key.epoch() <= index && !is_cancelled;
+                let paused = order.paused;
                 on_order(core, key.clone(), order, desired.full, is_start_allowed, &mut set.intents, out);
+                // Unlike a stop, a pause can be withdrawn, so an old order must not count.
+                if !is_stale {
+                    super::pause::on_order(core, &key, paused, out);
+                }
                 if is_cancelled {
                     fail_if_unstarted(core, key, out);
                 }

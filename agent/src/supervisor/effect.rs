@@ -28,6 +28,8 @@ pub enum Effect {
     SetDeadline { key: RunnerKey, deadline: Deadline, lower: bool },
     /// Stop the runner with SIGINT, SIGTERM and SIGKILL in turn; `force` goes straight to SIGKILL. Idempotent.
     Stop { key: RunnerKey, force: bool, reason: String },
+    /// Suspend the runner's processes, or let them continue. Idempotent. Answered by [`RunnerEvent::Observed`], if at all.
+    SetPaused { key: RunnerKey, paused: bool },
     /// Record on disk that this epoch ends without ever having started. Answered by [`RunnerEvent::EndedUnstarted`].
     EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
     /// The cluster has acknowledged the runner's end: let the shim exit, and mark the epoch's directory as acknowledged. The

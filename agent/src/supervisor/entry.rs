@@ -77,6 +77,8 @@ pub(crate) struct RunnerEntry {
     pub(crate) report: v1::Observation,
     /// The `force` flag of the last stop request that was sent to the shim, if any.
     pub(crate) sent_stop_force: Option<bool>,
+    /// Whether the cluster wants the runner paused. `None` until a node has said so, which leaves an adopted runner as it is.
+    pub(super) wants_pause: Option<bool>,
     /// The number of start attempts that failed for lack of a resource.
     pub(crate) failed_starts: u32,
     /// Set if the cluster was restored from a backup and does not know this runner. The runner keeps running (rule P14).
@@ -102,6 +104,7 @@ impl RunnerEntry {
             start_request: start,
             report,
             sent_stop_force: None,
+            wants_pause: None,
             failed_starts: 0,
             orphaned: false,
             acked_rev: 0,
@@ -118,6 +121,7 @@ impl RunnerEntry {
             start_request: None,
             report,
             sent_stop_force: None,
+            wants_pause: None,
             failed_starts: 0,
             orphaned: false,
             acked_rev: 0,

@@ -25,6 +25,7 @@ mod entry;
 mod halt;
 mod lease;
 mod link;
+mod pause;
 mod runner;
 
 #[cfg(test)]

@@ -121,6 +121,7 @@ fn on_report(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, out:
     }
     if !ended {
         stop_if_requested(core, key, out);
+        super::pause::request_if_different(core, key, out);
     } else if let Some(entry) = core.runners.get(key) {
         info!(runner = %key, reason = %entry.report.reason, "the runner has ended");
     }

@@ -381,7 +381,10 @@ impl World {
                 _ => {}
             },
             Effect::Exit(cause) => self.exit_cause = Some(cause),
-            Effect::SetDeadline { .. } | Effect::ReportLoad | Effect::Failover(_) => {}
+            Effect::SetDeadline { .. }
+            | Effect::SetPaused { .. }
+            | Effect::ReportLoad
+            | Effect::Failover(_) => {}
         }
         true
     }
@@ -470,6 +473,7 @@ fn build_order(key: &RunnerKey, placed: &Placement) -> v1::DesiredRunner {
         force: placed.force,
         stop_reason: "stopped".into(),
         ran: false,
+        paused: false,
     }
 }
 

@@ -6,6 +6,7 @@ mod attach;
 mod deadlines;
 mod ends;
 mod full_disk;
+mod pause;
 mod support;
 mod terminal;
 mod tree;

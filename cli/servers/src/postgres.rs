@@ -23,8 +23,14 @@ impl Postgres {
     /// # Errors
     /// Fails when the programs are missing, or when this process is root and there is no `postgres` user.
     pub fn find() -> Result<Self, NotInstalled> {
-        let program_dir =
-            newest_program_dir(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?;
+        Self::at(newest_program_dir(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?)
+    }
+
+    /// Uses the programs in `program_dir`.
+    ///
+    /// # Errors
+    /// Fails when this process is root and there is no `postgres` user.
+    pub fn at(program_dir: PathBuf) -> Result<Self, NotInstalled> {
         Ok(Self {
             program_dir,
             run_as: rustix::process::getuid().is_root().then(postgres_uid_and_gid).transpose()?,

@@ -27,6 +27,8 @@ use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
 use stratavore_proto::v1::notify_service_client::NotifyServiceClient;
+use stratavore_proto::v1::pool_service_client::PoolServiceClient;
+use stratavore_proto::v1::profile_service_client::ProfileServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use stratavore_proto::v1::schedule_service_client::ScheduleServiceClient;
@@ -35,6 +37,7 @@ use stratavore_proto::v1::session_service_client::SessionServiceClient;
 use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
 use stratavore_proto::v1::user_service_client::UserServiceClient;
+use stratavore_proto::v1::workflow_service_client::WorkflowServiceClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status, Streaming};
 use uuid::Uuid;
@@ -456,11 +459,14 @@ services! {
     runners: RunnerServiceClient,
     terminal: TerminalServiceClient,
     hosts: HostServiceClient,
+    pools: PoolServiceClient,
     cluster: ClusterServiceClient,
     events: EventServiceClient,
     tokens: TokenServiceClient,
     users: UserServiceClient,
     forges: ForgeServiceClient,
+    workflows: WorkflowServiceClient,
+    profiles: ProfileServiceClient,
     schedules: ScheduleServiceClient,
     notify: NotifyServiceClient,
     history: HistoryServiceClient,

@@ -34,8 +34,11 @@ mod logs;
 mod mcp;
 mod new;
 mod notify;
+mod pause;
+mod pools;
 mod pr;
 mod prices;
+mod profiles;
 mod projects;
 mod pull;
 mod quotas;
@@ -158,6 +161,12 @@ pub(crate) enum Command {
     /// Restart an ended or live runner, under the same id.
     #[command(after_help = "Example:\n  stratavore restart web-1")]
     Restart(restart::RestartArgs),
+    /// Suspend all processes of a runner; it keeps its host and its memory.
+    #[command(after_help = "Example:\n  stratavore pause web-1")]
+    Pause(pause::PauseArgs),
+    /// Let a paused runner continue.
+    #[command(after_help = "Example:\n  stratavore unpause web-1")]
+    Unpause(pause::PauseArgs),
     /// Wait until a runner ends or reaches a state.
     #[command(after_help = "Examples:\n  \
         stratavore wait web-1 --propagate-exit\n  \
@@ -218,6 +227,11 @@ pub(crate) enum Command {
     /// Store credentials that runners get as environment variables, on every host.
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
+    /// Keep named sets of launch options and instructions.
+    #[command(after_help = "Examples:\n  \
+        stratavore profiles\n  \
+        stratavore profiles set reviewer --model opus --instructions 'Review, and change nothing.'")]
+    Profiles(Box<profiles::ProfilesArgs>),
     /// Get notified when sessions ask, end or fail: webhook, ntfy, Telegram, Slack or e-mail.
     #[command(
         after_help = "Examples:\n  stratavore notify add telegram --chat 123456789\n  stratavore notify test telegram"
@@ -256,6 +270,11 @@ pub(crate) enum Command {
     #[command(visible_alias = "host", args_conflicts_with_subcommands = true)]
     #[command(after_help = "Example:\n  stratavore hosts -o wide")]
     Hosts(hosts::HostsArgs),
+    /// Show and manage pools, which create hosts when work waits and remove them when they are idle.
+    #[command(
+        after_help = "Examples:\n  stratavore pools\n  stratavore pools set cloud --max 5 -- /usr/local/bin/scale"
+    )]
+    Pools(pools::PoolsArgs),
     /// Show and manage the control plane.
     #[command(after_help = "Example:\n  stratavore cluster status")]
     Cluster(cluster::ClusterArgs),
@@ -363,6 +382,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Mcp(args) => Box::pin(mcp::run(app, args)).await,
         Command::Acp(args) => Box::pin(acp::run(app, *args)).await,
         Command::Secrets(args) => Box::pin(secrets::run(app, args)).await,
+        Command::Profiles(args) => Box::pin(profiles::run(app, *args)).await,
         Command::Notify(args) => Box::pin(notify::run(app, args)).await,
         Command::Budget(args) => Box::pin(budget::run(app, args)).await,
         Command::Tokens(args) => Box::pin(tokens::run(app, args)).await,
@@ -375,6 +395,8 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Send(args) => send::run(app, args).await,
         Command::Screen(args) => screen::run(app, args).await,
         Command::Restart(args) => Box::pin(restart::run(app, args)).await,
+        Command::Pause(args) => Box::pin(pause::run(app, args, true)).await,
+        Command::Unpause(args) => Box::pin(pause::run(app, args, false)).await,
         Command::Describe(args) => describe::run(app, args).await,
         Command::Explain(args) => explain::run(app, args).await,
         Command::Events(args) => Box::pin(events::run(app, args)).await,
@@ -389,6 +411,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Quotas(args) => Box::pin(quotas::run(app, args)).await,
         Command::Resources => Box::pin(resources::run(app)).await,
         Command::Hosts(args) => hosts::run(app, args).await,
+        Command::Pools(args) => Box::pin(pools::run(app, args)).await,
         Command::Cluster(args) => cluster::run(app, args).await,
         Command::Token(args) => token::run(app, args).await,
         Command::Users(args) => Box::pin(users::run(app, args)).await,

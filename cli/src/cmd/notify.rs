@@ -253,7 +253,7 @@ fn local_time_zone() -> Result<String> {
 }
 
 /// Generates a signing secret in the format of the Standard Webhooks specification.
-fn generate_signing_secret() -> Result<String> {
+pub(super) fn generate_signing_secret() -> Result<String> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| {
         Failure::new(Exit::Generic, "cannot generate a signing secret")

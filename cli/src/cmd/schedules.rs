@@ -80,21 +80,27 @@ pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Creates a schedule that carries out the request `launch` at the time `when`, and prints the schedule. `idempotency_key` is the
+/// Creates a schedule that carries out `launches` at the time `when`, and prints the schedule. `idempotency_key` is the
 /// request id that the user gave, if any. The cluster carries out requests with the same id only once.
 pub(super) async fn create(
     app: &App,
     when: &LaunchTimeArgs,
     idempotency_key: Option<Uuid>,
-    launch: LaunchRunnersRequest,
+    launches: Vec<LaunchRunnersRequest>,
 ) -> Result<ExitCode> {
+    let (launch, more_launches) =
+        launches.split_first().ok_or_else(|| Failure::usage("there is nothing to schedule"))?;
     let unknown_zone = |cause: &str| {
         Failure::usage("the time zone is not known")
             .cause(cause)
             .advise("specify a time zone, like --time-zone Europe/Berlin")
     };
-    let project = crate::cluster_reads::fetch_project_for_launch(app, &launch.project).await?;
-    let project_zone = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
+    let mut listed = crate::cluster_reads::list_project_for_launch(app, &launch.project).await?;
+    // An older node would schedule only the first.
+    if !more_launches.is_empty() && !listed.completes_launches {
+        return Err(super::launch::session_args::needs_version_7("a schedule of several tasks"));
+    }
+    let project_zone = listed.projects.pop().map(|project| project.time_zone).filter(|zone| !zone.is_empty());
     let zone = match when.time_zone.as_ref().or(project_zone.as_ref()) {
         Some(name) => {
             TimeZone::get(name).map_err(|_| unknown_zone(&format!("this machine has no zone {name:?}")))?
@@ -118,6 +124,7 @@ pub(super) async fn create(
             at_unix_ms: at.map_or(0, |at| at.as_millisecond().unsigned_abs()),
             cron: when.cron.clone().unwrap_or_default(),
             time_zone: zone_name.unwrap_or_default().into(),
+            more_launches: more_launches.to_vec(),
         };
         client::schedules(channel).create_schedule(request).await
     };

@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::process::ExitCode;
 
 use clap::Args;
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::{SendInputRequest, SendInputResponse};
 use tonic::Status;
 use uuid::Uuid;
@@ -55,7 +56,17 @@ enum EarlierAttempts {
 /// Fails when a key name is unknown, when another user controls the keyboard, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     let name = args.runner.clone();
-    if Box::pin(send(app, args)).await?.unfinished {
+    let sent = Box::pin(send(app, args)).await?;
+    // The message is stored, so a failure of this look must not fail the command.
+    if sent.stored
+        && let Ok(found) = Box::pin(super::describe::fetch_runner(app, &name)).await
+        && found.runner.is_some_and(|runner| SessionState::parse(&runner.activity) == SessionState::Paused)
+    {
+        view::print_message(&format!(
+            "{name} is paused; the message waits until you run `stratavore unpause {name}`"
+        ));
+    }
+    if sent.unfinished {
         view::print_message(&format!(
             "the message waits for its line end; to finish it, run `stratavore send {name} --key enter`"
         ));

@@ -19,11 +19,27 @@ pub(crate) mod heading {
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Daily", &["launch", "sessions", "attach", "send", "inbox", "resume", "pull", "kill", "top", "ui"]),
     ("Session", &["pr", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
-    ("Runner", &["runners", "describe", "explain", "screen", "logs", "restart", "wait", "watch"]),
-    ("Project", &["new", "projects", "forge", "secrets", "schedules", "environments", "quotas", "resources"]),
+    (
+        "Runner",
+        &["runners", "describe", "explain", "screen", "logs", "pause", "unpause", "restart", "wait", "watch"],
+    ),
+    (
+        "Project",
+        &[
+            "new",
+            "projects",
+            "forge",
+            "secrets",
+            "profiles",
+            "schedules",
+            "environments",
+            "quotas",
+            "resources",
+        ],
+    ),
     ("Spending", &["budget", "tokens", "prices", "limits"]),
     ("Monitoring", &["status", "doctor", "notify", "events", "history", "audit", "health", "test"]),
-    ("Cluster", &["up", "down", "hosts", "cluster", "token", "users", "login", "context"]),
+    ("Cluster", &["up", "down", "hosts", "pools", "cluster", "token", "users", "login", "context"]),
     ("Other", &["mcp", "acp", "completion", "version", "help"]),
 ];
 

@@ -12,8 +12,38 @@ use super::help::{self, Length};
 use crate::errors::{Exit, Failure};
 use crate::filter;
 
-/// Names that stand for a command, or will in a later release, unless a project has them.
-const PLANNED_COMMANDS: &[&str] = &["reconcile", "daemon", "chaos"];
+/// Commands of Stratavore's predecessor. A project of such a name comes first. Each has the error, its cause, and what replaces the
+/// command.
+const FORMER_COMMANDS: [(&str, [&str; 3]); 3] = [
+    (
+        "daemon",
+        [
+            "daemon needs start, stop or status",
+            "they stand for up, down and status",
+            "stratavore daemon status",
+        ],
+    ),
+    (
+        "reconcile",
+        [
+            "reconcile takes no arguments",
+            "the cluster acts on every change by itself, so reconcile only shows the status",
+            "stratavore status",
+        ],
+    ),
+    (
+        "chaos",
+        [
+            "there is no command or project \"chaos\"",
+            "faults are injected into a cluster that the trial starts for itself, never into yours",
+            "run `make chaos` in Stratavore's source tree; docs/chaos.md there describes it",
+        ],
+    ),
+];
+
+fn former_command(name: &str) -> Option<[&'static str; 3]> {
+    FORMER_COMMANDS.iter().find(|(former, _)| *former == name).map(|(_, lines)| *lines)
+}
 
 /// Words that users often try as commands, each with the real command.
 const COMMON_GUESSES: [(&str, &str); 10] = [
@@ -215,24 +245,16 @@ pub(crate) fn similar_command(name: &str) -> Option<String> {
 
 /// Whether `name` is surely no new project. One that only resembles a command might be.
 pub(crate) fn is_meant_as_command(name: &str) -> bool {
-    PLANNED_COMMANDS.contains(&name)
+    former_command(name).is_some()
         || COMMON_GUESSES.iter().any(|(word, _)| *word == name)
         || super::command_names().contains(&name.to_lowercase())
 }
 
-/// The error for `stratavore NAME` when no such project exists and NAME resembles a command or is a planned one. Returns `None`
+/// The error for `stratavore NAME` when no such project exists and NAME resembles a command or is a former one. Returns `None`
 /// if NAME is more likely a missing project.
 pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
-    if name == "daemon" {
-        let failure =
-            Failure::usage("daemon needs start, stop or status").cause("they stand for up, down and status");
-        return Some(failure.advise("stratavore daemon status"));
-    }
-    if PLANNED_COMMANDS.contains(&name) {
-        let failure = Failure::usage(format!("there is no command \"{name}\" yet"));
-        return Some(
-            failure.cause("it is planned for a later release, and there is no project of that name"),
-        );
+    if let Some([error, cause, next]) = former_command(name) {
+        return Some(Failure::usage(error).cause(cause).advise(next));
     }
     let failure = Failure::usage(format!("unrecognized command or project \"{}\"", filter::one_line(name)));
     if let Some((_, command)) = COMMON_GUESSES.iter().find(|(word, _)| *word == name) {
@@ -270,10 +292,10 @@ pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
 }
 
 /// The command to suggest for starting work in a project: `stratavore PROJECT`, or `stratavore launch PROJECT` if the name is a
-/// current or planned command.
+/// current or former command.
 pub(crate) fn start_command_for(project: &str) -> String {
     let is_command =
-        PLANNED_COMMANDS.contains(&project) || super::command_names().iter().any(|name| name == project);
+        former_command(project).is_some() || super::command_names().iter().any(|name| name == project);
     format!("stratavore {}{project}", if is_command { "launch " } else { "" })
 }
 
@@ -331,10 +353,10 @@ mod tests {
     }
 
     #[test]
-    fn a_planned_command_is_reported_as_not_available_yet() {
-        let failure = mistyped_command("chaos").unwrap();
-        assert_eq!(failure.exit_status(), Exit::Usage);
-        insta::assert_snapshot!("planned_command", failure.render());
+    fn a_former_command_names_what_replaces_it() {
+        let failures = FORMER_COMMANDS.map(|(name, _)| mistyped_command(name).unwrap());
+        assert!(failures.iter().all(|failure| failure.exit_status() == Exit::Usage));
+        insta::assert_snapshot!("former_commands", failures.map(|failure| failure.render()).join("\n"));
     }
 
     #[test]

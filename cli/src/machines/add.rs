@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use futures::StreamExt;
+use stratavore_cli::destination::{self, Destination};
 use stratavore_proto::v1::{GetStatusResponse, HostState};
 
-use super::destination::{self, Destination};
 use super::machine::{self, Machine};
 use super::plan::{self, Entry};
 use super::release::Release;

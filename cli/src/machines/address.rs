@@ -3,7 +3,8 @@
 
 use std::net::IpAddr;
 
-use super::destination::Destination;
+use stratavore_cli::destination::Destination;
+
 use super::facts::Facts;
 use crate::errors::{Failure, Result};
 

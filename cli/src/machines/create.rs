@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use futures::future::join_all;
+use stratavore_cli::destination::{self, Destination};
 use stratavore_proto::v1::GetStatusResponse;
 use stratavore_settings::context::{Context, ContextError, Contexts};
 use stratavore_settings::format_error_chain;
 
 use super::add::Joining;
-use super::destination::{self, Destination};
 use super::known::{FOUNDING, Known, Machines};
 use super::machine::{self, Applied, Machine};
 use super::plan::{self, Entry};

@@ -6,9 +6,9 @@ use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use stratavore_cli::destination::Destination;
 
 use super::Role;
-use super::destination::Destination;
 use super::facts::Member;
 use crate::app::App;
 use crate::context::contexts_file;

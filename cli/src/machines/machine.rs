@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use stratavore_cli::destination::Destination;
 use stratavore_proto::v1::{GetStatusResponse, HostState};
 use tokio::time::Instant;
 
-use super::destination::Destination;
 use super::facts::{Facts, Member};
 use super::known::Known;
 use super::plan::{self, Entry, Plan};

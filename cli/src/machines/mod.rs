@@ -6,7 +6,6 @@
 pub(crate) mod add;
 mod address;
 pub(crate) mod create;
-pub(crate) mod destination;
 mod facts;
 mod known;
 mod machine;

@@ -6,10 +6,10 @@
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 
+use stratavore_cli::destination::Destination;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStdin, Command};
 
-use super::destination::Destination;
 use crate::errors::{Exit, Failure, Result};
 
 const PRELUDE: &str = include_str!("scripts/prelude.sh");

@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
 
+use stratavore_cli::destination::Destination;
+
 use super::create::existing_cluster;
-use super::destination::Destination;
 use super::facts::Facts;
 use super::known::{FOUNDING, Machines};
 use super::plan::{self, Entry, Offer, Payload, Plan};
@@ -44,6 +45,7 @@ fn a_destination_is_never_an_option_or_a_command() {
     for bad in ["", "-oProxyCommand=x", "me@-x", "-l@x", "[-x]", "a b", "a;b", "$(x)", "@x", "x@", "x:22"] {
         assert!(Destination::parse(bad).is_err(), "{bad}");
     }
+    assert!(["ssh://[-x]", "ssh://:22", "ssh://me@[]:22"].iter().all(|bad| Destination::parse(bad).is_err()));
     assert_eq!(destination("me@[fd00::1]").as_str(), "me@fd00::1");
     assert_eq!(destination("fe80::1%eth0").host(), "fe80::1%eth0");
     assert_eq!(destination("ssh://me@[fd00::1]:2222").host(), "fd00::1");

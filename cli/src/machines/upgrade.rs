@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use clap::Args;
 use futures::StreamExt;
 use futures::future::join_all;
+use stratavore_cli::destination::{self, Destination};
 use stratavore_proto::v1::{GetStatusResponse, HostState};
 
-use super::destination::{self, Destination};
 use super::facts::Member;
 use super::known::Known;
 use super::machine::{self, Machine};

@@ -1,6 +1,7 @@
 //! Prints the results of commands. Data goes to stdout, as tables for people or as versioned JSON for programs. Messages go to
 //! stderr.
 
+pub(crate) mod attempt;
 pub(crate) mod audit;
 pub(crate) mod channel;
 pub(crate) mod cluster;
@@ -15,6 +16,8 @@ pub(crate) mod host;
 pub(crate) mod inbox;
 pub(crate) mod json;
 pub(crate) mod metrics;
+pub(crate) mod pool;
+pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod quota;
 pub(crate) mod runner;

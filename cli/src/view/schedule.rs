@@ -25,24 +25,38 @@ struct ScheduleJson {
     created_by: String,
     /// Why the most recent launch was skipped; `None` if it was not.
     skipped: Option<String>,
+    /// Only for a schedule of several tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tasks: Option<u32>,
 }
 
 /// Prints the schedules.
 pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
-    let to_json =
-        |Schedule { id, project, command, count, cron, time_zone, next_at_unix_ms, created_by, skipped }| {
-            ScheduleJson {
-                id,
-                project,
-                command,
-                count,
-                cron: non_empty(&cron),
-                time_zone: non_empty(&time_zone),
-                next_at: time::format_rfc3339(next_at_unix_ms),
-                created_by,
-                skipped: non_empty(&skipped),
-            }
-        };
+    let to_json = |Schedule {
+                       id,
+                       project,
+                       command,
+                       count,
+                       cron,
+                       time_zone,
+                       next_at_unix_ms,
+                       created_by,
+                       skipped,
+                       tasks,
+                   }| {
+        ScheduleJson {
+            id,
+            project,
+            command,
+            count,
+            cron: non_empty(&cron),
+            time_zone: non_empty(&time_zone),
+            next_at: time::format_rfc3339(next_at_unix_ms),
+            created_by,
+            skipped: non_empty(&skipped),
+            tasks: (tasks > 0).then_some(tasks),
+        }
+    };
     // The closure builds the table, and is not called for JSON output.
     super::print_list(output, "ScheduleList", schedules.iter().cloned().map(to_json).collect(), || {
         // COUNT and BY are shown only with `-o wide`.
@@ -61,6 +75,8 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
                 time::format_time_until(schedule.next_at_unix_ms)
             };
             let skipped = non_empty(&schedule.skipped).unwrap_or_else(|| "-".into());
+            let count =
+                if schedule.tasks > 0 { format!("{} tasks, first ", schedule.tasks) } else { String::new() };
             table.add_row(
                 [
                     &schedule.id,
@@ -70,7 +86,7 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
                     &skipped,
                     &schedule.count.to_string(),
                     &schedule.created_by,
-                    &command_line(&schedule.command),
+                    &(count + &command_line(&schedule.command)),
                 ]
                 .map(Into::into)
                 .into(),

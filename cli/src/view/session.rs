@@ -5,7 +5,7 @@
 use serde::Serialize;
 use stratavore_journal::progress::format_size;
 use stratavore_proto::SessionState;
-use stratavore_proto::v1::Session;
+use stratavore_proto::v1::{Ranking, Session};
 
 use super::json::{self, Object, non_empty};
 use super::start::Beginning;
@@ -236,6 +236,41 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
     })
 }
 
+#[derive(Debug, Serialize)]
+struct SimilarSessionJson {
+    #[serde(flatten)]
+    session: SessionJson,
+    similarity_percent: u32,
+    /// `words` or `meaning`.
+    similar_by: String,
+}
+
+/// Prints similar sessions in the given order. The table shows what each is about, not what it did last.
+pub(crate) fn print_similar(output: Output, sessions: &[Session], ranking: &Ranking) -> Result<()> {
+    let percent = |session: &Session| ranking.percent.get(&session.id).copied().unwrap_or(0);
+    let to_json = |session: &Session| SimilarSessionJson {
+        session: session.into(),
+        similarity_percent: percent(session),
+        similar_by: ranking.by.clone(),
+    };
+    super::print_list(output, "SessionList", sessions.iter().map(to_json).collect(), || {
+        let mut table = Table::new(&["NAME", "ID", "SIMILAR", "STATE", "ACTIVE", "PROJECT", "TITLE"])
+            .with_wide_only_columns(&["PROJECT"]);
+        for session in sessions {
+            table.add_row(vec![
+                session.name.as_str().into(),
+                short_id(session).into(),
+                format!("{}%", percent(session)).into(),
+                state_cell(session),
+                time::format_age(session.active_at_unix_ms).into(),
+                session.project.as_str().into(),
+                non_empty(&latest_report(session).title).unwrap_or_else(|| status_line(session)).into(),
+            ]);
+        }
+        table
+    })
+}
+
 /// Returns a prefix of the session's id that is long enough to identify it.
 pub(crate) fn short_id(session: &Session) -> &str {
     session.id.get(..SHORT_ID_CHARS).unwrap_or(&session.id)
@@ -270,6 +305,7 @@ fn state_detail(session: &Session) -> String {
     match session.state() {
         SessionState::Waiting | SessionState::Parked | SessionState::Failed => report.detail,
         SessionState::Starting if !session.unsaved_on.is_empty() => report.detail,
+        SessionState::Pending if !session.waits_for.is_empty() => report.detail,
         SessionState::Throttled if report.until_ms != 0 => {
             let until = report.until_ms.try_into().unwrap_or(0);
             format!(
@@ -288,6 +324,7 @@ fn state_cell(session: &Session) -> Cell {
         SessionState::Working | SessionState::Running => GOOD,
         SessionState::Waiting
         | SessionState::Parked
+        | SessionState::Paused
         | SessionState::Throttled
         | SessionState::Pending
         | SessionState::Starting => CAUTION,
@@ -298,7 +335,7 @@ fn state_cell(session: &Session) -> Cell {
     Cell::styled(style, &session.state)
 }
 
-fn abbreviated_count(n: u64) -> String {
+pub(super) fn abbreviated_count(n: u64) -> String {
     match n {
         0..10_000 => n.to_string(),
         10_000..10_000_000 => format!("{}k", n / 1000),

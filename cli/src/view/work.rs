@@ -1,4 +1,4 @@
-//! What has become of a session's work: its checks, its pull and its overlaps.
+//! What has become of a session's work: its checks, its pull, its overlaps, and its place among other tasks.
 
 use serde::Serialize;
 use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
@@ -11,6 +11,11 @@ pub(super) struct WorkJson {
     pull: Option<PullJson>,
     checks: Option<ChecksJson>,
     overlaps: Vec<OverlapJson>,
+    profile: Option<String>,
+    after: Vec<String>,
+    waits_for: Vec<String>,
+    attempt_of: Option<String>,
+    chosen: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -50,6 +55,11 @@ impl From<&Session> for WorkJson {
                 results: results.into_iter().map(result).collect(),
             }),
             overlaps: session.overlaps.iter().map(OverlapJson::from).collect(),
+            profile: non_empty(&crate::session::session_launch_settings(session).profile),
+            after: session.after.clone(),
+            waits_for: session.waits_for.clone(),
+            attempt_of: non_empty(&session.attempt_of),
+            chosen: session.chosen,
         }
     }
 }
@@ -94,6 +104,7 @@ pub(crate) fn brief(session: &Session) -> String {
         words.extend(non_empty(&pull.ci).filter(|ci| ci != "passed").map(|ci| format!("CI {ci}")));
         words.extend(non_empty(&pull.review.replace('_', " ")));
     }
+    words.extend(session.chosen.then(|| "chosen".into()));
     words.extend((!session.overlaps.is_empty()).then(|| "overlaps".into()));
     words.join(", ")
 }
@@ -108,6 +119,9 @@ pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
     let CheckReport { state: outcome, round, results } = checks(session).cloned().unwrap_or_default();
     let mut rows = vec![
+        ("profile", crate::session::session_launch_settings(session).profile),
+        ("after", session.after.join(", ")),
+        ("attempt at", format!("{}{}", session.attempt_of, if session.chosen { " (chosen)" } else { "" })),
         ("issue", if issue_url == url { String::new() } else { issue_url }),
         ("pull request", url),
         ("pull state", if detail.is_empty() { state } else { format!("{state}: {detail}") }),

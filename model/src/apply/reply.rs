@@ -129,6 +129,10 @@ codes! {
     ChannelNotFound = "channel_not_found",
     DeviceNotFound = "device_not_found",
     WebOff = "web_off",
+    RunnerPaused = "runner_paused",
+    RunnerPending = "runner_pending",
+    PoolNotFound = "pool_not_found",
+    ProfileNotFound = "profile_not_found",
 }
 
 impl fmt::Display for Code {

@@ -60,6 +60,8 @@ pub(crate) struct Tx<'a> {
     initial_counters: Counters,
     counters: Counters,
     row_changes: BTreeMap<RowKey, RowChange>,
+    /// The changes from before each [`Self::all_or_nothing`] that is under way.
+    outer_changes: Vec<BTreeMap<RowKey, RowChange>>,
     events: Vec<Arc<RecordedEvent>>,
     /// Set if this transaction trims the event log: the id of the first event to keep.
     trim_events_before: Option<EventId>,
@@ -85,6 +87,7 @@ impl<'a> Tx<'a> {
             initial_counters: counters,
             counters,
             row_changes: BTreeMap::new(),
+            outer_changes: Vec::new(),
             events: Vec::new(),
             trim_events_before: None,
             committed: false,
@@ -120,12 +123,51 @@ impl<'a> Tx<'a> {
     }
 
     fn undo(&mut self) {
+        self.undo_innermost();
+        // Only after a panic within `all_or_nothing`.
+        while let Some(earlier) = self.outer_changes.pop() {
+            self.row_changes = earlier;
+            self.undo_innermost();
+        }
+    }
+
+    fn undo_innermost(&mut self) {
         for (key, change) in std::mem::take(&mut self.row_changes) {
             match change.before {
                 Some(row) => drop(self.state.put(row)),
                 None => drop(self.state.remove(&key)),
             }
         }
+    }
+
+    /// Runs `step`, and undoes what it has done if it fails. What the transaction did before stays.
+    pub(crate) fn all_or_nothing<T, E>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let (earlier, counters, events) =
+            (std::mem::take(&mut self.row_changes), self.counters, self.events.len());
+        self.outer_changes.push(earlier);
+        let result = step(self);
+        if result.is_err() {
+            self.undo_innermost();
+            self.counters = counters;
+            self.events.truncate(events);
+        }
+        let earlier = self.outer_changes.pop().unwrap_or_default();
+        for (key, change) in std::mem::replace(&mut self.row_changes, earlier) {
+            self.track_change(key, change);
+        }
+        result
+    }
+
+    /// The sessions whose rows, or whose runners' rows, have changed so far.
+    pub(crate) fn changed_sessions(&self) -> impl Iterator<Item = Uuid> {
+        self.row_changes.iter().filter_map(|(key, change)| match (key, &change.after) {
+            (RowKey::Session(id), _) => Some(*id),
+            (_, Some(Row::Runner(runner))) => Some(runner.spec.session.as_ref()?.id),
+            _ => None,
+        })
     }
 
     pub(crate) fn state(&self) -> &State {

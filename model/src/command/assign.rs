@@ -131,6 +131,9 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if runner.state != RunnerState::Pending {
         return Err(format!("it is {}, not pending", runner.state.as_str()));
     }
+    if runner.run_details.awaits_predecessors {
+        return Err("it waits for other tasks".into());
+    }
     // A runner without a quota place can start only by borrowing the quota place of another pending runner, the lender.
     let lender = match runner.admitted {
         true => None,
@@ -144,6 +147,9 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     }
     if runner.backoff_until(tx.now()).is_some() {
         return Err(RESTART_BACKOFF.into());
+    }
+    if runner.run_details.is_paused {
+        return Err("it is paused".into());
     }
     if parking::waits_for_budget(state, runner) {
         return Err("it is parked for a budget".into());

@@ -54,6 +54,14 @@ impl CommandHandler for DeleteSession {
                 "let the fork start, or delete the fork first",
             ));
         }
+        if let Some(successor) = session.needed_by(tx.state()) {
+            let message = format!(
+                "task {} has not started yet, and needs the files of {}",
+                successor.name, session.name
+            );
+            let next = format!("let it start, or kill and delete {} first", successor.name);
+            return Err(Rejected::new(Code::SessionOwned, message, next));
+        }
         crate::session::mailbox::change(tx, session.id, |mailbox| mailbox.messages.clear());
         tx.emit_session_event(EventKind::SessionDeleted, &session);
         // The record stays for now, but its summary is erased at once, because that holds details of the conversation, such as

@@ -37,6 +37,8 @@ impl DropSessions {
             && session.active_at < now.minus(UNUSED_MS)
             && session.owning_runner(state).is_none()
             && session.uncopied_origin().is_none()
+            && session.needed_by(state).is_none()
+            && (session.predecessors().is_empty() || session.resume_point.is_some())
             && state.mailbox(session.id).is_none()
             && !state.pull_of(session).is_some_and(|pull| pull.is_continued_by(session.id))
     }

@@ -2,7 +2,9 @@
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{
+    BacklogRefusal, Command, CommandHandler, CommandResult, LaunchTasks, Senders, Success, VERSION_6,
+};
 use crate::event::EventKind;
 use crate::forge::PullRecord;
 use crate::id::RunnerId;
@@ -58,7 +60,7 @@ impl CommandHandler for FireSchedule {
             schedule.runners.clone_from(&self.runners);
             let pull_of =
                 |id: &RunnerId| tx.state().pull(&tx.state().runner(*id)?.spec.publishing()?.pull).cloned();
-            if let Some(pull) = self.runners.first().and_then(pull_of) {
+            if let Some(pull) = self.runners.iter().find_map(pull_of) {
                 PullRecord { schedule: self.id.clone(), ..pull }.store(tx);
             }
             tx.emit_project_event(EventKind::ScheduleFired, &schedule.project, &self.id);
@@ -87,13 +89,25 @@ impl FireSchedule {
     /// the same on every node (rule P22 in docs/protocol.md). The error message would not do, because nodes that run different
     /// releases can word it differently.
     fn launch_runners(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
-        if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
+        let state = tx.state();
+        // A task that was skipped or has failed goes on under another runner.
+        let is_running = |runner: &RunnerRecord| {
+            let session = runner.spec.session.as_ref().filter(|_| !schedule.tasks.is_empty());
+            runner.is_live() || session.and_then(|own| state.session(own.id)?.owning_runner(state)).is_some()
+        };
+        if schedule.runners.iter().filter_map(|id| state.runner(*id)).any(is_running) {
             return Err("still_running");
         }
         let (mut launch, creator) = (schedule.to_launch(self.runners.clone()), &schedule.created_by);
-        if let Some(file) = &self.file {
-            // A file without any settings counts as no file.
-            launch.spec.file = Some(file.clone()).filter(|file| **file != ProjectFile::default());
+        let mut tasks = LaunchTasks { tasks: schedule.tasks.clone(), ids: self.runners.clone() };
+        let first_tasks = tasks.tasks.iter_mut().filter(|task| task.after.is_empty());
+        let first_specs = first_tasks.flat_map(|task| [&mut task.spec].into_iter().chain(&mut task.rivals));
+        for spec in first_specs.chain([&mut launch.spec]).filter(|spec| spec.workdir == schedule.spec.workdir)
+        {
+            if let Some(file) = &self.file {
+                // A file without any settings counts as no file.
+                spec.file = Some(file.clone()).filter(|file| **file != ProjectFile::default());
+            }
         }
         let is_its_own = |pull: &&PullRecord| pull.schedule == self.id && pull.status.state.is_open();
         if let Some(open) = tx.state().pulls_of(&schedule.project).find(is_its_own) {
@@ -101,13 +115,21 @@ impl FireSchedule {
             if open.session(tx.state()).is_some_and(|last| last.owning_runner(tx.state()).is_some()) {
                 return Err("still_running");
             }
-            if let Some(next) = &mut launch.spec.session {
+            let published =
+                tasks.tasks.iter_mut().map(|task| &mut task.spec).filter(|spec| spec.publishing().is_some());
+            for next in published.chain([&mut launch.spec]).flat_map(|spec| &mut spec.session) {
                 next.publishing.get_or_insert_default().pull.clone_from(&open.id);
                 next.guarded = open.session(tx.state()).is_some_and(|last| last.spec.is_guarded());
             }
         }
         // The creator might have lost the permission to launch since creating the schedule.
-        let role_check = role::check(tx.state(), creator, &Command::Launch(launch.clone()));
-        role_check.and_then(|()| launch.apply_for(tx, creator)).map_err(|refusal| refusal.code.as_str())
+        let launched = if tasks.tasks.is_empty() {
+            role::check(tx.state(), creator, &Command::Launch(launch.clone()))
+                .and_then(|()| launch.apply_for(tx, creator))
+        } else {
+            role::check(tx.state(), creator, &Command::LaunchTasks(tasks.clone()))
+                .and_then(|()| tx.all_or_nothing(|tx| tasks.apply_for(tx, creator)))
+        };
+        launched.map_err(|refusal| refusal.code.as_str())
     }
 }

@@ -81,8 +81,7 @@ impl CommandHandler for HostConnect {
         let becomes_ready = host.state != HostState::Ready || rebooted;
         let old_record = host.clone();
         let host = HostRecord {
-            is_runner_list_missing: host.is_runner_list_missing
-                || (is_version_6 && self.is_new_with_live_runners(&host)),
+            is_runner_list_missing: host.is_runner_list_missing || self.has_unknown_deadlines(tx, &host),
             ..host
         };
         let host = match host.host_epoch {
@@ -111,11 +110,17 @@ impl CommandHandler for HostConnect {
 }
 
 impl HostConnect {
-    /// Whether the state records no earlier connection of this host, although the host already has live runners. If so, a
-    /// recovery has lost the log entries of those connections (rule P30), and the cluster does not know whether the runners have
-    /// deadlines (rule P13).
-    fn is_new_with_live_runners(&self, host: &HostRecord) -> bool {
-        host.boot_id.is_empty() && self.observations.iter().any(|observation| !observation.state.is_ended())
+    /// Whether a boot that the host's record does not describe has live runners, whose deadlines are then unknown (rule P13).
+    /// Either a recovery has lost its earlier connections (rule P30), or it is an original that returns after its clone (rule P8).
+    fn has_unknown_deadlines(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
+        let mut live = self.observations.iter().filter(|observation| !observation.state.is_ended());
+        if host.boot_id.is_empty() {
+            return tx.state().is_version_at_least(VERSION_6) && live.next().is_some();
+        }
+        // An order that was never started, whose `rev` is 0, also outlives a true reboot.
+        host.boot_id != self.boot_id
+            && tx.state().is_version_at_least(crate::command::VERSION_7)
+            && live.any(|observation| observation.rev > 0)
     }
 
     fn check_runner_count(&self, is_version_6: bool) -> Result<(), Rejected> {
@@ -244,7 +249,7 @@ pub(super) const ORPHANED: &str = "orphaned";
 /// applies decides the kind of lease:
 ///
 /// - If the cluster has no other host, the lease is unbounded.
-/// - After a recovery it is bounding, because the host must first confirm that its runners have deadlines.
+/// - After a recovery or a clone it is bounding, because the host must first confirm that its runners have deadlines.
 /// - After a fresh boot it is bounded, because no runner exists yet that could lack a deadline.
 /// - Otherwise the host returns after a fence, and keeps the kind of lease that it had.
 fn begin_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {

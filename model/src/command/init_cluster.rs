@@ -48,6 +48,14 @@ impl CommandHandler for InitCluster {
             let message = format!("this is already cluster {}", cluster.id);
             return Err(Rejected::new(Code::AlreadyInitialized, message, "start it with `stratavored run`"));
         }
+        // Its key's row could be written, but not read again.
+        if self.node == NodeId(0) {
+            return Err(Rejected::bad_argument(
+                "node_id",
+                "0 is not the id of a node",
+                "number the nodes from 1",
+            ));
+        }
         if self.node_spki == self.admin_spki {
             return Err(key_in_use_error("admin_spki"));
         }

@@ -55,19 +55,26 @@ pub(super) struct WithoutIds<'a> {
     no_queue: bool,
 }
 
-impl Launch {
-    pub(super) fn without_ids(&self) -> WithoutIds<'_> {
+impl RunnerSpec {
+    /// The part that stays the same when a client retries its launch.
+    pub(crate) fn without_ids(&self) -> Self {
         // Omit what a retry may regenerate: the ids, and the names of the uploaded user settings (`home`) and directory (`origin`).
-        let session = self.spec.session.clone().map(|session| {
+        let session = self.session.clone().map(|session| {
             let id = if session.resumes { session.id } else { uuid::Uuid::nil() };
             Box::new(SessionSpec { id, home: String::new(), origin: None, inputs: String::new(), ..*session })
         });
+        // Omit the terminal size and `file` (the settings from `.stratavore.yaml`), because both may differ in a retry.
+        Self { rows: 0, cols: 0, file: None, session, ..self.clone() }
+    }
+}
+
+impl Launch {
+    pub(super) fn without_ids(&self) -> WithoutIds<'_> {
         WithoutIds {
             project: &self.project,
             count: self.ids.len(),
             name: self.name.as_ref(),
-            // Omit the terminal size and `file` (the settings from `.stratavore.yaml`), because both may differ in a retry.
-            spec: RunnerSpec { rows: 0, cols: 0, file: None, session, ..self.spec.clone() },
+            spec: self.spec.without_ids(),
             no_queue: self.no_queue,
         }
     }
@@ -87,20 +94,7 @@ impl CommandHandler for Launch {
     }
 
     fn audit_arguments(&self, audit: &mut Arguments) {
-        audit.add("project", &self.project);
-        audit.add_quoted("god", Some(&self.spec.exemption).filter(|reason| !reason.is_empty()));
-        self.spec.parent.iter().for_each(|parent| audit.add("from_runner", parent.runner));
-        audit.add("count", self.ids.len());
-        self.name.iter().for_each(|name| audit.add("name", name));
-        audit.add_quoted("env", self.spec.env.iter().map(|(name, _)| name));
-        audit.add_quoted("host", Some(&self.spec.host).filter(|host| !host.is_empty()));
-        audit.add_quoted("workdir", Some(&self.spec.workdir).filter(|dir| !dir.is_empty()));
-        let repository = self.spec.session.as_ref().and_then(|session| session.repository.as_ref());
-        audit.add_quoted("branch", repository.map(|asked| &asked.branch).filter(|branch| !branch.is_empty()));
-        self.spec.publishing().iter().for_each(|_| audit.add("pr", true));
-        audit.add_quoted("command", &self.spec.command);
-        let checks = self.spec.session.iter().flat_map(|session| &session.checks);
-        audit.add_quoted("check", checks.flat_map(|checks| &checks.commands));
+        self.audit_spec(audit, self.ids.len());
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -115,17 +109,47 @@ struct NewRunner {
     ordinal: usize,
     admitted: bool,
     wait_reason: Option<&'static str>,
+    /// It waits for its predecessors.
+    is_held: bool,
 }
 
 impl Launch {
+    pub(super) fn audit_spec(&self, audit: &mut Arguments, count: usize) {
+        audit.add("project", &self.project);
+        audit.add_quoted("god", Some(&self.spec.exemption).filter(|reason| !reason.is_empty()));
+        self.spec.parent.iter().for_each(|parent| audit.add("from_runner", parent.runner));
+        audit.add("count", count);
+        self.name.iter().for_each(|name| audit.add("name", name));
+        audit.add_quoted("env", self.spec.env.iter().map(|(name, _)| name));
+        audit.add_quoted("host", Some(&self.spec.host).filter(|host| !host.is_empty()));
+        audit.add_quoted("workdir", Some(&self.spec.workdir).filter(|dir| !dir.is_empty()));
+        let repository = self.spec.session.as_ref().and_then(|session| session.repository.as_ref());
+        audit.add_quoted("branch", repository.map(|asked| &asked.branch).filter(|branch| !branch.is_empty()));
+        self.spec.publishing().iter().for_each(|_| audit.add("pr", true));
+        audit.add_quoted("command", &self.spec.command);
+        let checks = self.spec.session.iter().flat_map(|session| &session.checks);
+        audit.add_quoted("check", checks.flat_map(|checks| &checks.commands));
+        let profile = self.spec.session.as_ref().map(|session| &session.profile);
+        audit.add_quoted("profile", profile.filter(|profile| !profile.is_empty()));
+    }
+
     /// Launches on behalf of `person`, who is the sender of the command or, for a scheduled launch, the creator of the schedule.
-    pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
+    pub(crate) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
         let project = require_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
         let (mut spec, pinned) = self.complete_spec(tx, &project)?;
         session::start::name_environments(tx.state(), &self.project, person, &mut spec);
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
         let names = self.allocate_names(tx, project)?;
+        if crate::workflow::check_launch(tx.state(), &spec, self.no_queue)? {
+            let spec = Arc::new(spec);
+            for (ordinal, (id, name)) in self.ids.iter().zip(names).enumerate() {
+                let new =
+                    NewRunner { id: *id, name, ordinal, admitted: false, wait_reason: None, is_held: true };
+                self.create_runner(tx, new, Arc::clone(&spec), pinned, person);
+            }
+            return Ok(Success::launched(self.ids.clone(), String::new()));
+        }
         let admitted_count = self.count_admitted(tx)?;
         // Admission checks only `max_runners`. An admitted runner may still have to wait for another quota, such as CPU.
         let within_quotas = crate::quota::count_within_quotas(
@@ -140,7 +164,7 @@ impl Launch {
         for (ordinal, (id, name)) in self.ids.iter().zip(names).enumerate() {
             let admitted = ordinal < admitted_count;
             let wait_reason = if ordinal < within_quotas { host_wait_reason } else { Some(QUOTA_REACHED) };
-            let new = NewRunner { id: *id, name, ordinal, admitted, wait_reason };
+            let new = NewRunner { id: *id, name, ordinal, admitted, wait_reason, is_held: false };
             self.create_runner(tx, new, Arc::clone(&spec), pinned, person);
         }
         let runners = self.ids.clone();
@@ -218,14 +242,11 @@ impl Launch {
         let record = resumed.and_then(|resumed| session::require_session(tx.state(), resumed.id).ok());
         let session_name = record.map(|session| session.name.clone()).filter(|name| is_free(tx, name));
         let Some(base) = self.name.as_ref().or(session_name.as_ref()) else {
-            let mut names = Vec::with_capacity(self.ids.len());
-            while names.len() < self.ids.len() {
-                project.names_given = project.names_given.saturating_add(1);
-                let name = numbered_name(project.name.as_str(), project.names_given)?;
-                if is_free(tx, &name) {
-                    names.push(name);
-                }
-            }
+            let names = self
+                .ids
+                .iter()
+                .map(|_| next_free_name(tx.state(), &mut project))
+                .collect::<Result<_, _>>()?;
             tx.put(project.into());
             return Ok(names);
         };
@@ -310,7 +331,7 @@ impl Launch {
         pinned: Option<HostId>,
         person: &Actor,
     ) {
-        let NewRunner { id, name, ordinal, admitted, wait_reason } = new;
+        let NewRunner { id, name, ordinal, admitted, wait_reason, is_held } = new;
         let retry = Retry::for_policy(spec.restart);
         let placed_in_incarnation = tx.state().cluster().map(|cluster| cluster.incarnation.n);
         let runner = RunnerRecord {
@@ -346,7 +367,7 @@ impl Launch {
             retry,
             placed_in_incarnation,
             earlier: Vec::new(),
-            run_details: RunDetails::default(),
+            run_details: RunDetails { awaits_predecessors: is_held, ..RunDetails::default() },
         };
         tx.emit_runner_event(EventKind::RunnerLaunched, &runner, "");
         let runner = owner::make_session_owner(tx, runner);
@@ -355,6 +376,20 @@ impl Launch {
             tx.emit_runner_event(EventKind::RunnerQueued, &runner, reason);
         }
         tx.put_runner(runner);
+    }
+}
+
+/// The next `<project>-<n>` that no live runner has. The caller stores `project`.
+pub(super) fn next_free_name(
+    state: &crate::State,
+    project: &mut ProjectRecord,
+) -> Result<RunnerName, Rejected> {
+    loop {
+        project.names_given = project.names_given.saturating_add(1);
+        let name = numbered_name(project.name.as_str(), project.names_given)?;
+        if state.live_runner_named(&name).is_none() {
+            return Ok(name);
+        }
     }
 }
 
@@ -373,7 +408,7 @@ fn check_all_fit(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Reje
 }
 
 /// `<base>-<n>`, with the base truncated so that the result is a valid name.
-fn numbered_name(base: &str, n: u64) -> Result<RunnerName, Rejected> {
+pub(super) fn numbered_name(base: &str, n: u64) -> Result<RunnerName, Rejected> {
     let suffix = format!("-{n}");
     let base = &base[..base.len().min(NAME_BYTES_MAX - suffix.len())];
     format!("{base}{suffix}").parse().map_err(|error| Rejected::bad_name("name", &error))

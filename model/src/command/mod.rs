@@ -7,11 +7,13 @@ mod add_policy;
 mod admit_device;
 mod adopt_runner;
 mod adopt_session;
+mod advance_order;
 mod advance_pull;
 mod answer_question;
 mod assign;
 mod change_ca;
 mod charge_usage;
+mod choose_attempt;
 mod collect_messages;
 mod confirm_reboot;
 mod connect_forge;
@@ -39,9 +41,12 @@ mod join_session;
 mod kill;
 mod label_host;
 mod launch;
+mod launch_tasks;
 mod mark_lease_bounded;
 mod move_session;
 mod open_question;
+mod order_host;
+mod pause_runner;
 mod preempt;
 mod publish_session;
 mod raise_incarnation;
@@ -63,6 +68,7 @@ mod remove_channel;
 mod remove_host;
 mod remove_node;
 mod remove_policy;
+mod remove_pool;
 mod remove_project;
 mod remove_schedule;
 mod remove_user;
@@ -79,7 +85,9 @@ mod send_messages;
 mod set_budget;
 mod set_maintenance;
 mod set_node_address;
+mod set_pool;
 mod set_prices;
+mod set_profile;
 mod set_quota;
 mod set_resource_quotas;
 mod set_resources;
@@ -304,6 +312,9 @@ commands! {
     add_policy::AddPolicy,
     remove_policy::RemovePolicy,
     launch::Launch,
+    launch_tasks::LaunchTasks,
+    choose_attempt::ChooseAttempt,
+    set_profile::SetProfile,
     assign::Assign,
     report::Report,
     host_connect::HostConnect,
@@ -311,11 +322,16 @@ commands! {
     host_reachable::HostReachable,
     kill::Kill,
     restart::Restart,
+    pause_runner::PauseRunner,
     cordon_host::CordonHost,
     label_host::LabelHost,
     taint_host::TaintHost,
     set_resources::SetResources,
     remove_host::RemoveHost,
+    set_pool::SetPool in Box,
+    remove_pool::RemovePool,
+    order_host::OrderHost,
+    advance_order::AdvanceOrder,
     create_token::CreateToken,
     revoke_token::RevokeToken,
     create_bearer::CreateBearer,
@@ -379,12 +395,14 @@ commands! {
     record_overlaps::RecordOverlaps,
 }
 
+pub use advance_order::OrderStep;
 pub use advance_pull::{PullLaunch, PullMessage};
 pub use assign::{PLACEMENTS_MAX, Placement};
 pub use change_ca::FORMER_CAS_MAX;
 pub use host_connect::LISTED_MAX;
 pub use kill::Selector;
 pub use launch::LAUNCH_COUNT_MAX;
+pub use pause_runner::PAUSE_FEATURE;
 pub use record_node_event::NodeNote;
 pub use record_session_summaries::SessionNote;
 pub use redeem_token::Joiner;

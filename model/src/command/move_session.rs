@@ -73,6 +73,7 @@ impl CommandHandler for MoveSession {
                 advice,
             ));
         };
+        runner.check_not_paused()?;
         // The session is already on the requested host, and is not being stopped.
         let is_there = runner.host == Some(host.id) && runner.want == Want::Run;
         // A session that has been placed on the host might still wait for its last one.

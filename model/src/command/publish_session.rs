@@ -33,6 +33,7 @@ impl CommandHandler for PublishSession {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = require_session(tx.state(), self.session)?.clone();
         require_forge(tx.state(), &session.project)?;
+        crate::workflow::attempts::check_may_publish(&session)?;
         let open = tx.state().pulls_of(&session.project).find(|pull| pull.is_continued_by(session.id));
         let id = open.map(|pull| pull.id.clone()).unwrap_or_default();
         let id = publishing::attach_later(tx, session, id);

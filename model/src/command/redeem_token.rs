@@ -212,6 +212,7 @@ impl RedeemToken {
         let host = HostRecord { name: name.clone(), labels, slots, joined_at: now, since: now, ..host };
         tx.emit_host_event(EventKind::HostJoined, &host, "");
         tx.put_host(host);
+        crate::pool::record_join(tx, token.id, id);
         if tx.state().is_version_at_least(VERSION_6) {
             repin_runners(tx, id, &name);
         }

@@ -41,6 +41,7 @@ impl CommandHandler for Restart {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
+        let runner = super::pause_runner::unpause(tx, runner);
         let id = runner.id;
         check_command_line_is_known(tx, &runner)?;
         // `retry` is the state of automatic restarts: how many were made in a row, and the *back-off*, the wait before the next

@@ -69,6 +69,9 @@ pub(crate) fn complete(state: &State, spec: &mut RunnerSpec, project: &ProjectNa
     let Some(session) = spec.session.as_deref_mut() else { return Ok(()) };
     if let Some(source) = session.source(state) {
         session.guarded |= source.spec.is_guarded();
+        if session.resumes && session.publishing.is_some() {
+            crate::workflow::attempts::check_may_publish(source)?;
+        }
         let pull = state.pull_of(source).filter(|pull| session.resumes && pull.is_continued_by(source.id));
         if let Some(pull) = pull {
             session.publishing.get_or_insert_default().pull.clone_from(&pull.id);

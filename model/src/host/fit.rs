@@ -29,7 +29,8 @@ pub struct Need<'a> {
     pub feature: Option<&'a String>,
     /// How the runner must be isolated from other runners, for example by a separate Unix user.
     pub isolation: crate::Isolation,
-    /// Whether the host must be able to fetch a git repository, or to run checks. One release brought both.
+    /// Whether the host must be able to fetch a git repository, run checks, merge tasks or pass instructions on. One
+    /// release brought them all.
     pub has_repository: bool,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
@@ -56,7 +57,11 @@ impl<'a> Need<'a> {
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
             has_repository: spec.session.as_ref().is_some_and(|session| {
-                session.repository.is_some() || session.publishing.is_some() || session.checks.is_some()
+                session.repository.is_some()
+                    || session.publishing.is_some()
+                    || session.checks.is_some()
+                    || session.has_predecessors
+                    || !session.instructions.is_empty()
             }),
             environments: spec
                 .session

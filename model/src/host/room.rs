@@ -51,7 +51,7 @@ pub(crate) fn count_fitting_after_queue(state: &State, need: &Need<'_>, count: u
     let mut hosts: Vec<_> = state.placeable_hosts().collect();
     for queued in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
         // A runner that has reached a spending limit gets no host until that limit allows it to continue.
-        if crate::session::parking::waits_for_budget(state, queued) {
+        if crate::session::parking::waits_for_budget(state, queued) || queued.run_details.is_paused {
             continue;
         }
         let queued_need = Need::of(queued);

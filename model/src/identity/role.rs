@@ -12,6 +12,7 @@ use crate::id::ProjectName;
 use crate::identity::{Actor, UserRecord};
 use crate::state::State;
 use crate::state::query::resolve_runner;
+use crate::workflow::Task;
 
 /// The roles, from the lowest to the highest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -138,6 +139,29 @@ impl UserRecord {
     }
 }
 
+/// A priority above 0 requires the operator role, and so does an exemption from quotas and budgets.
+fn require_for_launches(roles: &Roles, launch: Option<&Launch>, tasks: &[Task]) -> Result<(), Rejected> {
+    let of_tasks = tasks.iter().flat_map(|task| task.specs().map(|spec| (&task.project, spec)));
+    let mut all = launch.map(|launch| (&launch.project, &launch.spec)).into_iter().chain(of_tasks);
+    all.try_for_each(|(project, spec)| match spec.priority {
+        ..=0 if spec.exemption.is_empty() => roles.require(UserRole::Developer, Some(project)),
+        _ => roles.require(UserRole::Operator, None),
+    })
+}
+
+fn require_for_kill(state: &State, roles: &Roles, selector: &Selector) -> Result<(), Rejected> {
+    let require = |project| roles.require(UserRole::Developer, Some(project));
+    match selector {
+        Selector::Runners(names) => names
+            .iter()
+            .filter_map(|name| resolve_runner(state, name).ok())
+            .try_for_each(|runner| require(&runner.project)),
+        Selector::Project(project) => require(project),
+        // The command itself then selects only the runners that the user is allowed to kill.
+        Selector::All => Ok(()),
+    }
+}
+
 /// Checks that the actor's roles allow the command. A command that is not listed below requires the admin role for the whole
 /// cluster. Actors other than users are not checked here.
 ///
@@ -155,11 +179,6 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
     };
     let require_for_session =
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
-    // A priority above 0 requires the operator role, and so does an exemption from quotas and budgets.
-    let require_for_launch = |launch: &Launch| match launch.spec.priority {
-        ..=0 if launch.spec.exemption.is_empty() => roles.require(Developer, Some(&launch.project)),
-        _ => roles.require(Operator, None),
-    };
     let require_for_budget =
         |scope| roles.require(Operator, crate::spending::project_of_scope(state, scope).as_ref());
     match command {
@@ -178,8 +197,15 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RevokeBearer(target) if state.key(&target.key).is_some_and(|key| key.identity == *actor) => {
             Ok(())
         }
-        Command::Launch(launch) => require_for_launch(launch),
-        Command::CreateSchedule(schedule) => require_for_launch(&schedule.launch),
+        Command::Launch(launch) => require_for_launches(roles, Some(launch), &[]),
+        Command::LaunchTasks(launch) => require_for_launches(roles, None, &launch.tasks),
+        // Others run a shared profile's command with their own secrets.
+        Command::SetProfile(set) if !set.is_for_cluster => {
+            set.project.as_ref().map_or(Ok(()), |project| roles.require(Operator, Some(project)))
+        }
+        Command::CreateSchedule(schedule) => {
+            require_for_launches(roles, Some(&schedule.launch), &schedule.tasks)
+        }
         Command::RemoveSchedule(target) => {
             state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
@@ -200,17 +226,14 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         // The weight sets the project's share of the hosts, so changing it affects all other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),
-        Command::Kill(kill) => match &kill.selector {
-            Selector::Runners(names) => names.iter().try_for_each(|name| require_for_runner(Developer, name)),
-            Selector::Project(project) => roles.require(Developer, Some(project)),
-            // The command itself then selects only the runners that the user is allowed to kill.
-            Selector::All => Ok(()),
-        },
+        Command::Kill(kill) => require_for_kill(state, roles, &kill.selector),
         Command::Restart(restart) => match resolve_runner(state, &restart.runner) {
             Ok(runner) if !runner.spec.exemption.is_empty() => roles.require(Operator, None),
             _ => require_for_runner(Developer, &restart.runner),
         },
+        Command::PauseRunner(target) => require_for_runner(Developer, &target.runner),
         Command::MoveSession(target) => require_for_session(target.session),
+        Command::ChooseAttempt(target) => require_for_session(target.session),
         Command::SendMessages(send) => require_for_runner(Developer, send.runner.as_str()),
         Command::WithdrawMessage(target) => require_for_session(target.session),
         Command::PublishSession(target) => require_for_session(target.session),

@@ -53,7 +53,7 @@ impl RunnerSpec {
 
     /// Whether the file was read for this launch. It is not read in three cases:
     /// - The session starts in an empty (scratch) directory, or from the project's repository.
-    /// - The launch forks a session, and inherits that session's copy of the file.
+    /// - The launch forks a session or comes after one, and inherits that session's copy of the file.
     /// - The launch resumes a session that began as a fork or from an uploaded directory, and inherits its copy of the file.
     fn was_file_read(&self) -> bool {
         self.session.as_ref().is_none_or(|session| {
@@ -62,6 +62,7 @@ impl RunnerSpec {
             let inherits_file = |origin_name: &str| session.resumes || origin_name.parse::<Uuid>().is_ok();
             session.workspace != Workspace::Scratch
                 && session.repository.is_none()
+                && !session.has_predecessors
                 && !session.origin.as_ref().is_some_and(|origin| inherits_file(&origin.scope))
         })
     }

@@ -141,6 +141,7 @@ fn a_schedule_gets_the_project_as_it_is_when_it_fires() {
     let mut lab = cluster();
     let (launch, at, runner) = (lab.launch_command("web", 1), lab.now, lab.fresh_runner_id());
     let create = CreateSchedule {
+        tasks: Vec::new(),
         id: "s".into(),
         launch,
         cron: String::new(),

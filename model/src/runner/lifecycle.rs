@@ -16,7 +16,7 @@ use crate::id::ProjectName;
 use crate::runner::end::{self, EndDecision, version_5};
 use crate::runner::restart::{EARLIER_STARTS_MAX, PastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
 use crate::runner::{
-    Exit, LostReason, OnDisconnect, QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState, Want,
+    Exit, LostReason, OnDisconnect, PAUSED, QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState, Want,
 };
 use crate::session::owner;
 use crate::session::parking;
@@ -60,7 +60,7 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
     owner::detect_failed_start(&runner, &mut ending);
     let mut decision = end::decide(tx.state(), &runner, &ending);
     // A session does not resume automatically once too many hosts have died while running it.
-    if !owner::record_end_and_may_resume(tx, &runner, &ending.reason) {
+    if !owner::record_end_and_may_resume(tx, &runner, &ending) {
         (decision, ending.reason) = (EndDecision::StaysEnded, owner::LOST_THREE_HOSTS.into());
     }
     if decision == EndDecision::GaveUp {
@@ -73,7 +73,8 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
     // The `boot` mark says that the host has rebooted since the runner started. The mark is needed only until the runner is
     // settled.
     let boot = runner.run_details.boot.filter(|_| !runner.settled);
-    let run_details = RunDetails { boot, is_moving: false, parked, ..runner.run_details };
+    let run_details =
+        RunDetails { boot, is_moving: false, parked, awaits_predecessors: false, ..runner.run_details };
     let runner = RunnerRecord { restart_wanted: false, run_details, ..runner };
     match decision {
         EndDecision::StaysEnded | EndDecision::GaveUp => tx.put_runner(runner),
@@ -161,6 +162,7 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let parked = runner.run_details.parked;
     let reason = match (admitted, parked) {
         (false, _) => QUOTA_REACHED,
+        (true, _) if runner.run_details.is_paused => PAUSED,
         (true, Some(parked)) => parked.reason.as_str(),
         (true, None) if is_backing_off => RESTART_BACKOFF,
         (true, None) => "",
@@ -170,7 +172,7 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
         queued: queue_place,
         reason: reason.into(),
         restarts: runner.restarts.saturating_add(1),
-        run_details: RunDetails { parked, ..RunDetails::default() },
+        run_details: RunDetails { parked, is_paused: runner.run_details.is_paused, ..RunDetails::default() },
         ..reset_to_pending(runner)
     };
     tx.emit_runner_event(EventKind::RunnerRestarted, &runner, why);
@@ -220,7 +222,7 @@ pub(crate) fn reset_to_pending(runner: RunnerRecord) -> RunnerRecord {
         started_at: None,
         ended_at: None,
         settled: true,
-        run_details: RunDetails::default(),
+        run_details: RunDetails { is_paused: runner.run_details.is_paused, ..RunDetails::default() },
         ..runner
     }
 }

@@ -39,9 +39,22 @@ pub struct ScheduleRecord {
     pub runners: Vec<RunnerId>,
     /// The reason why nothing was launched when the schedule last fired. It is empty if the launch succeeded.
     pub skipped: String,
+    /// If there are any, these are launched, and `count`, `name` and `spec` only describe the first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<crate::workflow::Task>,
 }
 
 impl ScheduleRecord {
+    /// How many runners one occurrence launches.
+    #[must_use]
+    pub fn runner_count(&self) -> usize {
+        if self.tasks.is_empty() {
+            self.count as usize
+        } else {
+            self.tasks.iter().map(crate::workflow::Task::runner_count).sum()
+        }
+    }
+
     /// Builds the `Launch` request for this schedule. The new runners get the given `ids`.
     pub(crate) fn to_launch(&self, ids: Vec<RunnerId>) -> Launch {
         Launch {

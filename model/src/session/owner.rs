@@ -48,16 +48,30 @@ pub(crate) fn validate_and_complete_session_spec(
     // These fields hold names: `agent` (the kind of coding agent), `needs` (a required host feature), `home` (the user's stored
     // settings) and `scope` (the origin's stored data).
     let scope = session_spec.origin.as_ref().map(|origin| &origin.scope);
-    let longest_name = [&session_spec.agent, &session_spec.needs, &session_spec.home, &session_spec.inputs]
-        .into_iter()
-        .chain(scope)
-        .map(String::len)
-        .max();
-    if longest_name > Some(NAME_BYTES_MAX) || session_spec.message.len() > MESSAGE_BYTES_MAX {
+    let longest_name = [
+        &session_spec.agent,
+        &session_spec.needs,
+        &session_spec.home,
+        &session_spec.inputs,
+        &session_spec.profile,
+    ]
+    .into_iter()
+    .chain(scope)
+    .map(String::len)
+    .max();
+    if longest_name > Some(NAME_BYTES_MAX)
+        || session_spec.message.len().max(session_spec.instructions.len()) > MESSAGE_BYTES_MAX
+    {
         let message = format!(
-            "a name is longer than {NAME_BYTES_MAX} bytes, or the message is longer than {MESSAGE_BYTES_MAX} bytes"
+            "a name is longer than {NAME_BYTES_MAX} bytes, or the message or the instructions are longer than {MESSAGE_BYTES_MAX} bytes"
         );
         return Err(Rejected::bad_argument("spec.session", message, "put long text into a file"));
+    }
+    // A client of an earlier release sends the spec back without these.
+    let source = session_spec.source(state).and_then(|source| source.spec.session.as_deref());
+    if let Some(source) = source.filter(|_| session_spec.instructions.is_empty()) {
+        (session_spec.profile, session_spec.instructions) =
+            (source.profile.clone(), source.instructions.clone());
     }
     if session_spec.resumes {
         if count > 1 {
@@ -80,6 +94,7 @@ pub(crate) fn validate_and_complete_session_spec(
         }
         session_spec.origin = session.spec.session.as_ref().and_then(|previous| previous.origin.clone());
         spec.parent.clone_from(&session.spec.parent);
+        session_spec.has_predecessors = !session.predecessors().is_empty();
     }
     if session_spec.workspace == Workspace::Auto
         && (count > 1 || session_spec.origin.is_some() || state.is_workdir_in_use(&spec.workdir))
@@ -181,6 +196,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .as_ref()
         .is_some_and(|spec| spec.has_conversation() && (spec.chat || spec.agent == "acp"));
     let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
+    let step = previous.as_ref().and_then(|previous| previous.step.clone());
     let (created_by, created_at, resume_point, mut summary) = match previous {
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
@@ -211,6 +227,8 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         resumed_by,
         allowed_hosts,
         overlaps: Vec::new(),
+        step,
+        has_succeeded: false,
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());
@@ -234,10 +252,12 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
 
 /// Records in the session that its runner has ended. Returns whether the session is allowed to resume automatically, which it is
 /// not if too many hosts have died while running it.
-pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
+pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, end: &EpochEnd) -> bool {
     let Some(mut session) = session_of_runner(tx.state(), runner).cloned() else { return true };
     let now = tx.now();
-    let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
+    let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&end.reason.as_str());
+    session.has_succeeded = tx.state().is_version_at_least(crate::VERSION_7)
+        && crate::workflow::is_success(end.state, end.exit.as_ref());
     session.losses.retain(|at| now.since(*at) < HOST_LOSS_WINDOW_MS);
     session.losses.extend(host_died.then_some(now));
     session.active_at = now;

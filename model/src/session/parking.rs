@@ -85,7 +85,8 @@ impl Preemptibility {
     /// to its terminal, or its session is a task, which ends after one turn anyway.
     #[must_use]
     pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
-        let is_running = runner.state == RunnerState::Running && runner.want == Want::Run;
+        let is_running =
+            runner.state == RunnerState::Running && runner.want == Want::Run && !runner.run_details.is_paused;
         let session =
             session_of_runner(state, runner).filter(|session| is_running && !session.summary.attached)?;
         let shown_state = session.shown_state(state);

@@ -13,6 +13,7 @@ pub enum SessionState {
     Idle,
     Throttled,
     Parked,
+    Paused,
     /// Nobody knows whether the owner's processes still run.
     Lost,
     Failed,
@@ -22,14 +23,14 @@ pub enum SessionState {
 }
 
 impl SessionState {
-    pub const ALL: [Self; 12] = {
+    pub const ALL: [Self; 13] = {
         use SessionState::{
-            Failed, Idle, Lost, Parked, Pending, Resting, Running, Starting, Storing, Throttled, Waiting,
-            Working,
+            Failed, Idle, Lost, Parked, Paused, Pending, Resting, Running, Starting, Storing, Throttled,
+            Waiting, Working,
         };
         [
-            Pending, Starting, Running, Working, Waiting, Idle, Throttled, Parked, Lost, Failed, Storing,
-            Resting,
+            Pending, Starting, Running, Working, Waiting, Idle, Throttled, Parked, Paused, Lost, Failed,
+            Storing, Resting,
         ]
     };
 
@@ -44,6 +45,7 @@ impl SessionState {
             Self::Idle => "idle",
             Self::Throttled => "throttled",
             Self::Parked => "parked",
+            Self::Paused => "paused",
             Self::Lost => "lost",
             Self::Failed => "failed",
             Self::Storing => "storing",

@@ -31,6 +31,7 @@ pub(super) struct Index {
     /// Finds runners by their name, or by the request that launched them.
     pub(super) names: RunnerLookup,
     pub(super) sessions: SessionIndex,
+    pub(super) workflows: super::workflows::WorkflowIndex,
     pub(super) projects: BTreeMap<ProjectName, ProjectUse>,
     /// The runners that occupy each host: placed runners, and ended runners that are not settled yet.
     pub(super) runners_by_host: BTreeMap<HostId, BTreeSet<RunnerId>>,
@@ -266,7 +267,7 @@ impl Index {
                 if is_pending {
                     project_use.queued.insert(runner);
                 }
-            } else {
+            } else if !runner.run_details.awaits_predecessors {
                 project_use.waiting.insert(runner);
             }
         } else if let Some(project_use) = self.projects.get_mut(&runner.project) {

@@ -94,7 +94,7 @@ fn check_runner_rows(state: &State, violations: &mut Vec<Violation>) {
 }
 
 /// For each rule, whether the runner obeys it, and the text that describes a violation.
-fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 17] {
+fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 18] {
     let (placed, ended) = (runner.state.is_placed(), runner.state.is_ended());
     let pending = runner.state == RunnerState::Pending;
     let host = runner.host.and_then(|host| state.host(host));
@@ -116,6 +116,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
         (runner.lost.is_none() || placed, "is lost without being placed"),
         (!pending || runner.want == Want::Run, "is pending but was asked to stop"),
         (!placed || runner.admitted, "is placed without a quota place"),
+        (!runner.admitted || !runner.run_details.awaits_predecessors, "has a quota place before its turn"),
         (
             !ended || (!runner.admitted && runner.ended_at.is_some()),
             "has ended, but is admitted or has no end time",
@@ -279,7 +280,7 @@ fn check_no_runner_waits_while_quota_is_free(state: &State, violations: &mut Vec
     for runner in state.runners().filter(|runner| runner.is_live()) {
         let (admitted, any_waits) = projects.entry(&runner.project).or_default();
         *admitted += u32::from(runner.admitted);
-        *any_waits |= !runner.admitted;
+        *any_waits |= !runner.admitted && !runner.run_details.awaits_predecessors;
     }
     for (name, (admitted, any_waits)) in projects {
         let max = state.project(name).map_or(0, |project| project.max_runners);

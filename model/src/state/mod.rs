@@ -10,10 +10,12 @@ mod inbox;
 mod index;
 pub mod invariant;
 mod names;
+mod pools;
 pub mod query;
 mod queues;
 pub(crate) mod row;
 mod sessions;
+mod workflows;
 mod write;
 
 use std::collections::BTreeMap;
@@ -79,6 +81,10 @@ pub struct State {
     mailboxes: BTreeMap<Uuid, Arc<crate::session::mailbox::Mailbox>>,
     forges: BTreeMap<ProjectName, Arc<crate::forge::ForgeRecord>>,
     pulls: BTreeMap<String, Arc<crate::forge::PullRecord>>,
+    pools: BTreeMap<HostName, Arc<crate::pool::PoolRecord>>,
+    orders: BTreeMap<TokenId, Arc<crate::pool::OrderRecord>>,
+    /// Keyed by holder and name.
+    profiles: BTreeMap<(String, String), Arc<crate::profile::ProfileRecord>>,
     /// People's destinations for notifications.
     channels: BTreeMap<String, Arc<ChannelRecord>>,
     /// Lookup tables and totals that are derived from the rows.
@@ -132,6 +138,9 @@ impl State {
             .chain(self.mailboxes.values().map(|row| Row::Mailbox(row.clone())))
             .chain(self.forges.values().map(|row| Row::Forge(row.clone())))
             .chain(self.pulls.values().map(|row| Row::Pull(row.clone())))
+            .chain(self.pools.values().map(|row| Row::Pool(row.clone())))
+            .chain(self.orders.values().map(|row| Row::Order(row.clone())))
+            .chain(self.profiles.values().map(|row| Row::Profile(row.clone())))
     }
 
     /// The digest of all rows (rule P24 in docs/protocol.md). Equal states have equal digests.

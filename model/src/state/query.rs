@@ -149,6 +149,7 @@ pub struct DesiredRunner {
     pub runner: RunnerId,
     pub epoch: Epoch,
     pub want: RequiredHostAction,
+    pub is_paused: bool,
 }
 
 /// Returns a host's desired set according to `state` (rules P14, P16 in docs/protocol.md). The set is empty for an unknown or
@@ -199,7 +200,12 @@ fn desired_entry(runner: &RunnerRecord) -> Option<DesiredRunner> {
             RequiredHostAction::Stop { force, reason: reason.into() }
         }
     };
-    Some(DesiredRunner { runner: runner.id, epoch: runner.epoch?, want })
+    Some(DesiredRunner {
+        runner: runner.id,
+        epoch: runner.epoch?,
+        want,
+        is_paused: runner.run_details.is_paused,
+    })
 }
 
 /// Selects the runners that satisfy all of these fields.

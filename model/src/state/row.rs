@@ -11,12 +11,14 @@ use crate::event::SegmentRecord;
 use crate::event::history::ExportRecord;
 use crate::forge::{ForgeRecord, PullRecord};
 use crate::host::HostRecord;
-use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserName};
+use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::secret::SecretRecord;
 use crate::identity::token::TokenRecord;
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::inbox::channel::ChannelRecord;
 use crate::inbox::{PolicyRecord, QuestionRecord};
+use crate::pool::{OrderRecord, PoolRecord};
+use crate::profile::ProfileRecord;
 use crate::project::ProjectRecord;
 use crate::runner::RunnerRecord;
 use crate::runner::schedule::ScheduleRecord;
@@ -62,11 +64,15 @@ pub enum Table {
     Mailbox = 120,
     Forge = 130,
     Pull = 131,
+    Pool = 132,
+    /// The machines of pools.
+    Order = 133,
+    Profile = 170,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 25] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -89,6 +95,9 @@ impl Table {
         Self::Mailbox,
         Self::Forge,
         Self::Pull,
+        Self::Pool,
+        Self::Order,
+        Self::Profile,
     ];
 
     /// The number under which this table is stored.
@@ -133,6 +142,10 @@ pub enum RowKey {
     Mailbox(Uuid),
     Forge(ProjectName),
     Pull(String),
+    Pool(HostName),
+    Order(TokenId),
+    /// Its holder and its name.
+    Profile(String, String),
 }
 
 impl RowKey {
@@ -162,6 +175,9 @@ impl RowKey {
             Self::Mailbox(_) => Table::Mailbox,
             Self::Forge(_) => Table::Forge,
             Self::Pull(_) => Table::Pull,
+            Self::Pool(_) => Table::Pool,
+            Self::Order(_) => Table::Order,
+            Self::Profile(..) => Table::Profile,
         }
     }
 
@@ -175,11 +191,14 @@ impl RowKey {
             Self::Host(id) => id.as_str().as_bytes().to_vec(),
             Self::Session(id) | Self::Mailbox(id) => id.as_bytes().to_vec(),
             Self::Schedule(id) | Self::Question(id) | Self::Policy(id) => id.clone().into_bytes(),
-            Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
+            Self::Secret(holder, name) | Self::Profile(holder, name) => {
+                format!("{holder}\0{name}").into_bytes()
+            }
             Self::Spending(key) => key.as_bytes().to_vec(),
             Self::Channel(id) | Self::Pull(id) => id.clone().into_bytes(),
             Self::Key(spki) => spki.to_vec(),
-            Self::Token(id) => id.as_str().as_bytes().to_vec(),
+            Self::Pool(name) => name.as_str().as_bytes().to_vec(),
+            Self::Token(id) | Self::Order(id) => id.as_str().as_bytes().to_vec(),
             Self::Project(name) | Self::Forge(name) => name.as_str().as_bytes().to_vec(),
             Self::Runner(id) => id.as_str().as_bytes().to_vec(),
             // The id has a fixed length, so no separator is needed.
@@ -222,6 +241,9 @@ pub enum Row {
     Mailbox(Arc<Mailbox>),
     Forge(Arc<ForgeRecord>),
     Pull(Arc<PullRecord>),
+    Pool(Arc<PoolRecord>),
+    Order(Arc<OrderRecord>),
+    Profile(Arc<ProfileRecord>),
 }
 
 impl Row {
@@ -251,6 +273,9 @@ impl Row {
             Self::Mailbox(row) => RowKey::Mailbox(row.session),
             Self::Forge(row) => RowKey::Forge(row.project.clone()),
             Self::Pull(row) => RowKey::Pull(row.id.clone()),
+            Self::Pool(row) => RowKey::Pool(row.name.clone()),
+            Self::Order(row) => RowKey::Order(row.id),
+            Self::Profile(row) => RowKey::Profile(row.holder.clone(), row.name.clone()),
         }
     }
 
@@ -289,4 +314,7 @@ from_record! {
     Mailbox Mailbox,
     Forge ForgeRecord,
     Pull PullRecord,
+    Pool PoolRecord,
+    Order OrderRecord,
+    Profile ProfileRecord,
 }

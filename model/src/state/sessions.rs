@@ -49,6 +49,7 @@ impl State {
     }
 
     pub(super) fn index_session(&mut self, session: &SessionRecord, adding: bool) {
+        self.index.workflows.update(session, adding);
         let Some(runner) = session.runner else { return };
         update_set(&mut self.index.sessions.by_runner, &runner, session.id, adding);
         let is_owned = adding && session.owning_runner(self).is_some();

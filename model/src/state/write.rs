@@ -37,6 +37,8 @@ impl State {
             Row::Mailbox(row) => self.mailboxes.insert(row.session, row).map(Row::Mailbox),
             Row::Forge(row) => self.forges.insert(row.project.clone(), row).map(Row::Forge),
             Row::Pull(row) => self.pulls.insert(row.id.clone(), row).map(Row::Pull),
+            Row::Pool(row) => self.pools.insert(row.name.clone(), row).map(Row::Pool),
+            Row::Order(row) => self.orders.insert(row.id, row).map(Row::Order),
             Row::Policy(row) => self.policies.insert(row.id.clone(), row).map(Row::Policy),
             Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
             Row::Runner(row) => {
@@ -49,6 +51,9 @@ impl State {
             Row::History(row) => self.history.replace(row).map(Row::History),
             Row::Session(row) => self.sessions.insert(row.id, row).map(Row::Session),
             Row::Spending(row) => self.spending.insert(row.key(), row).map(Row::Spending),
+            Row::Profile(row) => {
+                self.profiles.insert((row.holder.clone(), row.name.clone()), row).map(Row::Profile)
+            }
             Row::Secret(row) => {
                 self.secrets.insert((row.holder.clone(), row.name.clone()), row).map(Row::Secret)
             }
@@ -77,6 +82,8 @@ impl State {
             RowKey::Mailbox(id) => self.mailboxes.remove(id).map(Row::Mailbox),
             RowKey::Forge(project) => self.forges.remove(project).map(Row::Forge),
             RowKey::Pull(id) => self.pulls.remove(id).map(Row::Pull),
+            RowKey::Pool(name) => self.pools.remove(name).map(Row::Pool),
+            RowKey::Order(id) => self.orders.remove(id).map(Row::Order),
             RowKey::Policy(id) => self.policies.remove(id).map(Row::Policy),
             RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
             RowKey::Runner(id) => {
@@ -88,6 +95,9 @@ impl State {
             RowKey::Segment(first) => self.segments.remove(first).map(Row::Segment),
             RowKey::History => self.history.take().map(Row::History),
             RowKey::Session(id) => self.sessions.remove(id).map(Row::Session),
+            RowKey::Profile(holder, name) => {
+                self.profiles.remove(&(holder.clone(), name.clone())).map(Row::Profile)
+            }
             RowKey::Spending(key) => self.spending.remove(key).map(Row::Spending),
             RowKey::Secret(holder, name) => {
                 self.secrets.remove(&(holder.clone(), name.clone())).map(Row::Secret)
@@ -114,6 +124,8 @@ impl State {
             RowKey::Mailbox(id) => self.mailboxes.get(id).cloned().map(Row::Mailbox),
             RowKey::Forge(project) => self.forges.get(project).cloned().map(Row::Forge),
             RowKey::Pull(id) => self.pulls.get(id).cloned().map(Row::Pull),
+            RowKey::Pool(name) => self.pools.get(name).cloned().map(Row::Pool),
+            RowKey::Order(id) => self.orders.get(id).cloned().map(Row::Order),
             RowKey::Policy(id) => self.policies.get(id).cloned().map(Row::Policy),
             RowKey::Project(name) => self.projects.get(name).cloned().map(Row::Project),
             RowKey::Runner(id) => self.runners.get(id).cloned().map(Row::Runner),
@@ -121,6 +133,9 @@ impl State {
             RowKey::Segment(first) => self.segments.get(first).copied().map(Row::Segment),
             RowKey::History => self.history.clone().map(Row::History),
             RowKey::Session(id) => self.sessions.get(id).cloned().map(Row::Session),
+            RowKey::Profile(holder, name) => {
+                self.profiles.get(&(holder.clone(), name.clone())).cloned().map(Row::Profile)
+            }
             RowKey::Spending(key) => self.spending.get(key).cloned().map(Row::Spending),
             RowKey::Secret(holder, name) => {
                 self.secrets.get(&(holder.clone(), name.clone())).cloned().map(Row::Secret)
@@ -186,7 +201,10 @@ impl State {
             | Row::Mailbox(_)
             | Row::Forge(_)
             | Row::Pull(_)
+            | Row::Pool(_)
+            | Row::Order(_)
             | Row::Project(_)
+            | Row::Profile(_)
             | Row::Secret(_)
             | Row::History(_) => {}
         }

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "several test crates share this file and each uses a part of it")]
 
+pub(crate) mod tasks;
+
 use std::collections::BTreeSet;
 
 use stratavore_model::command::{

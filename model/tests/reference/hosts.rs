@@ -17,6 +17,7 @@ impl Reference {
     ) -> Result<(), Code> {
         let present_hosts = self.present();
         let widening = self.widening(now);
+        let lists_started = self.since_v7 && list.iter().any(|seen| !ended(seen.state) && seen.rev > 0);
         let record = &mut self.hosts[host];
         if record.state == HostState::Removed {
             return Err(Code::IdentityRemoved);
@@ -54,12 +55,15 @@ impl Reference {
         if record.epoch.is_none() {
             (record.epoch, record.fenced) = (Some(index), None);
             record.covered.clear();
+            // A boot that has started runners is an original that returns, with whatever deadlines it was given.
+            let returns = rebooted && lists_started;
             record.bound = match (present_hosts, new_boot) {
                 (1, _) => LeaseBound::Unbounded,
+                _ if returns => LeaseBound::Bounding,
                 (_, true) => LeaseBound::Bounded,
                 (_, false) => record.bound,
             };
-            record.widened = if new_boot { widening } else { record.widened.max(widening) };
+            record.widened = if new_boot && !returns { widening } else { record.widened.max(widening) };
         }
         if self.since_v6 {
             record.widened = record.widened.max(widening);

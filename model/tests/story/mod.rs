@@ -9,6 +9,7 @@ mod ends;
 mod inbox;
 mod messages;
 mod placement;
+mod pools;
 mod pulls;
 mod repositories;
 mod rest;
@@ -16,6 +17,7 @@ mod sessions;
 mod spending;
 mod time;
 mod version_7;
+mod workflows;
 
 use stratavore_model::command::{
     AdoptRunner, CreateProject, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory, EventRetention,

@@ -153,6 +153,7 @@ fn schedules(lab: &mut Lab) {
     (launch.spec.priority, launch.spec.together, launch.spec.max_runtime_ms) = (-1, true, 5);
     let (runners, host) = (launch.ids.clone(), lab.state.host_named(&"north".parse().unwrap()).unwrap().id);
     let create = CreateSchedule {
+        tasks: Vec::new(),
         id: id.clone(),
         launch,
         cron: "@daily".into(),

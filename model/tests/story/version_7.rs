@@ -26,6 +26,8 @@ pub(super) fn story(lab: &mut Lab, outstanding: Uuid) {
     super::messages::life(lab);
     super::repositories::life(lab);
     super::pulls::life(lab);
+    super::pools::life(lab);
+    super::workflows::life(lab);
 }
 
 /// A request is retried across the upgrade, and an id is reused with an option that version 6 could not tell from the first.

@@ -3,14 +3,19 @@
 //! The node calls it for every request that has choices. The command line calls it too, but only to learn which settings to
 //! upload, and in place of nodes that are older than this function.
 
+mod profile;
 #[cfg(test)]
 mod tests;
+mod workflow;
 
 use stratavore_adapter::{CodingAgent, Kind, Mode, recognise_kind};
 use stratavore_proto::v1::{
     LaunchChoices, OnDisconnect, Publishing, RestartPolicy, RunnerSpec, SessionRepository, SessionSpec,
     Workspace,
 };
+
+pub use self::profile::with_profile;
+pub use self::workflow::{attempts, is_workflow};
 
 /// As `agent`: the project's coding agent, or the default one if the project has none.
 pub const ANY_AGENT: &str = "any";
@@ -72,6 +77,9 @@ pub fn complete(
     project: ProjectDefaults<'_>,
 ) -> Result<RunnerSpec, Refusal> {
     check_combination(&spec)?;
+    if choices.agent.is_empty() && !choices.instructions.is_empty() {
+        choices.agent = ANY_AGENT.into();
+    }
     let named = named_kind(&spec, &choices, project)?;
     if let Some(task) = &choices.task {
         add_task(&mut spec.command, named, project, task)?;
@@ -86,6 +94,7 @@ pub fn complete(
         add_model(&mut spec.command, kind, &choices.model)?;
     }
     check_ending(&spec, &choices, kind, project)?;
+    workflow::check(&spec, &choices, kind, project)?;
     let has_source =
         choices.origin.is_some() || (project.path_beside_repository.is_some() && spec.workdir.is_empty());
     if choices.pull_request && !has_source {
@@ -116,6 +125,12 @@ pub fn complete(
             model: _,
             task: _,
             has_agent_settings: _,
+            profile,
+            instructions,
+            // The node takes these out beforehand: they are about several sessions.
+            after: _,
+            attempts: _,
+            choose: _,
         } = choices;
         let (id, agent, program) = (String::new(), kind.name().into(), required_program(&spec));
         // Whether a session starts from the project's repository is decided when the launch is applied.
@@ -134,6 +149,8 @@ pub fn complete(
             checks,
             publishing: pull_request.then(Publishing::default),
             guarded: false,
+            profile,
+            instructions,
         });
     }
     spec.set_on_disconnect(on_disconnect(&spec));
@@ -151,6 +168,7 @@ pub fn is_plain_anywhere(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
         && !asks_for_session(choices)
         && !is_tuned(spec, choices)
         && choices.task.is_none()
+        && choices.profile.is_empty()
         && choices.workspace() != Workspace::Path
 }
 
@@ -195,13 +213,14 @@ fn restarts(spec: &RunnerSpec) -> bool {
 fn has_own_tree(choices: &LaunchChoices) -> bool {
     choices.origin.is_some()
         || choices.pull_request
+        || is_workflow(choices)
         || !choices.branch.is_empty()
         || matches!(choices.workspace(), Workspace::Worktree | Workspace::Scratch)
 }
 
 /// Whether there is an option that only a coding agent can use.
 fn is_tuned(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
-    !choices.model.is_empty() || spec.token_limit > 0
+    !choices.model.is_empty() || spec.token_limit > 0 || !choices.instructions.is_empty()
 }
 
 fn check_combination(spec: &RunnerSpec) -> Result<(), Refusal> {
@@ -272,10 +291,28 @@ fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(),
         (!choices.message.is_empty(), "choices.message", "a first message needs an agent", no_messages),
         (!choices.model.is_empty(), "choices.model", "--model needs an agent", no_model),
         (spec.token_limit > 0, "spec.token_limit", "--token-limit needs an agent", no_model),
+        (
+            !choices.instructions.is_empty(),
+            "choices.instructions",
+            "the instructions of a profile need an agent",
+            no_model,
+        ),
     ];
     match misplaced.into_iter().find(|(is_given, ..)| *is_given) {
         Some((_, field, what, why)) => Err(Refusal { field, what, why, next: "add --agent claude" }),
         None => Ok(()),
+    }
+}
+
+fn ends_by_itself(
+    spec: &RunnerSpec,
+    choices: &LaunchChoices,
+    kind: Kind,
+    project: ProjectDefaults<'_>,
+) -> bool {
+    match kind {
+        Kind::Command => !spec.command.is_empty() || !project.command.is_empty(),
+        _ => kind.mode(&spec.command, choices.chat, spec.tty) == Mode::Task,
     }
 }
 
@@ -295,10 +332,7 @@ fn check_ending(
         });
     }
     let Some(checks) = &choices.checks else { return Ok(()) };
-    let is_task = match kind {
-        Kind::Command => !spec.command.is_empty() || !project.command.is_empty(),
-        _ => kind.mode(&spec.command, choices.chat, spec.tty) == Mode::Task,
-    };
+    let is_task = ends_by_itself(spec, choices, kind, project);
     let commands = &checks.commands;
     let (why, next) = if !is_task && !choices.pull_request {
         (
@@ -348,6 +382,12 @@ fn add_task(
     Ok(())
 }
 
+fn names_model(command: &[String], kind: Kind) -> bool {
+    let spellings = kind.coding_agent().map_or(&[][..], |agent| agent.model_options);
+    let mut options = command.iter().take_while(|word| *word != "--");
+    options.any(|word| spellings.contains(&word.split('=').next().unwrap_or_default()))
+}
+
 /// Puts the option for the model directly after the program's name.
 fn add_model(command: &mut Vec<String>, kind: Kind, model: &str) -> Result<(), Refusal> {
     let refusal = |why, next| Refusal {
@@ -363,8 +403,7 @@ fn add_model(command: &mut Vec<String>, kind: Kind, model: &str) -> Result<(), R
             "put the program's own model option after --",
         ));
     };
-    let mut options = command.iter().take_while(|word| *word != "--");
-    if options.any(|word| spellings.contains(&word.split('=').next().unwrap_or_default())) {
+    if names_model(command, kind) {
         return Err(refusal(
             "the command already names a model",
             "leave out --model, or remove the model from the command after --",

@@ -152,3 +152,52 @@ fn a_plain_command_can_choose_the_directory_of_a_project_with_a_repository() {
     assert_eq!((with_directory.workdir.as_str(), with_directory.session), ("/srv/web", None));
     assert_eq!(without.session.unwrap().workspace(), Workspace::Path);
 }
+
+#[test]
+fn a_launch_wins_over_its_profile_and_lists_add_up() {
+    use stratavore_proto::v1::{Checks, EnvVar, Isolation, ProfileOptions};
+    let var = |value: &str| EnvVar { name: "A".into(), value: value.into() };
+    let checks = |command: &str, rounds| Some(Checks { commands: vec![command.into()], rounds });
+    let profile = ProfileOptions {
+        instructions: "Review.".into(),
+        agent: "claude".into(),
+        model: "opus".into(),
+        isolation: Isolation::Sandbox.into(),
+        unattended: true,
+        checks: checks("lint", Some(1)),
+        env: vec![var("profile")],
+        token_limit: 5,
+        ..ProfileOptions::default()
+    };
+    let merged = |mut spec: RunnerSpec, choices: LaunchChoices| {
+        let mut choices = LaunchChoices { task: Some("go".into()), ..choices };
+        with_profile(&mut spec, &mut choices, profile.clone());
+        complete(spec, choices, ProjectDefaults::default()).unwrap()
+    };
+    let plain = merged(RunnerSpec::default(), LaunchChoices::default());
+    assert_eq!(
+        (plain.command.join(" "), plain.unattended, plain.token_limit),
+        ("claude --model=opus -p -- go".into(), true, 5)
+    );
+    assert_eq!(plain.session.unwrap().instructions, "Review.");
+
+    let spec = RunnerSpec {
+        isolation: Isolation::Process.into(),
+        env: vec![var("own")],
+        token_limit: 9,
+        ..RunnerSpec::default()
+    };
+    let own = merged(
+        spec,
+        LaunchChoices { agent: "codex".into(), checks: checks("test", None), ..LaunchChoices::default() },
+    );
+    assert_eq!(
+        (own.command.join(" "), own.unattended, own.token_limit),
+        ("codex exec -- go".into(), false, 9)
+    );
+    assert_eq!(own.env, [var("profile"), var("own")]);
+    assert_eq!(
+        own.session.unwrap().checks,
+        Some(Checks { commands: vec!["lint".into(), "test".into()], rounds: Some(1) })
+    );
+}

@@ -124,16 +124,39 @@ impl<'a> Hearing<'a> {
     /// The cluster never labels or reviews, so those count also from its login, which may be a person's.
     fn asks(&self, event: &Event) -> bool {
         let forge = &self.setting.forge;
-        let is_label = |name: &String| name.to_lowercase() == forge.rules.label.to_lowercase();
         let mentions = |body: &str| !self.is_self(&event.by) && text::mentions(body, &forge.login.name);
         match &event.kind {
             EventKind::Labelled(name) => {
-                !self.is_own && is_label(name) && self.thread.labels.iter().any(is_label)
+                let is_still_on =
+                    self.thread.labels.iter().any(|label| label.to_lowercase() == name.to_lowercase());
+                !self.is_own && self.profile_of(name).is_some() && is_still_on
             }
             EventKind::Comment(body) => mentions(body),
             EventKind::Review { body, comments, .. } => {
                 self.is_own || mentions(body) || comments.iter().any(|comment| mentions(&comment.body))
             }
+        }
+    }
+
+    /// The profile that a label `LABEL:PROFILE` names. It is empty for the project's label itself, and `None` for any other.
+    fn profile_of(&self, label: &str) -> Option<String> {
+        let label = label.to_lowercase();
+        let rest = label.strip_prefix(&self.setting.forge.rules.label.to_lowercase())?;
+        rest.strip_prefix(':').or_else(|| rest.is_empty().then_some("")).map(|name| name.trim().into())
+    }
+
+    /// A profile counts only for a session that has yet to be launched. Until then, a later label corrects an earlier one.
+    fn take_profile(&self, pull: &mut Pull) {
+        let named = |event: &Event| match &event.kind {
+            EventKind::Labelled(label) => Some((self.profile_of(label)?, id_of(event))),
+            _ => None,
+        };
+        let labels = self.admitted().filter(|event| self.person_of(&event.by).is_some()).filter_map(named);
+        let Some((profile, id)) = labels.max_by_key(|(profile, _)| !profile.is_empty()) else { return };
+        if pull.session.is_none() {
+            pull.notes.profile = profile;
+        } else if !profile.is_empty() && profile != pull.notes.profile {
+            pull.say(self.thread.number, format!("profile-{id}"), words::PROFILE_TOO_LATE.into());
         }
     }
 
@@ -223,6 +246,7 @@ impl<'a> Hearing<'a> {
             pull.notes.requester =
                 self.admitting().map(|request| request.by.login.clone()).unwrap_or_default();
         }
+        self.take_profile(pull);
         self.take_requests(pull);
     }
 

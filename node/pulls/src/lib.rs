@@ -15,5 +15,5 @@ mod results;
 mod words;
 
 pub use facts::{Activity, Answer, Cost, Facts, Orders, Question, Run, Session, Setting};
-pub use marker::webhook_secret;
+pub use marker::{Memo, splice, webhook_secret};
 pub use pull::{Notes, Pull};

@@ -17,7 +17,7 @@ const CLOSE: &str = " -->";
 /// so it is signed: otherwise they could have any session published.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Memo {
+pub struct Memo {
     pub(crate) id: String,
     pub(crate) session: Option<Uuid>,
     pub(crate) requester: String,
@@ -68,12 +68,12 @@ pub(crate) fn own_comments<'a>(
 }
 
 impl Memo {
-    pub(crate) fn write(&self, forge: &ForgeRecord) -> String {
+    pub fn write(&self, forge: &ForgeRecord) -> String {
         let content = BASE64_NOPAD.encode(&serde_json::to_vec(self).unwrap_or_default());
         format!("{MEMO}{content} {}{CLOSE}", sign(forge, &content))
     }
 
-    fn read(text: &str, forge: &ForgeRecord) -> Option<Self> {
+    pub fn read(text: &str, forge: &ForgeRecord) -> Option<Self> {
         let (content, signature) = text.split_once(MEMO)?.1.split_once(CLOSE)?.0.split_once(' ')?;
         let json =
             BASE64_NOPAD.decode(content.as_bytes()).ok().filter(|_| signature == sign(forge, content))?;
@@ -95,7 +95,7 @@ impl Memo {
 }
 
 /// Replaces the cluster's part of a description, and keeps what people have written around it.
-pub(crate) fn splice(description: &str, begin: &str, own: &str) -> String {
+pub fn splice(description: &str, begin: &str, own: &str) -> String {
     let parts = description
         .split_once(begin)
         .and_then(|(before, rest)| Some((before, rest.split_once(MEMO)?.1.split_once(CLOSE)?.1)));

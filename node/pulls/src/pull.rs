@@ -36,6 +36,9 @@ pub struct Notes {
     /// `status.issue` is somebody's pull request, whose branch is the base.
     pub(crate) is_about_pull: bool,
     pub(crate) requester: String,
+    /// The one that the label has named.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub profile: String,
     /// By the number of the issue or pull request.
     pub(crate) heard: BTreeMap<u64, Heard>,
     pub(crate) waiting: Vec<Message>,

@@ -39,6 +39,8 @@ pub(crate) const EDITED: &str = "nothing was started, because the text may have 
 pub(crate) const FROM_FORK: &str =
     "nothing was started, because this branch is in a fork; push it to this repository, and ask there";
 
+pub(crate) const PROFILE_TOO_LATE: &str =
+    "The session has begun already, so it goes on without the profile that this label names.";
 pub(crate) const TOO_MANY: &str =
     "Too much waits for the session, so the last message was not taken. Please send it again later.";
 pub(crate) const TOO_LONG: &str =

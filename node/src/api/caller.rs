@@ -178,9 +178,9 @@ impl<P: RequiredPermission> Authorized<P> {
             runner.activity_detail.clear();
             let Some(spec) = &mut runner.spec else { continue };
             spec.env.clear();
-            spec.session
-                .iter_mut()
-                .for_each(|session| (session.message, session.origin) = Default::default());
+            spec.session.iter_mut().for_each(|session| {
+                (session.message, session.origin, session.instructions) = Default::default()
+            });
         }
     }
 }

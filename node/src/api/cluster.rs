@@ -383,6 +383,7 @@ impl Api {
             state_alarms.extend(recovery_alarm(state));
             state_alarms.extend(backlog_alarm(state));
             state_alarms.extend(state.forges().filter_map(super::forges::alarm));
+            state_alarms.extend(super::pools::alarms(state, self.current_time(state)));
             state_alarms
         }));
         alarms

@@ -1,7 +1,6 @@
 //! Implements `stratavore launch --dry-run`. A dry run applies the launches to a copy of the replicated state and runs the
 //! scheduler on that copy. The result shows on which host each runner would start, or why it would wait.
 
-use stratavore_launch::ProjectDefaults;
 use stratavore_model::{Actor, Command, Millis, Rejected, State};
 use stratavore_proto::v1::{PreviewLaunchRequest, PreviewLaunchResponse, PreviewedRunner};
 use stratavore_scheduler::Preview;
@@ -9,7 +8,7 @@ use tokio::sync::Semaphore;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::api::launch::apply_choices;
+use crate::api::workflows;
 use crate::convert::{command, explain};
 use crate::error::ApiError;
 
@@ -38,16 +37,16 @@ impl Api {
         }
         let mut commands: Vec<_> =
             creates.iter().cloned().map(command::create_project).collect::<Result<_, _>>()?;
-        for mut launch in launches {
-            if let Some(new) = creates.iter().find(|new| new.name == launch.project) {
-                let path_beside_repository = new.repository.as_ref().map(|_| new.path.as_str());
-                let defaults =
-                    ProjectDefaults { command: &new.command, agent: &new.agent, path_beside_repository };
-                apply_choices(&mut launch, defaults)?;
+        if launches.iter().any(workflows::is_workflow) {
+            commands.push(workflows::launch_command(
+                Box::pin(self.prepare_tasks(&caller, launches, &creates)).await?.0,
+            )?);
+        } else {
+            for mut launch in launches {
+                // Fill in defaults and check the request, as for a real launch.
+                self.prepare_launch_among(&caller, &mut launch, &creates).await?;
+                commands.push(command::launch(launch)?);
             }
-            // Fill in defaults and check the request, as for a real launch.
-            self.prepare_launch(&caller, &mut launch).await?;
-            commands.push(command::launch(launch)?);
         }
         let permit = PREVIEW_PERMITS.acquire().await;
         // Wait until this node's state includes everything that is committed.
@@ -86,8 +85,9 @@ fn simulate(
                 host: host.map(|host| host.name.to_string()).unwrap_or_default(),
                 ..PreviewedRunner::default()
             };
-            // Within each launch, only the first runner that would wait gets an explanation.
-            if host.is_none() && !std::mem::replace(&mut is_explained, true) {
+            // Within each launch, only the first runner that would wait for a host gets an explanation.
+            let is_held = runner.run_details.awaits_predecessors;
+            if is_held || (host.is_none() && !std::mem::replace(&mut is_explained, true)) {
                 let explanation = explain::build_response(runner, state, now);
                 (previewed_runner.summary, previewed_runner.advice) =
                     (explanation.summary, explanation.advice);

@@ -161,6 +161,9 @@ const fn table_name(table: Table) -> &'static str {
         Table::Mailbox => "mailboxes",
         Table::Forge => "forges",
         Table::Pull => "pulls",
+        Table::Pool => "pools",
+        Table::Order => "orders",
+        Table::Profile => "profiles",
     }
 }
 

@@ -87,3 +87,10 @@ pub(super) fn check_host_confines(state: &State, session: Uuid, host: HostId) ->
         _ => Ok(()),
     }
 }
+
+/// Refuses to enter a paused sandbox: the process that lets a command in is suspended with the rest.
+pub(super) fn check_sandbox_runs(state: &State, session: Uuid) -> Result<(), Rejected> {
+    let owner = state.session(session).and_then(|row| row.owning_runner(state));
+    let sandboxed = owner.filter(|owner| owner.spec.isolation.is_sandboxed() && owner.state.is_placed());
+    sandboxed.map_or(Ok(()), RunnerRecord::check_not_paused)
+}

@@ -1,45 +1,46 @@
 //! Turns the choices of a launch request into a complete spec, and lists the coding agents that it can name.
 
 use stratavore_adapter::Kind;
-use stratavore_launch::ProjectDefaults;
+use stratavore_launch::{ProjectDefaults, Refusal};
 use stratavore_model::state::query;
 use stratavore_model::{ProjectName, Rejected};
 use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate, Read};
-use crate::convert::{id, project};
+use crate::convert::{id, profile, project};
 use crate::error::ApiError;
 
-/// Replaces the choices of `request`, if it has any, by what they mean in a project with these defaults.
-pub(super) fn apply_choices(
-    request: &mut v1::LaunchRunnersRequest,
-    defaults: ProjectDefaults<'_>,
-) -> Result<(), Rejected> {
-    let Some(choices) = request.choices.take() else { return Ok(()) };
-    let spec = stratavore_launch::complete(request.spec.take().unwrap_or_default(), choices, defaults);
-    request.spec = Some(spec.map_err(|refusal| {
-        Rejected::bad_argument(refusal.field, format!("{}: {}", refusal.what, refusal.why), refusal.next)
-    })?);
-    Ok(())
+pub(crate) fn rejected(refusal: Refusal) -> Rejected {
+    Rejected::bad_argument(refusal.field, format!("{}: {}", refusal.what, refusal.why), refusal.next)
 }
 
 impl Api {
-    /// [`apply_choices`] for the project as it is now.
+    /// Replaces the choices of `request`, if it has any, by what they mean in the project as it is now, or as one of `creates`
+    /// would make it.
     pub(super) async fn complete_launch(
         &self,
         caller: &Authorized<Operate>,
         request: &mut v1::LaunchRunnersRequest,
+        creates: &[v1::CreateProjectRequest],
     ) -> Result<(), ApiError> {
-        if request.choices.is_none() {
-            return Ok(());
-        }
+        let Some(mut choices) = request.choices.take() else { return Ok(()) };
         let name: ProjectName = id::parse("project", &request.project)?;
+        let mut spec = request.spec.take().unwrap_or_default();
         self.confirm_state_is_current().await?;
-        Ok(self.raft.read(|state| {
+        request.spec = Some(self.raft.read(|state| {
             caller.require_permission(state, Some(&name))?;
-            apply_choices(request, project::defaults(query::require_project(state, &name)?))
-        })?)
+            let defaults = match creates.iter().find(|new| new.name == request.project) {
+                Some(new) => {
+                    let path_beside_repository = new.repository.as_ref().map(|_| new.path.as_str());
+                    ProjectDefaults { command: &new.command, agent: &new.agent, path_beside_repository }
+                }
+                None => project::defaults(query::require_project(state, &name)?),
+            };
+            profile::merge(state, (caller.actor(), &name), &mut spec, &mut choices)?;
+            stratavore_launch::complete(spec, choices, defaults).map_err(rejected)
+        })?);
+        Ok(())
     }
 
     pub(crate) async fn list_coding_agents(

@@ -296,14 +296,29 @@ impl Api {
         self.list_projects(self.authorize(&person, "list_projects").await?, request).await
     }
 
+    /// Without their options, which can have the values of variables.
+    pub(crate) async fn list_profiles_as_runner(
+        &self,
+        caller: RunnerCaller,
+        request: v1::ListProfilesRequest,
+    ) -> Result<v1::ListProfilesResponse, ApiError> {
+        caller.require_own_project(&request.project)?;
+        let mut listed = self.list_profiles(caller.launcher, request).await?;
+        listed.profiles.iter_mut().for_each(|profile| profile.options = None);
+        Ok(listed)
+    }
+
     pub(crate) async fn launch_runners_as_runner(
         &self,
         caller: RunnerCaller,
         mut request: v1::LaunchRunnersRequest,
     ) -> Result<v1::LaunchRunnersResponse, ApiError> {
         caller.require_own_project(&request.project)?;
-        // First, so that the restrictions apply to what the choices mean.
-        self.complete_launch(&caller.launcher, &mut request).await?;
+        if super::workflows::is_workflow(&request) {
+            return Err(not_allowed_for_runner("use --after or --attempts").into());
+        }
+        // First, so that the restrictions apply to what the choices and their profile mean.
+        self.complete_launch(&caller.launcher, &mut request, &[]).await?;
         let requested = request.spec.take().unwrap_or_default();
         request.spec = Some(self.raft.read(|state| caller.restrict_spec(state, requested))?);
         // Fail instead of queueing. The caller might be the last runner that the project's quota allows. If it then waited for a
@@ -326,6 +341,10 @@ impl Api {
             request.project = caller.runner.project.to_string();
         }
         caller.require_own_project(&request.project)?;
+        // The scores would depend on sessions that the runner cannot see.
+        if super::similar::asks_for_similar(&request) {
+            return Err(not_allowed_for_runner("look for similar sessions").into());
+        }
         let mut page = self.list_sessions(caller.launcher.clone(), request).await?;
         self.raft.read(|state| page.sessions.retain(|session| caller.can_see(state, &session.id)));
         if caller.runner.spec.isolation.is_sandboxed() {

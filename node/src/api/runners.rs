@@ -10,15 +10,15 @@
 //! `Authorized::redact` clears a runner's sensitive fields, such as its environment, if the caller is only a viewer in the
 //! runner's project.
 
-use stratavore_model::command::DeclareRunnerDead;
+use stratavore_model::command::{DeclareRunnerDead, PauseRunner};
 use stratavore_model::state::query::RunnerFilter;
 use stratavore_model::{Command, Rejected, Reply, RunnerId, State, VERSION_7};
 use stratavore_proto::v1::{
-    AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
+    self, AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
     ExplainRunnerRequest, ExplainRunnerResponse, GetRunnerRequest, GetRunnerResponse, KillRunnersRequest,
     KillRunnersResponse, LaunchRunnersRequest, LaunchRunnersResponse, ListRunnersRequest,
-    ListRunnersResponse, RestartRunnerRequest, RestartRunnerResponse, Runner, WatchRunnersRequest,
-    WatchRunnersResponse,
+    ListRunnersResponse, RestartRunnerRequest, RestartRunnerResponse, Runner, SetRunnerPauseRequest,
+    SetRunnerPauseResponse, WatchRunnersRequest, WatchRunnersResponse,
 };
 
 use crate::api::caller::{Authorized, Maintain, Manage, Operate, Read};
@@ -42,6 +42,9 @@ pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunn
     let mut notes = super::quotas::launch_notes(state, runners);
     notes.extend(runners.first().and_then(|id| super::isolation::secrets_note(state, state.runner(*id)?)));
     notes.extend(runners.first().and_then(|id| super::forges::launch_note(&state.runner(*id)?.spec)));
+    let is_skipped = |runner: &&stratavore_model::RunnerRecord| runner.reason.starts_with("skipped: ");
+    let skipped = runners.iter().filter_map(|id| state.runner(*id)).find(is_skipped);
+    notes.extend(skipped.map(|runner| format!("warning: {} is {}", runner.name, runner.reason)));
     Some(LaunchRunnersResponse {
         runners: runners_to_proto(state, runners),
         queued_reason: queued.clone(),
@@ -78,6 +81,12 @@ impl Api {
         mut request: LaunchRunnersRequest,
     ) -> Result<LaunchRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
+        if super::workflows::is_workflow(&request) {
+            return Box::pin(
+                self.launch_tasks(caller, v1::LaunchTasksRequest { request_id, launches: vec![request] }),
+            )
+            .await;
+        }
         let warnings = self.prepare_launch(&caller, &mut request).await?;
         let mut response =
             self.propose_and_respond(&caller, &request_id, command::launch(request), launch_response).await?;
@@ -92,7 +101,18 @@ impl Api {
         caller: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
-        self.complete_launch(caller, request).await?;
+        self.prepare_launch_among(caller, request, &[]).await
+    }
+
+    /// [`Self::prepare_launch`] as if the projects of `creates` existed.
+    pub(super) async fn prepare_launch_among(
+        &self,
+        caller: &Authorized<Operate>,
+        request: &mut LaunchRunnersRequest,
+        creates: &[v1::CreateProjectRequest],
+    ) -> Result<Vec<String>, ApiError> {
+        let has_predecessors = request.choices.as_ref().is_some_and(|choices| !choices.after.is_empty());
+        self.complete_launch(caller, request, creates).await?;
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
@@ -143,13 +163,18 @@ impl Api {
             if session.checks.is_some() || session.publishing.is_some() || session.guarded {
                 self.check_cluster_version(VERSION_7, "a launch with --check or --pr").await?;
             }
+            if !session.profile.is_empty() || !session.instructions.is_empty() {
+                self.check_cluster_version(VERSION_7, "a launch with instructions").await?;
+            }
             // Older nodes would drop the field, and have no sandboxes whose placement it could improve.
             if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
                 session.inputs.clear();
             }
         }
-        // Fetch the project's `.stratavore.yaml` from a host, and add it to the request.
-        notes.extend(Box::pin(self.read_project_file(caller, request)).await?);
+        // Fetch the project's `.stratavore.yaml` from a host, and add it to the request. A successor gets its predecessor's.
+        if !has_predecessors {
+            notes.extend(Box::pin(self.read_project_file(caller, request)).await?);
+        }
         Ok(notes)
     }
 
@@ -231,6 +256,18 @@ impl Api {
             .await?;
         self.raft.read(|state| caller.redact(state, &mut response.runner));
         Ok(response)
+    }
+
+    pub(crate) async fn set_runner_pause(
+        &self,
+        caller: Authorized<Operate>,
+        SetRunnerPauseRequest { request_id, runner, paused }: SetRunnerPauseRequest,
+    ) -> Result<SetRunnerPauseResponse, ApiError> {
+        let command = Command::PauseRunner(PauseRunner { runner, paused });
+        let mut runner =
+            self.propose_and_respond(&caller, &request_id, Ok(command), restart_response).await?.runner;
+        self.raft.read(|state| caller.redact(state, &mut runner));
+        Ok(SetRunnerPauseResponse { runner })
     }
 
     /// Moves an orphan into a project.

@@ -29,6 +29,7 @@ fn to_proto(schedule: &ScheduleRecord, state: &State) -> Schedule {
         created_by: schedule.created_by.to_string(),
         // The reason why the last launch was skipped; empty if it was not.
         skipped: schedule.skipped.clone(),
+        tasks: Some(schedule.tasks.len()).filter(|count| *count > 1).map_or(0, |count| count as u32),
     }
 }
 
@@ -38,7 +39,7 @@ impl Api {
         caller: Authorized<Operate>,
         request: CreateScheduleRequest,
     ) -> Result<CreateScheduleResponse, ApiError> {
-        let CreateScheduleRequest { launch, at_unix_ms, cron, mut time_zone } = request;
+        let CreateScheduleRequest { launch, at_unix_ms, cron, mut time_zone, more_launches } = request;
         let mut launch = launch.unwrap_or_default();
         if time_zone.is_empty() && !cron.is_empty() {
             // The time zone defaults to the project's. Before reading it, wait until this node's copy of the replicated state is
@@ -60,13 +61,23 @@ impl Api {
         })?;
         let request_id = std::mem::take(&mut launch.request_id);
         // Complete and check the launch request, as for an immediate launch.
-        let warnings = self.prepare_launch(&caller, &mut launch).await?;
+        let (launch, tasks, warnings) = if more_launches.is_empty() && !super::workflows::is_workflow(&launch)
+        {
+            let warnings = self.prepare_launch(&caller, &mut launch).await?;
+            (command::parse_launch(launch)?, Vec::new(), warnings)
+        } else {
+            let launches = [launch].into_iter().chain(more_launches).collect();
+            let (tasks, warnings) = Box::pin(self.prepare_tasks(&caller, launches, &[])).await?;
+            let first = &tasks[0];
+            (first.launch(first.spec.clone(), &command::runner_ids(first.count as usize)?), tasks, warnings)
+        };
         // The schedule's id is derived from the caller and the request id, so that a retried request gets the same id.
         let schedule_id = data_encoding::HEXLOWER
             .encode(&canonical::hash(&(caller.actor(), id::parse_request_id(&request_id)?))[..5]);
         let create_command = CreateSchedule {
             id: schedule_id.clone(),
-            launch: command::parse_launch(launch)?,
+            launch,
+            tasks,
             cron,
             time_zone,
             first_at: first_launch_at,

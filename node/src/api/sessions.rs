@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
+use crate::api::similar::asks_for_similar;
 use crate::convert::session::parse_session_id;
 use crate::error::ApiError;
 use crate::persons::session_for;
@@ -44,6 +45,12 @@ const FOUND_STATUS: &str = "found";
 fn is_final_report_imminent(row: &SessionRecord, state: &State) -> bool {
     row.is_being_stored(state)
         && Duration::from_millis(crate::convert::id::now().since(row.active_at)) < FINAL_REPORT_TIMEOUT
+}
+
+/// Whether the session is in the project and in one of the states that the request asks for.
+pub(super) fn is_selected(request: &ListSessionsRequest, session: &Session) -> bool {
+    (request.project.is_empty() || request.project == session.project)
+        && (request.states.is_empty() || request.states.contains(&session.state))
 }
 
 impl Api {
@@ -69,6 +76,9 @@ impl Api {
             .into());
         }
         self.check_project_permission(&caller, &request.project)?;
+        if asks_for_similar(&request) {
+            return Box::pin(self.list_similar_sessions(caller, request)).await;
+        }
         self.await_final_reports(|state| state.sessions().any(|row| is_final_report_imminent(row, state)))
             .await;
         let mut response = ListSessionsResponse::default();
@@ -85,15 +95,10 @@ impl Api {
                 row = self.sessions.rebuild_row_from_store(id).await?;
                 found_count += 1;
             }
-            let is_shown = |row: &SessionRecord| {
-                !row.deleted && self.raft.read(|state| caller.is_allowed(state, Some(&row.project)))
-            };
-            let Some(row) = row.filter(is_shown) else { continue };
+            let Some(row) = row.filter(|row| self.may_list(&caller, row)) else { continue };
             let session =
                 Session { excerpt, ..self.raft.read(|state| session_for(caller.actor(), &row, state)) };
-            if (request.project.is_empty() || request.project == session.project)
-                && (request.states.is_empty() || request.states.contains(&session.state))
-            {
+            if is_selected(&request, &session) {
                 response.sessions.push(session);
             }
         }

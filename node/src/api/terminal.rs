@@ -120,6 +120,9 @@ impl Api {
                 .map(|row| crate::persons::check_may_use_account(caller.actor(), row, state))
         };
         self.raft.read(check_account).transpose()?;
+        if runs_command || forwards {
+            self.raft.read(|state| super::isolation::check_sandbox_runs(state, id))?;
+        }
         let tunnel_details = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let env = runs_command.then(|| {
@@ -212,6 +215,10 @@ impl Api {
         request: SendInputRequest,
         audit_action: &str,
     ) -> Result<SendInputResponse, ApiError> {
+        if !request.data.is_empty() {
+            // The keys would act much later, when nobody expects them.
+            self.raft.read(|state| caller.resolve_runner(state, &request.runner)?.check_not_paused())?;
+        }
         let target = self.find_target(caller, &request.runner, None, Stage::Started).await?;
         // A call with empty input only asks how many bytes the runner has already received under this `request_id`. Such a call
         // is not audited: a `TerminalAudit` without a runner records nothing.

@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod daemon;
 pub mod database;
+pub mod embeddings;
 pub mod history;
 pub mod lease;
 pub mod messaging;
@@ -24,6 +25,7 @@ use stratavore_settings::{Loaded, Sources, format_error_chain};
 pub use backup::Backup;
 pub use daemon::Daemon;
 pub use database::Database;
+pub use embeddings::Embeddings;
 pub use history::History;
 pub use lease::Lease;
 pub use messaging::Messaging;
@@ -42,6 +44,7 @@ pub struct Config {
     pub backup: Backup,
     pub daemon: Daemon,
     pub database: Database,
+    pub embeddings: Embeddings,
     pub history: History,
     pub lease: Lease,
     pub log: LogOptions,
@@ -74,6 +77,7 @@ impl Config {
         let mut problems = self.daemon.validate();
         problems.extend(self.backup.validate(&self.sessions));
         problems.extend(self.database.postgresql.validate());
+        problems.extend(self.embeddings.validate(&self.database.postgresql));
         problems.extend(self.history.validate());
         problems.extend(self.lease.validate());
         problems.extend(self.log.filter().err().map(|error| Problem::new("log.level", error.to_string())));

@@ -55,6 +55,11 @@ pub fn launch(request: v1::LaunchRunnersRequest) -> Result<Command, Rejected> {
     parse_launch(request).map(Command::Launch)
 }
 
+pub(crate) fn runner_ids(count: usize) -> Result<Vec<RunnerId>, Rejected> {
+    let ids = (0..count).map(|_| id::random().map(RunnerId::from_random)).collect::<Result<_, _>>();
+    ids.map_err(|error| randomness_failure(&error))
+}
+
 /// Like [`launch`], but does not wrap the result in a [`Command`].
 pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, Rejected> {
     let count = usize::try_from(request.count.max(1)).unwrap_or(usize::MAX);
@@ -65,10 +70,9 @@ pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, 
             "launch them in several steps",
         ));
     }
-    let ids = (0..count).map(|_| id::random().map(RunnerId::from_random)).collect::<Result<_, _>>();
     Ok(Launch {
         project: id::parse("project", &request.project)?,
-        ids: ids.map_err(|error| randomness_failure(&error))?,
+        ids: runner_ids(count)?,
         name: parse_runner_name(&request.name, count)?,
         spec: runner::spec_from_proto(request.spec.unwrap_or_default())?,
         // Whether to refuse the launch if its runners would have to wait for quota or for a host.

@@ -13,6 +13,8 @@ pub(crate) mod id;
 pub(crate) mod identity;
 pub(crate) mod inbox;
 pub(crate) mod isolation;
+pub(crate) mod pool;
+pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod repository;
 pub(crate) mod runner;

@@ -90,6 +90,10 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         ancestors: record.spec.ancestors().iter().map(Uuid::to_string).collect(),
         pull: state.pull_of(record).map(|pull| forge::pull_to_proto(pull, state)),
         overlaps: forge::overlaps_to_proto(record, state),
+        after: record.predecessors().iter().map(|predecessor| predecessor.name.clone()).collect(),
+        waits_for: record.waits_for(state),
+        attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
+        chosen: record.is_chosen(),
     }
 }
 
@@ -125,6 +129,8 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
             .map(|Checks { commands, rounds }| v1::Checks { commands, rounds }),
         publishing: spec.publishing.as_deref().map(forge::publishing_to_proto),
         guarded: spec.guarded,
+        profile: spec.profile.clone(),
+        instructions: spec.instructions.clone(),
     }
 }
 
@@ -167,6 +173,9 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         // A client can only ask for a new pull. Apply knows that of a resumed session.
         publishing: spec.publishing.filter(|asked| asked.pull.is_empty()).map(|_| Box::default()),
         guarded: spec.guarded,
+        profile: spec.profile,
+        instructions: spec.instructions,
+        has_predecessors: false,
     }))
 }
 

@@ -288,6 +288,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::UserNotFound
         | Reason::DeviceNotFound
         | Reason::ScheduleNotFound
+        | Reason::PoolNotFound
+        | Reason::ProfileNotFound
         | Reason::QuestionNotFound
         | Reason::MessageNotFound
         | Reason::PolicyNotFound
@@ -342,6 +344,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::QuestionClosed
         | Reason::MessageTaken
         | Reason::UnsavedWork
+        | Reason::RunnerPaused
+        | Reason::RunnerPending
         | Reason::HostRefused
         | Reason::NotFinalized => Kind::FailedPrecondition,
         Reason::RequestIdConflict | Reason::StaleTerm => Kind::Aborted,

@@ -48,6 +48,7 @@ async fn dispatch(api: &Api, host: HostId, call: RunnerCall) -> Result<Vec<u8>, 
     }
     match call.path.strip_prefix("/stratavore.v1.").unwrap_or_default() {
         "ProjectService/ListProjects" => call_api!(list_projects_as_runner),
+        "ProfileService/ListProfiles" => call_api!(list_profiles_as_runner),
         "RunnerService/LaunchRunners" => call_api!(launch_runners_as_runner),
         "RunnerService/KillRunners" => call_api!(kill_runners_as_runner),
         "SessionService/ListSessions" => call_api!(list_sessions_as_runner),

@@ -40,8 +40,11 @@ pub(crate) enum Finding {
 pub async fn check_servers(config: &Config) -> Result<String, Failure> {
     // `History::new` also sets up Prometheus metrics, which is the only step of it that can fail.
     let history = History::new(config).map_err(|error| Failure::generic("a metric is not valid", &error))?;
-    let findings =
-        [("database", history.check_database().await), ("messaging", history.check_messaging().await)];
+    let findings = [
+        ("database", history.check_database().await),
+        ("messaging", history.check_messaging().await),
+        ("embeddings", history.check_embeddings().await),
+    ];
     let (mut lines, mut problems) = (String::new(), Vec::new());
     for (name, finding) in findings {
         match finding {

@@ -41,6 +41,8 @@ pub(crate) struct Database {
     connection: PgConnection,
     /// The SQL that begins each transaction.
     begin_sql: String,
+    /// The quoted names in the search path.
+    schemas: Vec<String>,
     /// Set if the TLS handshake failed and the connection fell back to plaintext, as the setting `tls: prefer` allows.
     pub(crate) tls_error: Option<HistoryError>,
 }
@@ -81,11 +83,12 @@ impl Database {
             }
             connected => (connected?, None),
         };
-        let mut database = Self { connection, begin_sql: BEGIN_SQL.to_owned(), tls_error };
+        let mut database =
+            Self { connection, begin_sql: BEGIN_SQL.to_owned(), schemas: Vec::new(), tls_error };
         let server_info = database.fetch_row(statement(sql::WRITABLE_AND_SCHEMA)).await?;
         // Column 0 says whether the server accepts writes. Column 1 is the quoted name of the schema with Stratavore's tables.
         if let Some(quoted_schema) = server_info.try_get::<Option<String>, _>("quoted_schema")? {
-            database.begin_sql.push_str(&format!("SET LOCAL search_path = {quoted_schema};"));
+            database.search_also(&quoted_schema);
         }
         Ok((database, server_info.try_get("writable")?))
     }
@@ -95,6 +98,13 @@ impl Database {
     pub(crate) fn with_asynchronous_commit(mut self) -> Self {
         self.begin_sql.push_str("SET LOCAL synchronous_commit = off;");
         self
+    }
+
+    /// Lets statements also name what is in another schema, such as the types of an extension. Tables are still created in the
+    /// first one.
+    pub(crate) fn search_also(&mut self, quoted_schema: &str) {
+        self.schemas.push(quoted_schema.to_owned());
+        self.begin_sql.push_str(&format!("SET LOCAL search_path = {};", self.schemas.join(", ")));
     }
 
     /// Begins a transaction, and runs the extra `SET LOCAL` statements in `extra_sql`, if there are any.
@@ -209,7 +219,7 @@ fn is_tls_error(error: &sqlx::Error) -> bool {
     }
 }
 
-fn has_code(error: &sqlx::Error, code: &str) -> bool {
+pub(crate) fn has_code(error: &sqlx::Error, code: &str) -> bool {
     error.as_database_error().and_then(|error| error.code()).is_some_and(|found| found == code)
 }
 

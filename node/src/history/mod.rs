@@ -21,6 +21,7 @@ pub(crate) mod error;
 mod fork;
 mod heartbeat;
 mod key_queues;
+mod meaning;
 pub(crate) mod metrics;
 mod months;
 mod outbox;
@@ -53,9 +54,10 @@ use stratavore_model::{DAY_MS, Millis};
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
 use crate::config::database::Postgresql;
 use crate::config::messaging::Rabbitmq;
+use crate::config::{Config, Embeddings};
+use crate::history::error::HistoryError;
 use crate::history::progress::ExportStatus;
 use crate::history::progress_notes::Destination;
 use crate::history::projector::Projector;
@@ -72,12 +74,15 @@ pub(crate) struct History {
     settings: Arc<Settings>,
     /// The progress and the errors of the projector and the relay.
     pub(crate) export_status: ExportStatus,
+    /// Why the leader cannot keep the sessions' vectors up to date.
+    vectors_problem: Arc<parking_lot::Mutex<Option<HistoryError>>>,
 }
 
 /// The settings from the node's configuration file.
 struct Settings {
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
+    embeddings: Embeddings,
     /// The limits on the age and the number of events in the event log. With Postgres, all events of the last `keep.recovery_ms` are
     /// kept regardless, so that they can be copied again if Postgres loses them.
     keep: KeepWindow,
@@ -103,11 +108,16 @@ impl History {
         let settings = Settings {
             postgresql,
             rabbitmq,
+            embeddings: config.embeddings.clone(),
             keep,
             backlog_bytes_max: bytes_max,
             node_started_at: crate::convert::id::now(),
         };
-        Ok(Self { settings: Arc::new(settings), export_status: ExportStatus::new()? })
+        Ok(Self {
+            settings: Arc::new(settings),
+            export_status: ExportStatus::new()?,
+            vectors_problem: Arc::default(),
+        })
     }
 
     /// Whether Postgres is configured. History queries are answered from Postgres if so, and from the event log otherwise.
@@ -156,7 +166,12 @@ impl History {
 
     /// The export problems that an operator must act on. Only the leader knows of these problems.
     pub(crate) fn alarms(&self) -> Vec<String> {
-        self.export_status.progress().alarms()
+        let mut alarms = self.export_status.progress().alarms();
+        let problem = self.vectors_problem.lock().clone();
+        alarms.extend(
+            problem.map(|problem| format!("sessions get no vectors for `sessions --like`: {problem}")),
+        );
+        alarms
     }
 
     /// Starts the projector and the relay in the task group `tasks`, which is cancelled when this node stops being the leader.

@@ -1,5 +1,6 @@
 //! All SQL statements for the event history in Postgres, except those that create tables, which are in `migrations/`, `schema.rs`
-//! and `months.rs`. A test prepares every statement of this file on a real server.
+//! and `months.rs`, and those that need pgvector, which are in `meaning/table.rs`.
+//! A test prepares every statement of this file on a real server.
 //!
 //! An event id is `(incarnation, log_index, ordinal)`. `log_index` is the index of the Raft log entry that caused the event, and
 //! `ordinal` numbers the events of that entry. An event's `link` is a hash of the event and of the previous event's link, which

@@ -52,6 +52,7 @@ pub(crate) fn build_line(
     match &wanted.want {
         RequiredHostAction::Run => {
             line.want = v1::Want::Run as i32;
+            line.paused = wanted.is_paused;
             let kill_grace_ms = state.cluster().map_or(0, |cluster| cluster.lease.kill_grace_ms);
             line.start = state
                 .runner(wanted.runner)

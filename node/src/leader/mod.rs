@@ -16,6 +16,7 @@ mod maintenance; // Turns automatic maintenance mode off once the nodes have a q
 pub(crate) mod membership;
 pub(crate) mod placement;
 pub(crate) mod planning_input;
+mod pools;
 mod preemption; // Stops runners of lower priority to make room for queued ones.
 mod quotas;
 pub(crate) mod schedules;
@@ -135,6 +136,8 @@ impl Leader {
             quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
+        let pools = pools::run(term.clone(), self.notifier.clone(), self.tasks.clone(), stop.clone());
+        tasks.spawn_infallible(TaskKind::LeaderLoop, pools);
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
             keep_warm::run(

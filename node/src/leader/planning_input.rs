@@ -50,7 +50,7 @@ pub struct QueuePlan {
 }
 
 /// How much of [`FORGOTTEN_HOSTS_WAIT`] remains, if this cluster has to wait at all.
-fn remaining_host_wait(state: &State, term_age: Moment) -> Option<Duration> {
+pub(super) fn remaining_host_wait(state: &State, term_age: Moment) -> Option<Duration> {
     FORGOTTEN_HOSTS_WAIT
         .checked_sub(term_age)
         .filter(|rest| !rest.is_zero() && state.might_have_forgotten_hosts())

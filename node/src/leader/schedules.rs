@@ -106,7 +106,7 @@ fn fire_command_if_due(
             })
             .ok()?,
     };
-    let runners = (0..schedule.count).map(|_| new_runner_id()).collect::<Option<_>>()?;
+    let runners = (0..schedule.runner_count()).map(|_| new_runner_id()).collect::<Option<_>>()?;
     Some(Command::FireSchedule(FireSchedule {
         id: schedule.id.clone(),
         due_at,

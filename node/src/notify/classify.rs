@@ -88,6 +88,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::RunnerLost
         | Kind::PullStuck
         | Kind::ForgeFailed
+        | Kind::PoolFailed
         | Kind::BudgetExhausted
         | Kind::BudgetEnforced
         | Kind::NodeUnreachable

@@ -25,8 +25,8 @@ pub(crate) mod ticket;
 use std::sync::{Arc, OnceLock};
 
 use reqwest::Client;
-use stratavore_model::Millis;
 use stratavore_model::inbox::channel::Preferences;
+use stratavore_model::{Millis, Rejected};
 
 use self::http::ServiceError;
 use self::metrics::Counters;
@@ -50,6 +50,42 @@ impl Notifier {
     fn client(&self) -> Result<&Client, ServiceError> {
         self.client.get_or_init(http::build_client).as_ref().map_err(Clone::clone)
     }
+
+    /// Posts `body` once to a webhook that is not a channel, signed like a notification. The caller limits the time.
+    pub(crate) async fn call_webhook(
+        &self,
+        url: &str,
+        secret: &str,
+        id: &str,
+        body: String,
+    ) -> Result<(), String> {
+        let call = async {
+            let request = service::webhook::with_signed_body(self.client()?.post(url), secret, id, body)?;
+            http::fetch_explained(request, |_, _| None).await
+        };
+        Box::pin(call).await.map(drop).map_err(|error| error.reason)
+    }
+}
+
+/// Checks a webhook that will be sent secrets.
+pub(crate) fn check_private_webhook(url: &str, secret: &str) -> Result<(), Rejected> {
+    let url = settings::parse_url(url, ["https", "http"])?;
+    let is_loopback = match url.host() {
+        Some(url::Host::Ipv4(address)) => address.is_loopback(),
+        Some(url::Host::Ipv6(address)) => address.is_loopback(),
+        host => host == Some(url::Host::Domain("localhost")),
+    };
+    if url.scheme() != "https" && !is_loopback {
+        let message = "the requests carry join tokens, which http:// would show to the network";
+        return Err(Rejected::bad_argument("webhook_url", message, "use https://, or a loopback address"));
+    }
+    service::webhook::check_secret(secret).map_err(|refusal| {
+        Rejected::bad_argument(
+            "webhook_secret",
+            refusal.message,
+            "run `stratavore pools set`, which generates one",
+        )
+    })
 }
 
 /// Whether `now` is within the quiet hours (the daily do-not-disturb period) in a channel's `preferences`. Returns false if

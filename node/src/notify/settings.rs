@@ -178,7 +178,7 @@ fn parse_destination(service: Service, request: &AddChannelRequest) -> Result<De
     })
 }
 
-fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
+pub(super) fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
     let url = text.parse::<Url>().ok().filter(|url| schemes.contains(&url.scheme()));
     let Some((host, url)) = url.and_then(|url| Some((address::parse_host(&url)?, url))) else {
         let advice = format!("give a URL that begins with {}:// or {}://", schemes[0], schemes[1]);

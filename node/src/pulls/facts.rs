@@ -75,7 +75,7 @@ fn activity(state: &State, session: &SessionRecord) -> Activity {
         {
             Activity::Queued
         }
-        SessionState::Parked => Activity::Queued,
+        SessionState::Parked | SessionState::Paused => Activity::Queued,
         SessionState::Waiting => Activity::Asking,
         SessionState::Running if !is_woken(session) => Activity::Running,
         SessionState::Idle | SessionState::Failed if is_live && !ends_by_itself => {

@@ -10,7 +10,7 @@ use stratavore_model::{
 use stratavore_proto::v1;
 use stratavore_pulls::{Pull, Run};
 
-use crate::convert::{command, id, project, runner};
+use crate::convert::{command, id, profile, project, runner};
 use crate::{config, persons};
 
 pub(super) fn build(
@@ -57,21 +57,28 @@ fn first(
     pull: &Pull,
 ) -> Result<RunnerSpec, Rejected> {
     let (project, forge) = (require_project(state, name)?, require_forge(state, name)?);
-    let choices =
-        v1::LaunchChoices { agent: ANY_AGENT.into(), branch: pull.status.base.clone(), ..Default::default() };
+    let (branch, profile) = (pull.status.base.clone(), pull.notes.profile.clone());
+    let mut choices = v1::LaunchChoices { agent: ANY_AGENT.into(), branch, profile, ..Default::default() };
     // With a terminal, for the person who resumes it.
-    let spec = stratavore_launch::complete(
-        v1::RunnerSpec { tty: true, ..Default::default() },
-        choices,
-        project::defaults(project),
-    );
+    let mut spec = v1::RunnerSpec { tty: true, ..Default::default() };
+    // A guarded session has no personal settings, so no person's profile counts (rule G5).
+    profile::merge(state, (&Actor::System, name), &mut spec, &mut choices)?;
+    // The session is published anyway, and its checks run whenever the cluster wakes it.
+    choices.pull_request = choices.checks.is_some();
+    let spec = stratavore_launch::complete(spec, choices, project::defaults(project));
     let spec = spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
+    let spec = runner::spec_from_proto(spec)?;
+    let of_profile = if spec.image.is_empty() { spec.isolation } else { Isolation::Container };
+    let token_limits = [spec.token_limit, forge.rules.token_limit].into_iter().filter(|limit| *limit > 0);
     Ok(RunnerSpec {
-        isolation: Isolation::parse(&config.isolation).unwrap_or_default().max(Isolation::Sandbox),
+        isolation: Isolation::parse(&config.isolation)
+            .unwrap_or_default()
+            .max(of_profile)
+            .max(Isolation::Sandbox),
         unattended: true,
-        token_limit: forge.rules.token_limit,
+        token_limit: token_limits.min().unwrap_or_default(),
         hold_ms: config.hold_within(state),
-        ..runner::spec_from_proto(spec)?
+        ..spec
     })
 }
 

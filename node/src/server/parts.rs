@@ -232,6 +232,12 @@ impl NodeParts {
         let heartbeat_task =
             self.history.clone().publish_heartbeats(self.raft.clone(), self.hub.clone(), stop_token.clone());
         groups.loops.spawn_infallible(TaskKind::History, heartbeat_task);
+        let keep_vectors = self.history.clone().keep_vectors(
+            self.raft.clone(),
+            self.sessions.store.clone(),
+            stop_token.clone(),
+        );
+        groups.loops.spawn_infallible(TaskKind::History, keep_vectors);
         groups.loops.spawn_infallible(TaskKind::Sessions, self.sessions.clone().run(stop_token.clone()));
         let handshaker = Handshaker {
             sessions: self.sessions.clone(),

@@ -11,9 +11,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::remote::{self, PIECE_BYTES};
-use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names};
+use stratavore_journal::{CheckpointReason, Point, Record, names};
 use stratavore_model::session::{self, Origin};
 use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
@@ -70,7 +71,13 @@ impl Sessions {
                 Record::Checkpoint(checkpoint_record) if !is_tree_done => {
                     (is_tree_done, mid_turn_checkpoint) =
                         (origin.turn.is_some_and(|turn| covers_turn(checkpoint_record, turn)), None);
-                    self.copy_packs(checkpoint_record, &origin.scope, &scope, &mut copied_pack_names).await?;
+                    self.copy_packs(
+                        &checkpoint_record.checkpoint,
+                        &origin.scope,
+                        &scope,
+                        &mut copied_pack_names,
+                    )
+                    .await?;
                     record.write(&mut buffer);
                 }
                 _ => {}
@@ -81,7 +88,8 @@ impl Sessions {
             }
         }
         if let Some(checkpoint_record) = mid_turn_checkpoint {
-            self.copy_packs(&checkpoint_record, &origin.scope, &scope, &mut copied_pack_names).await?;
+            self.copy_packs(&checkpoint_record.checkpoint, &origin.scope, &scope, &mut copied_pack_names)
+                .await?;
             Record::Checkpoint(checkpoint_record).write(&mut buffer);
         }
         // The flags say how a run's coding agent ended: stopped during a turn (`cut`), or exited on its own (`by_itself`). No
@@ -92,16 +100,16 @@ impl Sessions {
 
     /// Copies the packs of a checkpoint from one scope to another. A pack that the store has lost is skipped. The missing pack
     /// causes an error only if someone later reads this checkpoint.
-    async fn copy_packs(
+    pub(super) async fn copy_packs(
         &self,
-        checkpoint_record: &CheckpointRecord,
+        checkpoint: &Checkpoint,
         from_scope: &str,
         to_scope: &str,
         copied_pack_names: &mut BTreeSet<String>,
     ) -> Result<(), ApiError> {
-        for pack in &checkpoint_record.checkpoint.packs {
+        for pack in &checkpoint.packs {
             // A shared pack belongs to the project, so the new session can read it where it is.
-            if pack.shared || !copied_pack_names.insert(pack.name.clone()) {
+            if pack.shared || !copied_pack_names.insert(names::pack("", "", pack).file) {
                 continue;
             }
             // `names::pack` uses the project's name only for a shared pack, and this pack is not shared.
@@ -122,7 +130,12 @@ impl Sessions {
     }
 
     /// Writes `data` at `offset`, in pieces, and returns the new end.
-    async fn append_all(&self, key: &StoreKey, mut offset: u64, mut data: Bytes) -> Result<u64, ApiError> {
+    pub(super) async fn append_all(
+        &self,
+        key: &StoreKey,
+        mut offset: u64,
+        mut data: Bytes,
+    ) -> Result<u64, ApiError> {
         while !data.is_empty() {
             let piece = data.split_to(data.len().min(PIECE_BYTES as usize));
             let end = offset + piece.len() as u64;
@@ -153,8 +166,13 @@ impl Sessions {
                 if checkpoint_record.why != CheckpointReason::Start {
                     break;
                 }
-                self.copy_packs(&checkpoint_record, &sibling, &session.id.to_string(), &mut BTreeSet::new())
-                    .await?;
+                self.copy_packs(
+                    &checkpoint_record.checkpoint,
+                    &sibling,
+                    &session.id.to_string(),
+                    &mut BTreeSet::new(),
+                )
+                .await?;
                 return Ok(serde_json::to_vec(&checkpoint_record.checkpoint).unwrap_or_default().into());
             }
         }

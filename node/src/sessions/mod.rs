@@ -6,6 +6,7 @@
 
 pub(crate) mod calls;
 mod copy;
+mod handover;
 pub(crate) mod mail;
 mod members;
 mod needs;

@@ -93,8 +93,13 @@ impl Sessions {
         while !packs.is_empty()
             && let Some(record) = records.next(self).await?
         {
-            let Record::Checkpoint(record) = record else { continue };
-            for pack in record.checkpoint.packs.iter().filter(|pack| pack.shared) {
+            let checkpoints = match &record {
+                Record::Checkpoint(record) => vec![&record.checkpoint],
+                Record::Handover(handover) => handover.checkpoints().collect(),
+                _ => continue,
+            };
+            for pack in checkpoints.iter().flat_map(|checkpoint| &checkpoint.packs).filter(|pack| pack.shared)
+            {
                 let file = names::pack("", "", pack).file;
                 packs.retain(|stream| stream.key.file != file);
             }

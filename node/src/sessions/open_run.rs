@@ -102,6 +102,13 @@ impl Sessions {
             Box::pin(self.copy_origin(origin, session)).await?;
             last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
         }
+        if session.resume_point.is_none()
+            && session.handed().next().is_some()
+            && last_end.is_none_or(|end| end.epoch == 0)
+        {
+            Box::pin(self.copy_predecessors(session, last_end)).await?;
+            last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
+        }
         // The Raft state tells which journal should be the latest. If the store lacks that journal, the cluster was restored from
         // a backup, and the hosts are still uploading their journals again (rule S6).
         let expected_journal_number = session.resume_point.and_then(|previous| {
@@ -200,5 +207,7 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         image: spec.image.clone(),
         unattended: spec.unattended,
         guarded: session_spec.guarded,
+        profile: session_spec.profile,
+        instructions: session_spec.instructions,
     }
 }

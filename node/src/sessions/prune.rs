@@ -42,7 +42,10 @@ impl Unneeded {
 /// The session part of each launch that can happen again, with its project.
 fn session_specs(state: &State) -> impl Iterator<Item = (&ProjectName, &SessionSpec)> {
     let sessions = state.sessions().filter(|row| !row.deleted).map(|row| (&row.project, &*row.spec));
-    let schedules = state.schedules().map(|row| (&row.project, &row.spec));
+    let schedules = state.schedules().flat_map(|row| {
+        let of_tasks = row.tasks.iter().flat_map(stratavore_model::workflow::Task::specs);
+        of_tasks.chain([&row.spec]).map(|spec| (&row.project, spec))
+    });
     sessions.chain(schedules).filter_map(|(project, spec)| Some((project, spec.session.as_deref()?)))
 }
 

@@ -150,6 +150,8 @@ fn build_row(
         needs,
         chat,
         guarded: begin_record.guarded,
+        profile: begin_record.profile,
+        instructions: begin_record.instructions,
         workspace: Workspace::Worktree,
         ..SessionSpec::default()
     };
@@ -203,6 +205,8 @@ fn build_row(
         deleted: false,
         loss_accepted_for: None,
         resumed_by: None,
+        step: None,
+        has_succeeded: false,
         allowed_hosts: Vec::new(),
         overlaps: Vec::new(),
     })

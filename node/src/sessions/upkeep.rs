@@ -97,7 +97,9 @@ impl Sessions {
     async fn clean_up_sessions(&self) -> Result<(), ApiError> {
         let (all_origins, uncopied_origins) = self.raft.read(origin_scopes);
         for session in self.matching_ids(|row, state| {
-            self.is_expired(row, state) && !uncopied_origins.contains(&row.id.to_string())
+            self.is_expired(row, state)
+                && !uncopied_origins.contains(&row.id.to_string())
+                && row.needed_by(state).is_none()
         }) {
             self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
         }
@@ -195,6 +197,8 @@ mod tests {
             losses: Vec::new(),
             loss_accepted_for: None,
             resumed_by: None,
+            step: None,
+            has_succeeded: false,
             deleted: false,
         };
         let sessions: Vec<_> = (0..=2 * SESSIONS_PER_ROUND_MAX as u64).map(session).collect();

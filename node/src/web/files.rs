@@ -69,6 +69,14 @@ fn media_type(name: &str) -> &'static str {
     }
 }
 
+/// Scripts and styles have a hash of their content in their names. A browser that keeps them opens another tab with one request.
+fn cache_control(name: &str) -> &'static str {
+    match name.rsplit('.').next() {
+        Some("js" | "css") => "max-age=31536000, immutable",
+        _ => "no-cache",
+    }
+}
+
 /// Answers a request for one of the files.
 pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
     let name = match parts.uri.path().trim_start_matches('/') {
@@ -82,7 +90,7 @@ pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
     let headers = [
         (header::CONTENT_TYPE, media_type(name)),
         (header::ETAG, file.etag.as_str()),
-        (header::CACHE_CONTROL, "no-cache"),
+        (header::CACHE_CONTROL, cache_control(name)),
         (header::VARY, "accept-encoding"),
     ];
     if super::header_text(parts, header::IF_NONE_MATCH)

@@ -10,7 +10,8 @@ use super::{PREFIX, openapi};
 /// The methods that the page calls.
 const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetConversation GetDiff GetOverview GetQuestion
     GetRunner GetScreen GetSession GetSessionCosts GetStatus KillRunners LaunchRunners ListAudit ListBudgets
-    ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret";
+    ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
+    ChooseAttempt ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage";
 
 /// Schemas that the page reads from something else than these methods.
 const FURTHER_SCHEMAS: [&str; 1] = ["Roles"];

@@ -5,6 +5,7 @@
 //!
 //! The handle validates its input, retries operations, and reopens the store if its directory has been emptied or has failed.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -232,6 +233,32 @@ impl Store {
     /// Finds the scopes whose recorded conversation has a line that contains all `words`. The hits are in no particular order.
     pub async fn search(&self, words: &str, limit: usize) -> Result<Vec<SearchHit>> {
         self.with_retries(|node| async move { node.search(words, limit).await }).boxed().await
+    }
+
+    /// Waits a few seconds at most until this node has indexed what the other nodes and the archive had when it started. Returns
+    /// whether it has. The three functions below do not wait, and use what is indexed.
+    pub async fn await_index(&self) -> bool {
+        self.node().await_index().await
+    }
+
+    /// For each scope with a journal, how many bytes of its journals a later [`Self::sample_text`] covers at least.
+    pub fn searchable_lengths(&self) -> HashMap<String, u64> {
+        self.node().searchable_lengths()
+    }
+
+    /// The scope's conversation. Of a long one, its beginning and lines from all over the rest.
+    pub async fn sample_text(&self, scope: &str) -> Result<String> {
+        self.node().sample_text(scope.to_owned()).await
+    }
+
+    /// Scores the scopes that share a word with `text`, from 0 to 1 and in no particular order. Rare words weigh more, and only the
+    /// scopes for which `is_counted` holds decide what is rare.
+    pub async fn rank_by_words(
+        &self,
+        text: &str,
+        is_counted: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<Vec<(String, f64)>> {
+        self.node().rank_by_words(text.to_owned(), is_counted).await
     }
 
     /// Whether this node knows that the scope was deleted.

@@ -126,7 +126,9 @@ async fn p7_p8_a_silent_host_is_fenced_after_its_hold_and_its_stop_runner_placed
         (runner.host == "h2").then_some(runner)
     })
     .await;
-    assert!(silent_since.elapsed().as_millis() >= u128::from(HOLD_MS), "{:?}", silent_since.elapsed());
+    // The leader counts from the last renewal, which was some time before `silent_since`.
+    let least = Duration::from_millis(u64::midpoint(TTL_MS, HOLD_MS));
+    assert!(silent_since.elapsed() >= least, "{:?}", silent_since.elapsed());
     assert!(replaced.epoch.unwrap().index > order.epoch.unwrap().index, "{replaced:?}");
 
     // The node names the covered runners, and gives the host a new epoch only when it no longer reports them as running (rule

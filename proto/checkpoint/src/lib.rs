@@ -28,6 +28,7 @@ mod index;
 mod inputs;
 mod linked;
 mod manifest;
+mod merge;
 mod mirror;
 mod pack;
 mod personal;
@@ -53,12 +54,13 @@ use serde::{Deserialize, Serialize};
 pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
+pub use merge::{Side, has_conflict_markers};
 pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
 pub use secrets::Secrets;
 pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
 pub use vault::{Vault, would_leave_out};
-pub use workbench::{Conflicts, Contender, Examination, Pairing, Target, Workbench};
+pub use workbench::{Conflicts, Contender, Examination, Pairing, Target, Workbench, find_keys};
 pub use worktree::{clone_for_sandbox, clone_work_tree, remote_urls, switch_to_new_branch};
 
 /// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.

@@ -137,6 +137,12 @@ impl TreeMetadata {
         Self::from_entries(&[], &[])
     }
 
+    /// Takes over what `other` says about paths that this says nothing about.
+    pub(crate) fn absorb(&mut self, other: Self) {
+        self.unusual = other.unusual.into_iter().chain(std::mem::take(&mut self.unusual)).collect();
+        self.empty.extend(other.empty);
+    }
+
     pub(crate) fn permissions_of(&self, path: &[u8], kind: u32) -> u32 {
         let usual = match kind {
             DIRECTORY => self.usual[2],

@@ -12,8 +12,8 @@ pub mod remote;
 pub mod trees;
 
 pub use record::{
-    Begin, CheckResult, CheckpointReason, CheckpointRecord, Ending, MessageRecord, MessageSource, Pinned,
-    Point, Record, Terms, Totals, Traffic, Verdict, searchable,
+    Begin, CheckResult, CheckpointReason, CheckpointRecord, Ending, Handover, MessageRecord, MessageSource,
+    Pinned, Point, Predecessor, Record, Terms, Totals, Traffic, Verdict, searchable,
 };
 pub use remote::{Remote, RemoteError};
 pub use stratavore_checkpoint::{History, Pack};

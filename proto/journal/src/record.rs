@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{CheckSettings, Checkpoint};
+use stratavore_checkpoint::{CheckSettings, Checkpoint, Side};
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -53,6 +53,38 @@ pub enum Record {
     Traffic(BTreeMap<String, Traffic>),
     Terms(Box<Terms>),
     Verdict(Box<Verdict>),
+    /// Only in journal 0, after the checkpoint with the files of `first`.
+    Handover(Box<Handover>),
+}
+
+/// What a session has from the tasks that it comes after.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Handover {
+    pub predecessors: Vec<Predecessor>,
+    /// The name of the predecessor into whose files `sides` are merged.
+    pub first: String,
+    pub sides: Vec<Side>,
+    /// The files with which the chain of tasks began. A later merge needs them if it finds no nearer base.
+    pub root: Checkpoint,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Predecessor {
+    pub name: String,
+    /// What its model said last.
+    pub answer: String,
+    /// `answer` lacks its end.
+    pub is_cut: bool,
+    /// The work that its checkpoint lacks.
+    pub left_out: Vec<String>,
+}
+
+impl Handover {
+    pub fn checkpoints(&self) -> impl Iterator<Item = &Checkpoint> {
+        self.sides.iter().flat_map(|side| [&side.base, &side.work]).chain([&self.root])
+    }
 }
 
 /// What a session's work is held to. It is recorded before the first turn, so no edit of the model changes it.
@@ -66,6 +98,9 @@ pub struct Terms {
     pub first_commit: Option<String>,
     /// The commit from which a guarded session has its settings (rule G5).
     pub settings_commit: Option<String>,
+    /// The files in which its predecessors conflict. It has not succeeded while one of them has markers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<String>,
 }
 
 /// How far a runner's checks and its commit have got. The default says that its task begins anew.
@@ -194,6 +229,10 @@ pub struct Begin {
     pub unattended: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub guarded: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub profile: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub instructions: String,
 }
 
 /// A checkpoint. This record is written only after the checkpoint's git packs are stored (rule S6).

@@ -42,7 +42,7 @@ commands! {
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }
     RemoveUser { user }
-    CreateSchedule { id, launch, cron, time_zone, first_at: first_at_ms }
+    CreateSchedule { id, launch, cron, time_zone, first_at: first_at_ms, tasks }
     FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners, file }
     RemoveSchedule { id }
     AddChannel { id, name, destination, preferences, secret_key, replace }
@@ -54,6 +54,9 @@ commands! {
     AddPolicy { id, project, tool, pattern, allows }
     RemovePolicy { id }
     Launch { project, ids, name, spec, no_queue }
+    LaunchTasks { tasks, ids }
+    ChooseAttempt { session }
+    SetProfile { project, is_for_cluster, name, description, options }
     Assign { placements }
     Report { host, host_epoch, connection, observations }
     HostConnect { host, boot_id, facts, agent_version, gateway, connection, seen, observations }
@@ -61,11 +64,16 @@ commands! {
     HostReachable { host, host_epoch }
     Kill { selector, force }
     Restart { runner }
+    PauseRunner { runner, paused }
     CordonHost { host, cordoned }
     LabelHost { host, set, remove }
     TaintHost { host, add, remove }
     SetResources { host, amounts }
     RemoveHost { host, force }
+    SetPool { name, command, webhook, labels, removed_labels, min, max, slots, idle_ms, join_timeout_ms }
+    RemovePool { name, force }
+    OrderHost { pool, id, secret_sha256 }
+    AdvanceOrder { id, step, problem, output }
     CreateToken { id, role, ttl_ms, labels, secret_sha256, roles, uses }
     RevokeToken { id }
     CreateBearer { key, roles, ttl_ms, name }

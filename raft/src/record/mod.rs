@@ -12,6 +12,7 @@ mod event;
 mod fields;
 mod forge;
 mod parts;
+mod pool;
 pub(crate) mod raft_types;
 #[cfg(test)]
 mod replay;

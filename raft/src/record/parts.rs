@@ -103,8 +103,14 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
 });
 message!(model::SessionSpec as SessionSpec {
     id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
-    checks, publishing, guarded
+    checks, publishing, guarded, profile, instructions, has_predecessors
 });
+message!(model::workflow::Task as Task { project, name, count, no_queue, spec, after, rivals, rule });
+numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);
+message!(model::workflow::Step as Step { after, skipped_because, attempt });
+message!(model::workflow::Predecessor as Predecessor { id, name, handed });
+message!(model::workflow::Handed as Handed { session, epoch, checkpoint });
+message!(model::workflow::Attempt as Attempt { task, name, rule, publishes, is_chosen });
 message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
 message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch });

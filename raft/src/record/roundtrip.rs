@@ -7,6 +7,7 @@ mod host;
 mod inbox;
 mod people;
 mod placement;
+mod pool;
 mod quotas;
 mod runner;
 mod session;
@@ -427,6 +428,7 @@ fn every_row_round_trips() {
     let mut rows = miscellaneous_rows();
     rows.extend(session::sample_rows());
     rows.extend(forge::sample_rows());
+    rows.extend(pool::sample_rows());
     rows.push(channel::sample_row());
     rows.extend(people::rows());
     rows.extend(inbox::sample_rows());

@@ -25,7 +25,7 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox, Forge, Pull
+        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox, Forge, Pull, Pool, Order, Profile
     ]
 );
 
@@ -55,7 +55,8 @@ message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed, bearer });
 message!(model::identity::bearer::Bearer as Bearer { kind, name, created_by, expires_at: expires_at_ms });
 message!(model::runner::schedule::ScheduleRecord as ScheduleRow {
-    id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped
+    id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped,
+    tasks
 });
 message!(model::inbox::QuestionRecord as QuestionRow {
     id, session, session_name, runner, epoch, host, project, started_by, asked, asked_at: asked_at_ms, answer, closed
@@ -99,10 +100,12 @@ message!(model::PastStart as LastStart { epoch, host, exit });
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms,
-    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps
+    active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps,
+    step, has_succeeded
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });
+message!(model::profile::ProfileRecord as ProfileRow { holder, name, description, options, set_by, set_at: set_at_ms });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
     id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles, uses
@@ -136,8 +139,18 @@ impl Field for model::RunDetails {
     type Pb = Option<pb::Marks>;
 
     fn put(&self) -> Self::Pb {
-        let Self { is_moving, killed_in_incarnation, boot, deadline, overdue, share, parked, nominated } =
-            self;
+        let Self {
+            is_moving,
+            killed_in_incarnation,
+            boot,
+            deadline,
+            overdue,
+            share,
+            parked,
+            nominated,
+            is_paused,
+            awaits_predecessors,
+        } = self;
         (!self.is_empty()).then(|| pb::Marks {
             moves: *is_moving,
             killed_in: *killed_in_incarnation,
@@ -148,6 +161,8 @@ impl Field for model::RunDetails {
             share_memory_bytes: share.memory_bytes,
             parked: parked.put(),
             nominated: nominated.put(),
+            paused: *is_paused,
+            awaits_predecessors: *awaits_predecessors,
         })
     }
 
@@ -162,6 +177,8 @@ impl Field for model::RunDetails {
             share_memory_bytes,
             parked,
             nominated,
+            paused: is_paused,
+            awaits_predecessors,
         }) = field
         else {
             return Ok(Self::default());
@@ -175,6 +192,8 @@ impl Field for model::RunDetails {
             share: model::quota::Share { cpu_milli: share_cpu_milli, memory_bytes: share_memory_bytes },
             parked: Field::take(parked, "parked")?,
             nominated: Field::take(nominated, "nominated")?,
+            is_paused,
+            awaits_predecessors,
         })
     }
 }

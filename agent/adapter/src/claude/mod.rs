@@ -8,6 +8,7 @@ mod plan;
 pub(crate) mod receipt;
 mod status;
 mod stream;
+mod tool_details;
 mod transcript;
 
 use std::path::Path;
@@ -17,7 +18,7 @@ use serde_json::Value;
 use crate::adapter::{self, Adapter, Host, Launch, Properties, ReadFile};
 use crate::arguments::Grammar;
 use crate::reader::Thread;
-use crate::{Mode, Result, Start, Status, TranscriptEntry, files};
+use crate::{Mode, Result, Start, Status, ToolDetails, TranscriptEntry, files};
 
 /// Claude Code's command-line options, grouped by how they take values. `switches` take no value. `texts` take the next word,
 /// even if it begins with a dash. `lists` take all words up to the next option.
@@ -134,6 +135,10 @@ impl Adapter for Claude {
     /// Updates `thread`, the state of the conversation, and returns the entries to show to people for this line.
     fn apply_transcript_line(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         transcript::apply_line(thread, line)
+    }
+
+    fn tool_details(&self, line: &Value) -> Vec<ToolDetails> {
+        tool_details::of_line(line)
     }
 
     /// Returns the path at which Claude Code would keep the transcript `file` if it ran in `cwd`. The folder is named after

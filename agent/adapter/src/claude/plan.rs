@@ -72,6 +72,14 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     if start.mode != Mode::Terminal {
         launch.add_arguments(["-p"]);
     }
+    if !start.instructions.is_empty() {
+        // Of two such options, Claude Code would use only the last.
+        let own = user_args.remove_option_value("--append-system-prompt").map(|text| format!("\n\n{text}"));
+        launch.add_arguments([
+            "--append-system-prompt",
+            &format!("{}{}", start.instructions, own.unwrap_or_default()),
+        ]);
+    }
     launch.add_arguments(user_args.option_words());
     launch.env.push(("DISABLE_AUTOUPDATER", "1".into()));
     if start.is_guarded {

@@ -9,6 +9,7 @@ mod provider;
 pub(crate) mod questions;
 mod server;
 mod status;
+mod tool_details;
 mod transcript;
 
 use std::path::Path;
@@ -18,7 +19,7 @@ use serde_json::Value;
 use crate::adapter::{self, Adapter, Host, Launch, Properties, ReadFile};
 use crate::arguments::Grammar;
 use crate::reader::Thread;
-use crate::{Activity, Mode, Result, Start, Status, TranscriptEntry, files};
+use crate::{Activity, Mode, Result, Start, Status, ToolDetails, TranscriptEntry, files};
 
 /// The options of Codex that do not take exactly one value. `switches` take none, and `lists` take several. `texts` is for
 /// options whose value can begin with a dash.
@@ -142,6 +143,10 @@ impl Adapter for Codex {
     /// Updates `thread`, the state of the conversation, and returns the entries to show to people for this line.
     fn apply_transcript_line(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         transcript::apply_line(thread, line)
+    }
+
+    fn tool_details(&self, line: &Value) -> Vec<ToolDetails> {
+        tool_details::of_line(line)
     }
 
     /// The shell command that resumes the conversation `id` on the user's own machine. `provider_name` is the model provider with

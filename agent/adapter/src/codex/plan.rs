@@ -155,6 +155,8 @@ fn add_settings(start: &Start, host: &Host, user_args: &Arguments, launch: &mut 
             .filter(|_| start.has_egress_list)
             .map(String::from),
     );
+    let instructions = Some(&start.instructions).filter(|text| !text.is_empty());
+    settings.extend(instructions.map(|text| format!("developer_instructions={}", toml_string(text))));
     settings.extend(start.model.as_ref().map(|model| format!("model={}", toml_string(model))));
     let user_args_mention = |key| user_args.option_words().any(|word| word.contains(key));
     // In a terminal, Stratavore reads Codex's log file to learn whether Codex waits for a person or for a retry.

@@ -108,7 +108,11 @@ fn normalized_type(item: &Value) -> String {
 
 /// Returns the entry to show when an item starts, which describes the tool call. Returns `None` if the item is not a tool call.
 pub(super) fn entry_for_started_item(item: &Value) -> Option<TranscriptEntry> {
-    let text = match normalized_type(item).as_str() {
+    Some(TranscriptEntry::new("tool", &describe_item(item)?))
+}
+
+pub(super) fn describe_item(item: &Value) -> Option<String> {
+    Some(match normalized_type(item).as_str() {
         // `command` is either a string or a list of arguments. Of a list, only the last argument is shown.
         "commandexecution" => transcript_text::describe_call(
             "Shell",
@@ -123,8 +127,18 @@ pub(super) fn entry_for_started_item(item: &Value) -> Option<TranscriptEntry> {
         }
         "websearch" => transcript_text::describe_call("Search", &item["query"]),
         _ => transcript_text::describe_call(item["tool"].as_str()?, &item["arguments"]),
-    };
-    Some(TranscriptEntry::new("tool", &text))
+    })
+}
+
+/// What the tool of a complete item has returned.
+pub(super) fn result_of_item(item: &Value) -> Option<String> {
+    match normalized_type(item).as_str() {
+        "commandexecution" => {
+            Some(item.get("aggregated_output").or_else(|| item.get("aggregatedOutput"))?.text().into())
+        }
+        "mcptoolcall" => Some(item["result"].content_text()),
+        _ => None,
+    }
 }
 
 /// Returns the entry to show when an item is complete, such as a message or a tool's result.
@@ -132,13 +146,8 @@ pub(super) fn entry_for_completed_item(item: &Value) -> Option<TranscriptEntry> 
     Some(match normalized_type(item).as_str() {
         "usermessage" => TranscriptEntry::new("person", &item.content_text()),
         "agentmessage" => TranscriptEntry::new("agent", &item.content_text()),
-        "commandexecution" => TranscriptEntry::new(
-            "result",
-            item.get("aggregated_output").or_else(|| item.get("aggregatedOutput"))?.text(),
-        ),
-        "mcptoolcall" => TranscriptEntry::new("result", &item["result"].content_text()),
         "contextcompaction" => TranscriptEntry::note("The conversation was compacted."),
         "error" => TranscriptEntry::note(item["message"].text()),
-        _ => return None,
+        _ => TranscriptEntry::new("result", &result_of_item(item)?),
     })
 }

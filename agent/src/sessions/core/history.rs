@@ -2,7 +2,8 @@
 
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_journal::{
-    CheckpointReason, CheckpointRecord, Ending, MessageSource, Pinned, Record, Terms, Totals, Verdict,
+    CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Terms, Totals,
+    Verdict,
 };
 use stratavore_proto::v1::SessionSummary;
 
@@ -26,6 +27,9 @@ pub struct History {
     /// Set from the session's first run in a sandbox on.
     pub pinned: Option<Pinned>,
     pub terms: Option<Terms>,
+    pub handover: Option<Handover>,
+    /// The newest checkpoint has the files of only one of several predecessors.
+    pub is_merge_due: bool,
     /// Of the newest runner, like `rounds_used`.
     pub verdict: Verdict,
     /// How many messages about failed checks the transcript has.
@@ -96,6 +100,8 @@ impl History {
             messages: Messages::default(),
             pinned: None,
             terms: None,
+            handover: None,
+            is_merge_due: false,
             verdict: Verdict::default(),
             rounds_used: 0,
             run: PreviousRun::default(),
@@ -129,7 +135,10 @@ impl History {
                 if checkpoint.why != CheckpointReason::Work {
                     self.permanent_checkpoint = Some((*checkpoint).clone());
                 }
-                self.newest_checkpoint = Some(*checkpoint);
+                (self.newest_checkpoint, self.is_merge_due) = (Some(*checkpoint), false);
+            }
+            Record::Handover(handover) => {
+                (self.is_merge_due, self.handover) = (!handover.sides.is_empty(), Some(*handover))
             }
             // A run writes its first totals at the end of its preparation. Journal 0 is what the session was created with.
             Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,

@@ -6,6 +6,7 @@
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
 //! - [`verdict`] decides what follows from the results of checks.
 
+pub mod briefing;
 mod events;
 mod history;
 mod messages;

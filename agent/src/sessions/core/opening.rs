@@ -272,7 +272,8 @@ impl Circumstances {
         let is_outdated = |record: &MessageRecord| {
             record.source == MessageSource::Continue && !record.text.starts_with(MOVED_TEXT)
         };
-        if was_cut && !self.is_same_tree && history.messages.pending().any(is_outdated) {
+        let must_reword = !self.is_same_tree && history.messages.pending().any(is_outdated);
+        if must_reword {
             opening.drop_pending(history, MessageSource::Continue);
         }
         let was_asking = run.ending.is_some_and(|ending| ending.was_asking);
@@ -289,7 +290,7 @@ impl Circumstances {
                     format!("{NOTICE_MARK}These files did not come along to this machine: {names}.")
                 }),
             ),
-            ("continue", MessageSource::Continue, was_cut.then(|| continues.concat())),
+            ("continue", MessageSource::Continue, (was_cut || must_reword).then(|| continues.concat())),
         ] {
             let is_said = |text: &String| {
                 history.messages.pending().any(|record| {

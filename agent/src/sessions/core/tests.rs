@@ -97,6 +97,18 @@ fn a_request_to_continue_survives_a_second_interruption_and_says_that_nobody_ref
 }
 
 #[test]
+fn a_move_is_told_after_a_failed_start_although_the_stop_has_ended_the_turn_in_the_transcript() {
+    let mut history = after_one_turn();
+    end(&mut history, true, Ending::default());
+    assert!(start(&mut history, 2, |_| {}).message.unwrap().contains("was interrupted"));
+    end(&mut history, false, Ending::default());
+    // A task would be told anyway, since its files are missing here.
+    let moved = |found: &mut Circumstances| (found.mode, found.is_same_tree) = (Mode::Chat, false);
+    let message = start(&mut history, 3, moved).message.unwrap();
+    assert_eq!(message, "Continue. The session was moved to another machine.");
+}
+
+#[test]
 fn a_finished_program_runs_again_only_if_the_cluster_knows_that_it_had_finished() {
     for (known_exits, finished_with) in [(vec![], Some(3)), (vec![1], None)] {
         let mut history = after_one_turn();

@@ -9,6 +9,7 @@
 //! The host agent can be killed in the middle of a preparation. It then repeats the whole preparation when it restarts, so each
 //! step must be safe to repeat.
 
+mod predecessors;
 mod user_files;
 
 use std::sync::Arc;
@@ -46,6 +47,8 @@ struct Preparation<'a> {
     /// The transcript lines that follow a gap.
     gaps: Vec<String>,
     unconfirmed_hosts: Vec<String>,
+    /// Set if this preparation has merged the work of predecessors.
+    conflicts: Option<Vec<String>>,
 }
 
 /// Prepares the run, and returns its plan marked as ready.
@@ -77,6 +80,7 @@ pub(super) async fn prepare(
         records: Vec::new(),
         gaps: Vec::new(),
         unconfirmed_hosts: Vec::new(),
+        conflicts: None,
     };
     let mut journal = progress.time(Phase::Conversation, preparation.fetch_conversation()).await?;
     if preparation.plan.after_lack_of_memory {
@@ -96,7 +100,7 @@ pub(super) async fn prepare(
     let has_checkpoint = session_run
         .with_journal(|run, journal| {
             let records = records.into_iter().map(|record| journal::redact_record(&run.secrets(), record));
-            journal.append(records).map(|()| journal.newest_checkpoint.is_some())
+            journal.append(records).map(|()| journal.newest_checkpoint.is_some() && !journal.is_merge_due)
         })
         .await?;
     if !has_checkpoint
@@ -224,6 +228,7 @@ impl Preparation<'_> {
         }
         Box::pin(self.clear_old_tree()).await?;
         Box::pin(self.create_tree(journal, workspace, uses_project_dir)).await?;
+        Box::pin(self.merge_predecessors(journal)).await?;
         self.plan_setup(journal, true).await.map(|()| false)
     }
 
@@ -308,6 +313,9 @@ impl Preparation<'_> {
     async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
         let work = terms::settle(self.progress, (self.session_dir, &self.plan), journal.terms.clone());
         self.plan.work = Box::pin(work).await?;
+        if let Some(conflicts) = self.conflicts.take() {
+            self.plan.work.terms.conflicts = conflicts;
+        }
         if journal.terms.as_ref() != Some(&self.plan.work.terms) {
             self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
         }
@@ -477,6 +485,7 @@ impl Preparation<'_> {
                 record => self.records.push(record),
             }
         }
+        let begins = summary.own_id.is_none() || opening.is_new_conversation;
         let start = &mut self.plan.start;
         let was_task = start.mode == Mode::Chat && start.kind.mode(&start.command, false, true) == Mode::Task;
         if was_task && journal.turns > 0 && opening.message.is_none() {
@@ -501,6 +510,7 @@ impl Preparation<'_> {
         if opening.is_new_conversation {
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
+        self.brief(journal, begins);
         Ok(())
     }
 }

@@ -105,7 +105,10 @@ impl Work {
     }
 
     fn has_checks(&self) -> bool {
-        !self.checks.is_empty() || !self.terms.checks.commands.is_empty() || self.terms.problem.is_some()
+        !self.checks.is_empty()
+            || !self.terms.checks.commands.is_empty()
+            || self.terms.problem.is_some()
+            || !self.terms.conflicts.is_empty()
     }
 
     /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.
@@ -212,7 +215,8 @@ impl<'a> Steward<'a> {
                 let failure = format!("has left conflicts in {}", names(&conflicts));
                 vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]
             } else {
-                self.check(verdict.round)
+                self.unmerged_predecessors()
+                    .map_or_else(|| self.check(verdict.round), |finding| vec![finding])
             };
             (verdict, message) =
                 verdict::judge(&findings, verdict.round, if task.takes_messages() { rounds } else { 0 });
@@ -231,6 +235,23 @@ impl<'a> Steward<'a> {
                 return Ok(self.end(verdict));
             }
         }
+    }
+
+    /// The conflicts between the task's predecessors that are still there.
+    fn unmerged_predecessors(&self) -> Option<Finding> {
+        let is_left = |path: &&String| {
+            let content = fs::read(self.start.tree.join(path)).unwrap_or_default();
+            stratavore_checkpoint::has_conflict_markers(&content)
+        };
+        let left = Vec::from_iter(self.work.terms.conflicts.iter().filter(is_left).map(PathBuf::from));
+        let advice = "Resolve the conflicts, keep the intent of both sides, and remove the markers.";
+        (!left.is_empty()).then(|| {
+            Finding::new(
+                "merge of the predecessors",
+                format!("has left conflicts in {}", names(&left)),
+                Some(advice.into()),
+            )
+        })
     }
 
     fn end(mut self, mut verdict: Verdict) -> u8 {

@@ -259,6 +259,7 @@ fn blocked_reason(session: &Session) -> String {
         }
         // A parked session is suspended, for example because its spending budget is used up.
         SessionState::Parked => format!("{name} is parked: {}", session::latest_report(session).detail),
+        SessionState::Paused => format!("{name} is paused; run `stratavore unpause {name}`"),
         SessionState::Throttled => format!("{name} waits for the rate limit of its model provider"),
         _ => String::new(),
     }

@@ -156,6 +156,30 @@ async fn choose_default_runner(app: &App) -> Result<String> {
     Ok(newest.name.clone())
 }
 
+/// Fills in the options that depend on the runner.
+async fn look_up_runner(app: &App, options: &mut AttachOptions) -> Result<()> {
+    let name = options.runner.clone();
+    // Errors are ignored here, because the attach request that follows reports the same errors.
+    let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
+    let lookup =
+        app.client()?.attempt_once(async |channel| client::runners(channel).get_runner(request()).await);
+    let runner = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup))
+        .await
+        .ok()
+        .and_then(|answer| answer.ok()?.runner);
+    // If the runner has a session, its coding agent's questions for the user are shown while attached. If the lookup
+    // failed, assume that the runner has a session.
+    options.runner_for_questions = match &runner {
+        Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
+        None => Some(name),
+    };
+    options.is_paused = runner.as_ref().is_some_and(|runner| runner.state() == RunnerState::Paused);
+    // If the runner becomes unreachable, the user is advised to continue in a copy of the session, with `stratavore fork`.
+    // That advice applies only if the runner has a session.
+    options.suggests_fork = runner.is_some_and(|runner| next_start::has_session(&runner));
+    Ok(())
+}
+
 /// Attaches until the runner ends or the user detaches. On a terminal, this function attaches again after each restart of the
 /// runner. With raw output, it returns when the current start ends.
 async fn attach_across_restarts(
@@ -165,23 +189,7 @@ async fn attach_across_restarts(
 ) -> Result<ExitCode> {
     let name = options.runner.clone();
     if !options.raw {
-        // Errors are ignored here, because the attach request that follows reports the same errors.
-        let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
-        let lookup =
-            app.client()?.attempt_once(async |channel| client::runners(channel).get_runner(request()).await);
-        let runner = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup))
-            .await
-            .ok()
-            .and_then(|answer| answer.ok()?.runner);
-        // If the runner has a session, its coding agent's questions for the user are shown while attached. If the lookup
-        // failed, assume that the runner has a session.
-        options.runner_for_questions = match &runner {
-            Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
-            None => Some(name.clone()),
-        };
-        // If the runner becomes unreachable, the user is advised to continue in a copy of the session, with `stratavore fork`.
-        // That advice applies only if the runner has a session.
-        options.suggests_fork = runner.is_some_and(|runner| next_start::has_session(&runner));
+        look_up_runner(app, &mut options).await?;
     }
     let mut print_greeting = true;
     loop {
@@ -201,8 +209,9 @@ async fn attach_across_restarts(
             Err(failure) => return Err(failure),
             Ok((End::Detached, _)) => {
                 if !options.raw {
+                    let rest = if options.is_paused { "" } else { "; it keeps running" };
                     view::print_message(&format!(
-                        "detached from {name}; it keeps running. next: stratavore attach {name}"
+                        "detached from {name}{rest}. next: stratavore attach {name}"
                     ));
                 }
                 return OK;
@@ -285,8 +294,10 @@ async fn attach_once(
     let (stream, first_response) =
         ReconnectingStream::open(app.client()?, &format!("attach to {name}"), progress.open_request(size))
             .await?;
+    let state =
+        if options.is_paused { ", which is paused and reads no keys until `stratavore unpause`" } else { "" };
     let greeting = (!options.raw && print_greeting)
-        .then(|| format!("attached to {name}; detach: {}", describe_keys(detach_keys)));
+        .then(|| format!("attached to {name}{state}; detach: {}", describe_keys(detach_keys)));
     if let Some(greeting) = &greeting {
         view::print_message(greeting);
     }

@@ -31,6 +31,8 @@ pub(crate) struct AttachOptions {
     /// Whether to suggest `stratavore fork` while the runner is unreachable. It is set only if the runner has a session. `fork`
     /// lets the user continue in a copy of the session.
     pub(crate) suggests_fork: bool,
+    /// Whether the runner was paused when the attachment began.
+    pub(crate) is_paused: bool,
     /// The id or name of the runner, used to fetch the questions that its coding agent asks the user. `None` if the runner has no
     /// session.
     pub(crate) runner_for_questions: Option<String>,

@@ -2,31 +2,26 @@
 //! turned into options and appended to the command line that the user typed. The result is parsed by clap like any other command
 //! line, and the entry's options override the user's.
 //!
-//! An entry can also have a `task`, which is the prompt for a coding agent such as Claude Code.
+//! Entries that wait for each other, compete or are scheduled go to the cluster in one request. Others are launched one by one.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
-use serde_json::Value;
+use stratavore_cli::task_file::{self, Entry, option_values};
 use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
-use super::{LaunchArgs, build_and_send, build_spec, dry_run, session_args};
+use super::{LaunchArgs, build_and_send, build_spec, dry_run, schedules, session_args, workflow};
 use crate::app::App;
 use crate::args::Globals;
 use crate::errors::{Failure, OK, Result};
 use crate::{cluster_reads, view};
 
-const ENTRIES_MAX: usize = 1000;
-
 /// Options that apply to the `launch` invocation as a whole, and so are not allowed as keys of an entry.
 const INVOCATION_WIDE_OPTIONS: [&str; 7] =
     ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
-
-type Entry = BTreeMap<String, Value>;
 
 #[derive(Parser)]
 #[command(args_override_self = true)]
@@ -66,21 +61,34 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
         }
         let (choices, project) =
             (session_args::choices(&args, project.as_ref()), project.unwrap_or_default());
-        stratavore_launch::complete(spec, choices, (&project).into())
-            .map_err(|refusal| invalid_entry(format!("{}: {}", refusal.what, refusal.why)))?;
-        launches.push((number, args));
+        if choices.profile.is_empty() {
+            let complete =
+                |choices| stratavore_launch::complete(spec.clone(), choices, (&project).into()).map(drop);
+            stratavore_launch::attempts(&spec, &choices)
+                .and_then(|attempts| attempts.into_iter().try_for_each(complete))
+                .map_err(|refusal| invalid_entry(format!("{}: {}", refusal.what, refusal.why)))?;
+        }
+        launches.push(LaunchArgs { detach: true, ..args });
     }
     if user_args.dry_run {
-        return dry_run::run(app, &launches.into_iter().map(|(_, args)| args).collect::<Vec<_>>()).await;
+        return dry_run::run(app, &launches).await;
+    }
+    if user_args.when.is_scheduled() {
+        let requests = Box::pin(workflow::build_requests(app, &launches)).await?;
+        return Box::pin(schedules::create(app, &user_args.when, user_args.request_id, requests)).await;
+    }
+    // Only the cluster can tell whether a profile fits, and the whole file is to be checked before anything is launched.
+    if launches.iter().any(|args| args.workflow.is_used() || args.session.profile.is_some()) {
+        let response = Box::pin(workflow::launch(app, &launches, user_args.request_id)).await?;
+        return super::print_or_attach(app, response, false).await;
     }
     let (base_request_id, mut launched) = (user_args.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
-    for (number, args) in launches {
+    for (number, args) in (1_u128..).zip(launches) {
         let args = LaunchArgs {
             // The cluster executes each request id only once. An entry's id is derived from `base_request_id`, so repeating the
             // invocation with the same `--request-id` launches no entry twice. The shift keeps the entry number within the random
             // bits of the UUID.
             request_id: Some(Uuid::from_u128(base_request_id.as_u128() ^ (number << 48))),
-            detach: true,
             ..args
         };
         let response = build_and_send(app, &args).await.inspect_err(|_| {
@@ -99,18 +107,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
 fn read_entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let path = if path == "-" { Path::new("/dev/stdin") } else { path };
     let text = file::read(path).map_err(|error| error.to_string())?.ok_or("the file is larger than 1 MiB")?;
-    // Keep values such as `yes` and `007` as strings, instead of reading them as a boolean and a number. Such a value can be the
-    // name of a program or of a runner.
-    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
-    let document = serde_saphyr::from_str_with_options(&text, options)
-        .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
-    let entries: Vec<Option<Entry>> = serde_json::from_value(document)
-        .map_err(|_| "a list is expected, with entries like `- task: fix the tests`")?;
-    let entries: Vec<_> = entries.into_iter().flatten().collect();
-    match entries.len() {
-        1..=ENTRIES_MAX => Ok(entries),
-        count => Err(format!("the file has {count} entries; 1 to {ENTRIES_MAX} are allowed")),
-    }
+    task_file::parse(&text)
 }
 
 /// Combines the user's command line with one entry.
@@ -126,6 +123,9 @@ fn merge_entry(
         let key = key.to_lowercase().replace('_', "-");
         // As .stratavore.yaml spells it.
         let key = if key == "checks" { "check".into() } else { key };
+        if key == "attempts" && user_args.workflow.has_attempts() {
+            return Err("the command line has --attempts too; leave out one of them".into());
+        }
         if key == "check" && value.is_object() {
             return Err("checks must be a command or a list; the rounds are the key check-rounds".into());
         }
@@ -164,26 +164,6 @@ fn merge_entry(
         .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
     let mut parsed = parsed
         .map_err(|error| error.to_string().split("\n\n").next().unwrap_or_default().replace("error: ", ""))?;
-    parsed.session.task = task;
+    parsed.session.task = task.or(parsed.session.task);
     Ok(LaunchArgs { project, command, ..parsed })
-}
-
-/// Converts the value of one key of an entry to option values. A list gives one option value for each item. A map, as used for
-/// `env` and `label`, gives `KEY=VALUE` pairs.
-fn option_values(key: &str, value: &Value) -> std::result::Result<Vec<String>, String> {
-    let to_text = |value: &Value| match value {
-        Value::String(text) => Ok(text.clone()),
-        Value::Bool(_) => Ok(value.to_string()),
-        // Only `cpu` accepts an unquoted float. Elsewhere a float must be quoted, because a version such as 3.10 would become
-        // 3.1.
-        Value::Number(number) if !number.is_f64() || key == "cpu" => Ok(number.to_string()),
-        _ => Err(format!("a value of {key} needs quotes")),
-    };
-    match value {
-        Value::Array(items) => items.iter().map(to_text).collect(),
-        Value::Object(pairs) => {
-            pairs.iter().map(|(name, value)| Ok(format!("{name}={}", to_text(value)?))).collect()
-        }
-        scalar => Ok(vec![to_text(scalar)?]),
-    }
 }

@@ -5,6 +5,7 @@ mod dry_run;
 mod file;
 pub(super) mod session_args;
 pub(super) mod tuning;
+mod workflow;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -135,9 +136,11 @@ pub(crate) struct LaunchArgs {
     pub(crate) max_runtime: Option<Duration>,
     #[command(flatten)]
     pub(crate) when: schedules::LaunchTimeArgs,
-    /// A YAML or JSON list with one entry for each runner. An entry's keys are the option names of this command, plus `project`,
-    /// `command` and `task`.
-    #[arg(short = 'f', long, value_name = "FILE", conflicts_with_all = ["together", "at", "cron"])]
+    #[command(flatten)]
+    pub(crate) workflow: workflow::WorkflowArgs,
+    /// A YAML or JSON list with one entry for each runner. An entry's keys are the option names of this command, plus `project`
+    /// and `command`.
+    #[arg(short = 'f', long, value_name = "FILE", conflicts_with = "together")]
     #[arg(help_heading = heading::QUEUE)]
     pub(crate) file: Option<PathBuf>,
     /// Idempotency key: repeating a launch with the same key starts nothing new.
@@ -175,6 +178,11 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
         return Box::pin(file::run(app, &args, file)).await;
     }
     args.fill_project_name()?;
+    if args.session.from.is_some() && !args.workflow.after.is_empty() {
+        view::print_message(
+            "the task starts from the files of its predecessors, so --from only names the project",
+        );
+    }
     if args.dry_run {
         return Box::pin(dry_run::run(app, &[args])).await;
     }
@@ -184,7 +192,7 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
             app,
             &args.when,
             args.request_id,
-            build_request(app, &args).await?,
+            vec![build_request(app, &args).await?],
         ))
         .await;
     }
@@ -199,6 +207,7 @@ pub(crate) fn will_attach(app: &App, args: &LaunchArgs) -> bool {
         && !args.dry_run
         && !args.when.is_scheduled()
         && args.count == 1
+        && !args.workflow.is_used()
         && is_interactive_output(app)
 }
 
@@ -214,6 +223,14 @@ pub(crate) async fn build_and_send(app: &App, args: &LaunchArgs) -> Result<Launc
 
 /// Builds the launch request. Its request id stays empty until [`send`] fills it in.
 pub(super) async fn build_request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
+    build_request_with(app, args, &mut session_args::Uploads::default()).await
+}
+
+async fn build_request_with(
+    app: &App,
+    args: &LaunchArgs,
+    uploads: &mut session_args::Uploads,
+) -> Result<LaunchRunnersRequest> {
     let window = raw::window_size().filter(|_| will_attach(app, args) && args.has_terminal());
     let mut spec = build_spec(args, window.unwrap_or_default())?;
     // `--god=REASON` lets an operator exceed quotas and budgets. `spec.god` holds the reason, and is empty without that option.
@@ -243,7 +260,8 @@ pub(super) async fn build_request(app: &App, args: &LaunchArgs) -> Result<Launch
         choices: None,
         no_queue: args.no_queue,
     };
-    (request.spec, request.choices) = Box::pin(session_args::prepare_session(app, args, spec)).await?;
+    (request.spec, request.choices) =
+        Box::pin(session_args::prepare_session(app, args, spec, uploads)).await?;
     Ok(request)
 }
 

@@ -1,12 +1,16 @@
 //! The options of `launch` that make the launched command a session, and the upload of what the session needs from this machine.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use stratavore_adapter::{Kind, Project};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
-use stratavore_launch::{ANY_AGENT, Refusal, asks_for_session, complete, is_plain_anywhere, kind_of};
+use stratavore_launch::{
+    ANY_AGENT, Refusal, asks_for_session, attempts, complete, is_plain_anywhere, is_workflow, kind_of,
+    with_profile,
+};
 use stratavore_proto::v1::{self, LaunchChoices, RunnerSpec, SessionOrigin};
 use stratavore_settings::project::ProjectFile;
 use uuid::Uuid;
@@ -71,11 +75,16 @@ pub(crate) struct SessionArgs {
     /// Publish the work as a pull request on the project's forge.
     #[arg(long, help_heading = heading::SESSION)]
     pub(crate) pr: bool,
-    // The rest has no option: it is set by task files, `mcp`, `acp` and `top`.
+    /// Use the options and instructions of this profile; `stratavore profiles` lists them.
+    #[arg(long, value_name = "NAME", add = crate::complete::profiles(), help_heading = heading::SESSION)]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) profile: Option<String>,
+    /// Have the coding agent do this and end, as with `claude -p` or `codex exec`.
+    #[arg(long, value_name = "PROMPT", allow_hyphen_values = true, help_heading = heading::SESSION)]
+    pub(crate) task: Option<String>,
+    // The rest has no option: it is set by `mcp`, `acp` and `top`.
     #[arg(skip)]
     pub(crate) needs_coding_agent: bool,
-    #[arg(skip)]
-    pub(crate) task: Option<String>,
     #[arg(skip)]
     pub(crate) message: String,
 }
@@ -106,17 +115,102 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         checks: Some(v1::Checks { commands: args.checks.clone(), rounds: args.check_rounds })
             .filter(|checks| *checks != v1::Checks::default()),
         pull_request: args.pr,
-        origin: args.from.as_ref().map(|_| SessionOrigin::default()),
+        origin: args
+            .from
+            .as_ref()
+            .filter(|_| launch.workflow.after.is_empty())
+            .map(|_| SessionOrigin::default()),
+        profile: args.profile.clone().unwrap_or_default(),
         has_agent_settings: file.is_some_and(|file| !file.model.is_empty() || file.max_tokens > 0),
+        ..launch.workflow.to_choices()
     }
+}
+
+/// A project, a coding agent, the local directory, and the tree that is sent from it.
+type UploadKey = (String, &'static str, Option<PathBuf>, Option<PathBuf>);
+
+/// What has been uploaded, so that the tasks of one file send each tree once.
+#[derive(Debug, Default)]
+pub(super) struct Uploads(BTreeMap<UploadKey, Uploaded>);
+
+/// The fields of [`LaunchChoices`] that name uploads.
+#[derive(Debug, Clone)]
+struct Uploaded {
+    home: String,
+    origin: Option<SessionOrigin>,
+    inputs: String,
+}
+
+impl Uploads {
+    async fn provide(
+        &mut self,
+        app: &App,
+        launch: &LaunchArgs,
+        kind: Kind,
+        local: Option<Project>,
+    ) -> Result<Uploaded> {
+        let (dir, tree) = local.clone().map_or((None, None), |local| (Some(local.dir), local.uploaded));
+        let key = (launch.project.clone(), kind.name(), dir, tree.clone());
+        if let Some(known) = self.0.get(&key) {
+            return Ok(known.clone());
+        }
+        let same_tree =
+            self.0.iter().find(|(other, _)| (&other.0, &other.2, &other.3) == (&key.0, &key.2, &key.3));
+        let origin = same_tree.and_then(|(_, other)| other.origin.clone());
+        let (inputs, uploaded) =
+            tokio::join!(inputs_of(tree), Box::pin(upload(app, launch, kind, local, origin)));
+        let (home, origin) = uploaded?;
+        let uploaded = Uploaded { home, origin, inputs: inputs.unwrap_or_default() };
+        self.0.insert(key, uploaded.clone());
+        Ok(uploaded)
+    }
+}
+
+/// An older node would drop what it does not know, and the task would count as done without it.
+pub(crate) fn needs_version_7(what: &str) -> Failure {
+    Failure::new(Exit::Conflict, format!("{what} cannot be used yet"))
+        .cause("that needs cluster version 7")
+        .advise("update the nodes, and run `stratavore cluster finalize`")
+}
+
+/// The spec of each attempt, as the node will make it of these choices. A profile that is unknown here is the node's to refuse.
+pub(super) async fn expected_specs(
+    app: &App,
+    spec: &RunnerSpec,
+    choices: &LaunchChoices,
+    project: &v1::Project,
+) -> Result<Vec<RunnerSpec>> {
+    let profiles = if choices.profile.is_empty() {
+        Vec::new()
+    } else {
+        cluster_reads::fetch_profiles(app, &project.name).await?
+    };
+    let is_in_reach = |profile: &&v1::Profile| profile.project.is_empty() || profile.project == project.name;
+    let profile = profiles
+        .iter()
+        .filter(is_in_reach)
+        .find(|profile| profile.name.eq_ignore_ascii_case(&choices.profile));
+    let expected = |mut choices: LaunchChoices| {
+        let mut spec = spec.clone();
+        match profile.and_then(|profile| profile.options.clone()) {
+            Some(options) => with_profile(&mut spec, &mut choices, options),
+            None if !choices.profile.is_empty() && choices.agent.is_empty() => {
+                choices.agent = ANY_AGENT.into()
+            }
+            None => {}
+        }
+        Ok(complete(spec, choices, project.into())?)
+    };
+    attempts(spec, choices)?.into_iter().map(expected).collect()
 }
 
 /// Uploads the person's settings for the coding agent and the `--from` directory, and returns the spec and the choices of the
 /// request. Unless the cluster has said that every node understands choices, they are applied to the spec here.
-pub(crate) async fn prepare_session(
+pub(super) async fn prepare_session(
     app: &App,
     launch: &LaunchArgs,
     spec: RunnerSpec,
+    uploads: &mut Uploads,
 ) -> Result<(Option<RunnerSpec>, Option<LaunchChoices>)> {
     let from = launch.session.from.as_deref().map(tree::check_uploadable_directory).transpose()?;
     let without_project = choices(launch, None);
@@ -137,24 +231,28 @@ pub(crate) async fn prepare_session(
         new::check_has_repositories(app, &launch.project).await?;
     }
     let mut choices = choices(launch, Some(&project));
-    // An older node would drop these fields, and the task would count as done without them.
+    let needs_choices = !choices.profile.is_empty() || is_workflow(&choices);
     if (choices.checks.is_some() || choices.pull_request) && !listed.completes_launches {
-        return Err(Failure::new(Exit::Conflict, "--check and --pr cannot be used yet")
-            .cause("they need cluster version 7")
-            .advise("update the nodes, and run `stratavore cluster finalize`"));
+        return Err(needs_version_7("--check and --pr"));
+    } else if needs_choices && !listed.completes_launches {
+        return Err(needs_version_7("--profile, --after and --attempts"));
     }
-    let mut expected = complete(spec.clone(), choices.clone(), (&project).into())?;
-    if expected.session.is_some() {
-        let local = match from {
-            Some(dir) => Some(project_to_upload(dir, launch.session.whole_repository)?),
+    let specs = Box::pin(expected_specs(app, &spec, &choices, &project)).await?;
+    let mut expected = specs.first().cloned().unwrap_or_default();
+    for (number, of_attempt) in specs.iter().enumerate().filter(|(_, spec)| spec.session.is_some()) {
+        let local = match from.clone() {
+            Some(dir) if choices.after.is_empty() => {
+                Some(project_to_upload(dir, launch.session.whole_repository)?)
+            }
+            Some(dir) => Some(Project { dir, uploaded: None }),
             None => local_project(&project.path),
         };
-        let inputs = inputs_of(local.as_ref().and_then(|local| local.uploaded.clone()));
-        let (inputs, uploaded) =
-            tokio::join!(inputs, Box::pin(upload(app, launch, kind_of(&expected), local)));
-        choices.inputs = inputs.unwrap_or_default();
-        match uploaded {
-            Ok(uploaded) => (choices.home, choices.origin) = uploaded,
+        match uploads.provide(app, launch, kind_of(of_attempt), local).await {
+            Ok(Uploaded { home, origin, inputs }) => {
+                *choices.attempts.get_mut(number).map_or(&mut choices.home, |attempt| &mut attempt.home) =
+                    home;
+                (choices.origin, choices.inputs) = (origin, inputs);
+            }
             // The nodes are too old for sessions, or `cluster finalize` has not enabled them yet.
             Err(failure)
                 if !asks_for_session(&choices)
@@ -171,7 +269,11 @@ pub(crate) async fn prepare_session(
         }
     }
     // A dry run has uploaded no files, so its choices would not say that the session has files of its own.
-    if listed.completes_launches && !(launch.dry_run && launch.session.from.is_some()) {
+    let lacks_files = launch.dry_run && launch.session.from.is_some();
+    if lacks_files && needs_choices {
+        choices.set_workspace(v1::Workspace::Worktree);
+    }
+    if listed.completes_launches && (!lacks_files || needs_choices) {
         return Ok((Some(spec), Some(choices)));
     }
     if let Some(session) = &mut expected.session {
@@ -196,6 +298,7 @@ async fn upload(
     launch: &LaunchArgs,
     kind: Kind,
     local: Option<Project>,
+    sent_already: Option<SessionOrigin>,
 ) -> Result<(String, Option<SessionOrigin>)> {
     if launch.dry_run {
         return preview_settings(kind, local.as_ref()).map(|()| (String::new(), None));
@@ -208,7 +311,9 @@ async fn upload(
         }
         result => result?,
     };
-    let Some(local) = local.filter(|local| local.uploaded.is_some()) else { return Ok((settings, None)) };
+    let Some(local) = local.filter(|local| local.uploaded.is_some() && sent_already.is_none()) else {
+        return Ok((settings, sent_already));
+    };
     let origin = Box::pin(upload_initial_tree(app, project, &local)).await?;
     // No session names the settings yet, so `cluster prune` may have freed them during a long upload.
     if !settings.is_empty() && !has_settings(app, project, &settings).await {
@@ -232,9 +337,8 @@ fn project_to_upload(dir: PathBuf, is_whole_repository: bool) -> Result<Project>
         return Ok(Project { uploaded: Some(tree::check_uploadable_directory(project.root())?), ..project });
     }
     if project.root() != project.dir && tree::check_uploadable_directory(project.root()).is_ok() {
-        view::print_message(
-            "only this directory is sent, without git; --whole-repository sends the repository and works here",
-        );
+        let note = "only this directory is sent, without git; --whole-repository sends the repository and works here";
+        super::tuning::print_notes(&[note.into()]);
     }
     Ok(project)
 }

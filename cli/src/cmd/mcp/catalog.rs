@@ -62,6 +62,7 @@ pub(super) fn tools() -> Vec<Tool> {
             "description": "The files that the session starts with. `project`: a copy of the project's repository or directory. `here`: a copy of your working directory, including uncommitted changes. `empty`: no files."},
         "branch": string_schema("The git branch to start from, if the project has a repository and `files` is `project`. Defaults to the project's branch."),
         "agent": {"type": "string", "enum": agents, "description": "The coding agent to run. Defaults to the project's coding agent, or to claude if the project has none."},
+        "profile": string_schema("The name of a profile: a set of options and instructions that people have stored, such as `reviewer`. An unknown name fails with a list of the known ones."),
         "model": string_schema("The language model to use. By default the coding agent chooses."),
         "token_limit": {"type": "integer", "minimum": 1, "description": "The total number of model tokens that the session, together with any sessions that it starts, is allowed to spend."},
         "checks": {"type": "array", "items": {"type": "string"}, "description": "Shell commands that must succeed. The session then runs as a task: it is told of failures, and ends when they pass. Not available if you run in a session yourself."},

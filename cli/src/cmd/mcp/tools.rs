@@ -55,6 +55,7 @@ struct StartArguments {
     checks: Option<Vec<String>>,
     check_rounds: Option<u32>,
     pull_request: Option<bool>,
+    profile: Option<String>,
     wait_seconds: Option<u64>,
 }
 
@@ -199,7 +200,18 @@ impl<'a> Tools<'a> {
                 Kind::parse(&name).ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
             args.session.agent = Some(kind);
         }
-        args.session.branch = arguments.branch;
+        (args.session.branch, args.session.profile) = (arguments.branch, arguments.profile);
+        let has_checks_by_profile = match &args.session.profile {
+            Some(name) => {
+                let profiles = crate::cluster_reads::fetch_profiles(self.app, &args.project).await?;
+                let options = profiles
+                    .into_iter()
+                    .find(|profile| profile.name.eq_ignore_ascii_case(name))
+                    .and_then(|profile| profile.options);
+                options.is_some_and(|options| options.checks.is_some() || options.pull_request)
+            }
+            None => false,
+        };
         match arguments.files.unwrap_or(Files::Project) {
             Files::Project => args.session.workspace = Some(Workspace::Worktree),
             Files::Here => args.session.from = Some(".".into()),
@@ -208,12 +220,15 @@ impl<'a> Tools<'a> {
         args.session.checks = arguments.checks.unwrap_or_default();
         (args.session.check_rounds, args.session.pr) =
             (arguments.check_rounds, arguments.pull_request == Some(true));
-        let started =
-            if args.session.pr || !args.session.checks.is_empty() || args.session.check_rounds.is_some() {
-                Box::pin(self.start_task(args, &arguments.prompt)).await
-            } else {
-                Box::pin(chat::start(self.app, args, &arguments.prompt)).await
-            };
+        let started = if has_checks_by_profile
+            || args.session.pr
+            || !args.session.checks.is_empty()
+            || args.session.check_rounds.is_some()
+        {
+            Box::pin(self.start_task(args, &arguments.prompt)).await
+        } else {
+            Box::pin(chat::start(self.app, args, &arguments.prompt)).await
+        };
         let session = started.map_err(with_tool_advice)?;
         // The prompt starts the session's first turn. `Session::default()` stands for the session before the prompt, with no
         // turns.
@@ -367,7 +382,7 @@ impl<'a> Tools<'a> {
             project: arguments.project.or_else(|| self.default_project.clone()).unwrap_or_default(),
             states: Vec::from_iter(arguments.state),
             search: arguments.search.unwrap_or_default(),
-            page_token: String::new(),
+            ..Default::default()
         };
         let (matching, _) = session::list(self.app, request).await?;
         let sessions: Vec<_> = matching

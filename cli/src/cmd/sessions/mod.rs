@@ -1,9 +1,11 @@
 //! `stratavore sessions`: lists, shows, exports, imports and deletes sessions, and shows their changes to files. These commands
 //! also work for a resting session.
 
+mod attempts;
 mod diff;
 mod export;
 mod import;
+mod like;
 mod messages;
 mod network;
 mod overlaps;
@@ -47,6 +49,9 @@ struct Filter {
     /// Only sessions with a message that contains all these words.
     #[arg(long, value_name = "WORDS", num_args = 1..)]
     search: Vec<String>,
+    /// The 20 sessions that are most like this session or text, the best first.
+    #[arg(long, value_name = "SESSION|TEXT", num_args = 1.., conflicts_with = "search", add = complete::sessions())]
+    like: Vec<String>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -75,6 +80,19 @@ enum Action {
     /// List the live sessions whose changes conflict with each other, or with their project's base branch.
     #[command(after_help = "Example:\n  stratavore sessions overlaps web")]
     Overlaps(overlaps::OverlapsArgs),
+    /// Compare the attempts at one task: their checks, the size of their changes and their cost.
+    #[command(after_help = "Example:\n  stratavore sessions attempts parser")]
+    Attempts {
+        /// The name of the task, or of one of its attempts.
+        #[arg(value_name = "TASK", add = complete::sessions())]
+        task: String,
+    },
+    /// Choose the attempt that is published and handed on, and stop the others.
+    #[command(after_help = "Example:\n  stratavore sessions choose parser-2")]
+    Choose {
+        #[arg(value_name = "ATTEMPT", add = complete::sessions())]
+        attempt: String,
+    },
     /// Show how a session has changed its files.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
@@ -106,6 +124,8 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::Messages(args) => messages::run(app, args).await?,
         Action::Network(args) => network::run(app, args).await?,
         Action::Overlaps(args) => overlaps::run(app, args, project).await?,
+        Action::Attempts { task } => attempts::compare(app, &task).await?,
+        Action::Choose { attempt } => attempts::choose(app, &attempt).await?,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,
@@ -120,8 +140,11 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
         project: filter.project.unwrap_or_default(),
         states,
         search: filter.search.join(" "),
-        page_token: String::new(),
+        ..Default::default()
     };
+    if !filter.like.is_empty() {
+        return like::run(app, &filter.like.join(" "), request).await;
+    }
     let (sessions, omitted_count) = session::list(app, request).await?;
     view::session::print(app.output(), &sessions)?;
     // Sessions in the state `found` are omitted unless the user asks for them. They exist only as stored files, for example after

@@ -46,6 +46,7 @@ pub(super) struct Entry {
     pub(super) group: Group,
     /// For a runner, whether it has not ended yet. For a session, whether it has a runner that has not ended yet.
     pub(super) is_live: bool,
+    pub(super) is_paused: bool,
     pub(super) priority: i32,
     /// The Unix time from which the displayed age is counted: the creation of a live runner, the end of an ended runner, or a
     /// session's last activity.
@@ -111,6 +112,7 @@ impl Entry {
             }),
             group,
             is_live,
+            is_paused: state == RunnerState::Paused || runner.reason == "paused",
             priority: spec.map_or(0, |spec| spec.priority),
             since_ms: if is_live { runner.created_at_unix_ms } else { runner.ended_at_unix_ms },
             due_ms: if group == Group::Queued { runner.not_before_unix_ms } else { 0 },

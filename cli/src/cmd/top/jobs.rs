@@ -13,7 +13,7 @@ use stratavore_proto::v1::{
 use super::feed::{Feed, is_permanent_refusal};
 use super::message::{Effect, LaunchFailure, LaunchValues, Launched, Message, PagerContent};
 use crate::cmd::launch::session_args::SessionArgs;
-use crate::cmd::{explain, launch, relocate};
+use crate::cmd::{explain, launch, pause, relocate};
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
 use crate::session::{self, content};
@@ -52,6 +52,12 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
             id,
         },
         Effect::Kill { runner, name } => Message::Notice(kill(feed, runner, &name).await.map_err(error_line)),
+        Effect::SetPaused { runner, paused } => {
+            let runner =
+                Box::pin(pause::set_paused(feed.app, &runner, paused, None)).await.map_err(error_line);
+            let outcome = if paused { "is paused; p lets it continue" } else { "continues" };
+            Message::Notice(runner.map(|runner| format!("{} {outcome}", runner.name)))
+        }
         Effect::Move { session, host, now: interrupt_turn } => {
             // With `interrupt_turn`, the move does not wait for the coding agent to finish its work on the current message.
             let show_progress = |text: &str| drop(feed.sender.try_send(Message::Notice(Ok(text.to_owned()))));

@@ -104,6 +104,10 @@ pub(super) enum Effect {
         runner: String,
         name: String,
     },
+    SetPaused {
+        runner: String,
+        paused: bool,
+    },
     /// Moves a session to another host. Normally the move waits until the coding agent has finished working on the current
     /// message. If `now` is set, that work is interrupted.
     Move {

@@ -42,6 +42,7 @@ The selected session
   s           open a shell in its working directory
   r           resume it, if it is not running
   m           move it to another host
+  p           pause it, or let it continue
   K           kill it; you are asked to confirm
 The selected host
   Enter       what runs there
@@ -364,7 +365,7 @@ impl State {
                 );
             }
             Key::Enter => return self.act_on_selection('\n'),
-            Key::Char(letter) if "oTaelcsrmK".contains(*letter) => return self.act_on_selection(*letter),
+            Key::Char(letter) if "oTaelcsrmpK".contains(*letter) => return self.act_on_selection(*letter),
             _ => {}
         }
         Ok(None)
@@ -428,6 +429,7 @@ impl State {
                 Err(format!("{name} is not running; press r to resume it, or c to see its conversation"))
             }
             'm' => self.choose_host(entry).map(|()| None),
+            'p' => Ok(Some(Effect::SetPaused { runner: entry.runner.clone(), paused: !entry.is_paused })),
             'K' => {
                 self.dialog = Some(Dialog::Kill(entry));
                 Ok(None)

@@ -129,6 +129,14 @@ fn no_other_row_inherits_the_selection_of_one_that_is_gone() {
 }
 
 #[test]
+fn p_pauses_the_selected_runner() {
+    let mut state = state_with_question();
+    set_runners(&mut state, &["a"]);
+    screen(&mut state, 80, 24);
+    assert_eq!(type_keys(&mut state, "jp"), [Effect::SetPaused { runner: "id-a".into(), paused: true }]);
+}
+
+#[test]
 fn a_question_longer_than_the_screen_says_that_there_is_more() {
     let mut state = state_with_question();
     type_keys(&mut state, "a");

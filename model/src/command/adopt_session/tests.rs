@@ -44,6 +44,8 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
         deleted: false,
         loss_accepted_for: None,
         resumed_by: None,
+        step: None,
+        has_succeeded: false,
     };
     (runner, from_store)
 }

@@ -214,6 +214,23 @@ fn p8_alternating_boot_ids_reveal_a_cloned_machine() {
 }
 
 #[test]
+fn p13_an_original_that_returns_after_its_clone_is_not_fenced_before_it_has_shortened_its_deadlines() {
+    let mut lab = Lab::new();
+    lab.create_project("web", 9).unwrap();
+    let (host, _) = lab.two_hosts(4);
+    let original = lab.state.host(host).unwrap().boot_id.clone();
+    let (runner, epoch) = lab.place_runner(host, OnDisconnect::Stop, true);
+    lab.set_maintenance(1_200_000).unwrap();
+    lab.connect(host, "copy", 2, vec![]);
+    lab.connect(host, "another copy", 3, vec![]);
+    lab.set_maintenance(0).unwrap();
+    lab.connect(host, &original, 4, vec![lab.build_observation(runner, epoch, 9, RunnerState::Running)]);
+    assert!(lab.fence(host, HOLD_EXPIRED_MS, &[runner]).is_err());
+    lab.confirm_normal_deadlines(host).unwrap();
+    lab.fence(host, HOLD_EXPIRED_MS, &[runner]).unwrap();
+}
+
+#[test]
 fn p8_a_delayed_hello_of_an_earlier_boot_is_not_taken_for_a_clone() {
     let (mut lab, host, ..) = running();
     lab.connect(host, "boot-c", 3, vec![]);

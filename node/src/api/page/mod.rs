@@ -3,6 +3,7 @@
 
 mod conversation;
 mod diff;
+mod messages;
 mod overview;
 mod rows;
 mod table;

@@ -80,6 +80,9 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         pull: pull.map(|pull| forge::pull_to_proto(pull, state)),
         checks: summary.check_state().into(),
         overlaps: forge::overlaps_to_proto(record, state),
+        after: record.waits_for(state),
+        attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
+        chosen: record.is_chosen(),
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.

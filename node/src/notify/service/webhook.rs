@@ -2,8 +2,8 @@
 
 use data_encoding::BASE64;
 use hmac::Mac;
-use reqwest::Client;
 use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, RequestBuilder};
 use serde_json::json;
 use stratavore_model::Rejected;
 use stratavore_model::inbox::channel::Destination;
@@ -50,16 +50,24 @@ pub(super) async fn send(
     }
     let body =
         json!({"type": message.kind, "timestamp": format_timestamp(message.at), "data": data}).to_string();
+    let request = client.post(super::parse_url(destination)?);
+    http::send(with_signed_body(request, super::credential(destination), &message.id, body)?).await
+}
+
+pub(in crate::notify) fn with_signed_body(
+    request: RequestBuilder,
+    secret: &str,
+    id: &str,
+    body: String,
+) -> Result<RequestBuilder, ServiceError> {
     // Sign with the time of this attempt and not that of the notification, since receivers refuse old timestamps.
     let seconds = now().0 / 1000;
-    let secret = super::credential(destination);
-    let signature = sign(secret, &message.id, seconds, &body)
+    let signature = sign(secret, id, seconds, &body)
         .ok_or_else(|| ServiceError::new("the webhook's signing secret has the wrong format"))?;
-    let request = client
-        .post(super::parse_url(destination)?)
+    let request = request
         .header(CONTENT_TYPE, "application/json")
-        .header("webhook-id", &message.id)
+        .header("webhook-id", id)
         .header("webhook-timestamp", seconds)
         .header("webhook-signature", signature);
-    http::send(request.body(body)).await
+    Ok(request.body(body))
 }

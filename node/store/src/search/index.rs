@@ -12,8 +12,8 @@ use tantivy::schema::{
     FAST, Field, INDEXED, IndexRecordOption, STORED, Schema, TextFieldIndexing, TextOptions, Value,
 };
 use tantivy::{
-    DocAddress, DocSet, IndexReader, IndexWriter, ReloadPolicy, Result, Searcher, TERMINATED,
-    TantivyDocument, TantivyError, Term,
+    DocAddress, DocId, DocSet, IndexReader, IndexWriter, ReloadPolicy, Result, Searcher, SegmentReader,
+    TERMINATED, TantivyDocument, TantivyError, Term,
 };
 
 use super::words::{excerpt, words};
@@ -178,4 +178,97 @@ pub(super) fn find(
         }
     }
     Ok(hits)
+}
+
+/// Calls `visit` with each line of a segment that has `term` and is not deleted.
+fn for_each_line(segment: &SegmentReader, term: &Term, mut visit: impl FnMut(DocId)) -> Result<()> {
+    if let Some(mut lines) =
+        segment.inverted_index(term.field())?.read_postings(term, IndexRecordOption::Basic)?
+    {
+        while lines.doc() != TERMINATED {
+            if !segment.is_deleted(lines.doc()) {
+                visit(lines.doc());
+            }
+            lines.advance();
+        }
+    }
+    Ok(())
+}
+
+/// Returns the text of these journals, in their order. Of more than `lines_max` lines it takes the first tenth of that number,
+/// and the rest at even distances.
+pub(super) fn sample(
+    searcher: &Searcher,
+    streams: &[u64],
+    lines_max: usize,
+    line_bytes_max: usize,
+) -> Result<String> {
+    let mut lines = Vec::new();
+    for (segment_number, segment) in searcher.segment_readers().iter().enumerate() {
+        let ends = segment.fast_fields().u64("end")?;
+        for (place, stream) in streams.iter().enumerate() {
+            for_each_line(segment, &Term::from_field_u64(STREAM, *stream), |line| {
+                lines.push((place, ends.first(line), DocAddress::new(segment_number as u32, line)));
+            })?;
+        }
+    }
+    lines.sort_unstable();
+    let (opening, rest) = lines.split_at(lines.len().min(lines_max / 10));
+    let step = rest.len().div_ceil(lines_max - opening.len()).max(1);
+    let mut sample = String::new();
+    for (.., address) in opening.iter().chain(rest.iter().step_by(step)) {
+        let document: TantivyDocument = searcher.doc(*address)?;
+        let text = document.get_first(TEXT).and_then(|text| text.as_str()).unwrap_or_default();
+        if !text.is_empty() {
+            sample.extend([&text[..text.floor_char_boundary(line_bytes_max)], "\n"]);
+        }
+    }
+    Ok(sample)
+}
+
+/// Counts lines for each scope. Scopes are known by their *place* in the returned lists.
+pub(super) struct LinesOfScopes<'a> {
+    searcher: &'a Searcher,
+    /// For each line of each segment, the place of its scope. That of a line which belongs to none is past the end.
+    places: Vec<Vec<u32>>,
+    scope_count: usize,
+}
+
+impl<'a> LinesOfScopes<'a> {
+    pub(super) fn new(
+        searcher: &'a Searcher,
+        place_of_stream: &HashMap<u64, usize>,
+        scope_count: usize,
+    ) -> Result<Self> {
+        let places_in = |segment: &SegmentReader| {
+            let streams = segment.fast_fields().u64("stream")?;
+            let place_of = |line| {
+                let stream = streams.first(line).filter(|_| !segment.is_deleted(line))?;
+                u32::try_from(*place_of_stream.get(&stream)?).ok()
+            };
+            Ok((0..segment.max_doc()).map(|line| place_of(line).unwrap_or(u32::MAX)).collect())
+        };
+        let places = searcher.segment_readers().iter().map(places_in).collect::<Result<_>>()?;
+        Ok(Self { searcher, places, scope_count })
+    }
+
+    pub(super) fn all(&self) -> Vec<u32> {
+        let mut counts = vec![0; self.scope_count];
+        self.places.iter().flatten().for_each(|place| count_line(&mut counts, *place));
+        counts
+    }
+
+    pub(super) fn with_word(&self, word: &str) -> Result<Vec<u32>> {
+        let (mut counts, term) = (vec![0; self.scope_count], Term::from_field_text(WORDS, word));
+        for (segment, places) in self.searcher.segment_readers().iter().zip(&self.places) {
+            for_each_line(segment, &term, |line| count_line(&mut counts, places[line as usize]))?;
+        }
+        Ok(counts)
+    }
+}
+
+fn count_line(counts: &mut [u32], place: u32) {
+    if let Some(count) = counts.get_mut(place as usize) {
+        *count += 1;
+    }
 }

@@ -6,6 +6,7 @@
 //! A node's copy of a journal sometimes lacks the beginning. That part is then read from the archive.
 
 mod index;
+mod similar;
 mod words;
 
 use std::collections::{BTreeMap, HashMap};
@@ -49,7 +50,7 @@ struct IndexProgress {
     search_error: Option<Error>,
 }
 
-/// How far one journal has been read and indexed. Both positions are byte offsets.
+/// How far one journal has been read and indexed. The positions are byte offsets.
 #[derive(Clone)]
 struct JournalPosition {
     key: Key,
@@ -57,6 +58,8 @@ struct JournalPosition {
     indexed_upto: u64,
     /// The end of what has been read. The bytes after `indexed_upto` are the beginning of an unfinished line.
     read_upto: u64,
+    /// The searcher has at least the lines up to here.
+    searchable_upto: u64,
 }
 
 /// One of the two indexing tasks. Journals whose beginning is only in the archive have a separate task, so that an unavailable
@@ -94,18 +97,33 @@ impl Node {
         if search_words.is_empty() || limit == 0 || self.is_unused() {
             return Ok(Vec::new());
         }
+        let was_complete = self.await_index().await;
+        match self.read_index(move |node| node.find_lines(&search_words, limit)).await {
+            Ok(hits) if hits.is_empty() && !was_complete => Err(Error::Unavailable(
+                "this node has not yet indexed all transcripts of the other nodes and the archive; try again"
+                    .into(),
+            )),
+            other => other,
+        }
+    }
+
+    /// Waits a while until the index has once been complete, and returns whether it has.
+    pub(crate) async fn await_index(&self) -> bool {
         let is_complete = || self.search.progress.lock().has_completed == [true; 2];
         let deadline = self.machine.now() + self.pace.max_wait;
         while !is_complete() && self.machine.now() < deadline {
             // A round is the base interval of the store's background loops.
             self.sleep_rounds(0.05).await;
         }
-        let was_complete = is_complete();
-        match self.run_disk_job(move |node| node.find_lines(&search_words, limit)).await {
-            Ok(hits) if hits.is_empty() && !was_complete => Err(Error::Unavailable(
-                "this node has not yet indexed all transcripts of the other nodes and the archive; try again"
-                    .into(),
-            )),
+        is_complete()
+    }
+
+    /// Runs `job` on a thread for blocking work. If the index fails, the background loop will rebuild it.
+    async fn read_index<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        match self.run_disk_job(job).await {
             Err(error @ Error::Io(_)) => Err(self.search.progress.lock().search_error.insert(error).clone()),
             other => other,
         }
@@ -157,11 +175,10 @@ impl Node {
                 && !state.deleted
                 && let Some(indexed_upto) = indexed_offsets.remove(&journal_id(&key))
             {
-                self.search
-                    .progress
-                    .lock()
-                    .journals
-                    .insert(journal_id(&key), JournalPosition { key, indexed_upto, read_upto: indexed_upto });
+                self.search.progress.lock().journals.insert(
+                    journal_id(&key),
+                    JournalPosition { key, indexed_upto, read_upto: indexed_upto, searchable_upto: 0 },
+                );
             }
         }
         // The remaining journals no longer exist.
@@ -231,6 +248,10 @@ impl Node {
         index.commit().map_err(index_error)?;
         // The binding makes the old searcher drop after the lock is released.
         let _old_searcher = self.search.progress.lock().searcher.replace(index.searcher());
+        // Lines are added only under the lock of the index, so all that are indexed have been committed.
+        for journal in self.search.progress.lock().journals.values_mut() {
+            journal.searchable_upto = journal.indexed_upto;
+        }
         Ok(())
     }
 
@@ -238,7 +259,8 @@ impl Node {
     /// the index has failed. The inner error means that this journal cannot be indexed at the moment.
     async fn index_next_chunk(self: &Arc<Self>, key: &Key) -> Result<Result<bool>> {
         let Ok(state) = self.disk.state(key) else { return Ok(Ok(true)) };
-        let at_start = || JournalPosition { key: key.clone(), indexed_upto: 0, read_upto: 0 };
+        let at_start =
+            || JournalPosition { key: key.clone(), indexed_upto: 0, read_upto: 0, searchable_upto: 0 };
         let position =
             self.search.progress.lock().journals.entry(journal_id(key)).or_insert_with(at_start).clone();
         if position.read_upto >= state.end.offset {

@@ -97,3 +97,29 @@ async fn many_lines_are_searched_with_default_timing() {
         println!("{words:?} in {} lines: p95 {:?}", lines * 100, times[(times.len() - 1) * 95 / 100]);
     }
 }
+
+#[tokio::test]
+async fn a_scope_is_compared_as_a_whole_and_its_text_is_read_in_order() {
+    let farm = Farm::plan(1).running().await;
+    let store = farm.store(1);
+    let later = farm.put(1, &Key::new("a", 20, "journal"), 0, "the cookie expires\n").await;
+    let earlier = farm.put(1, &journal("a"), 0, "fix the login\n#hidden\n").await;
+    farm.put(1, &journal("b"), 0, "paint the login\n").await;
+    farm.put(1, &journal("c"), 0, (0..5000).map(|n| format!("line {n}\n")).collect::<String>()).await;
+    until!(store.searchable_lengths().get("a") == Some(&(earlier + later)));
+    assert_eq!(store.sample_text("a").await.unwrap(), "fix the login\nthe cookie expires\n");
+    until!(farm.found_in(1, "4999").await == ["c"] && farm.found_in(1, "paint").await == ["b"]);
+    let long = store.sample_text("c").await.unwrap();
+    assert!(
+        long.starts_with("line 0\nline 1\n") && long.contains("line 499") && long.lines().count() <= 1000
+    );
+
+    let ranked = store.rank_by_words("Login AND \"cookie", |_| true).await.unwrap();
+    assert!(
+        matches!(&ranked[..], [(a, more), (b, less)] if a == "a" && b == "b" && more > less),
+        "{ranked:?}"
+    );
+    retrying!(store.delete_scope("a")).unwrap();
+    assert_eq!(store.rank_by_words("cookie", |_| true).await.unwrap(), []);
+    assert_eq!(store.sample_text("a").await.unwrap(), "");
+}

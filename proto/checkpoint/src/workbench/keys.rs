@@ -23,7 +23,8 @@ const AWS: &str = "an AWS key";
 pub(super) const KEY_BYTES_MAX: usize = 1024;
 
 /// Each key in `text`, and what it is.
-pub(super) fn find(text: &str) -> Vec<(String, &'static str)> {
+#[must_use]
+pub fn find(text: &str) -> Vec<(String, &'static str)> {
     let after = |at: usize| &text[at..text.floor_char_boundary(at + KEY_BYTES_MAX)];
     let mut keys = Vec::new();
     for (what, prefixes, length, others) in FORMATS {

@@ -14,6 +14,8 @@ use std::fs;
 use std::path::Path;
 
 pub use examine::{Examination, Target};
+pub use keys::find as find_keys;
+pub(crate) use overlaps::commit_tree;
 pub use overlaps::{Conflicts, Contender, Pairing};
 
 use crate::error::{Error, Result, damaged_error};
@@ -190,7 +192,7 @@ impl Workbench {
     }
 }
 
-fn check_version(output: &str) -> Result<()> {
+pub(crate) fn check_version(output: &str) -> Result<()> {
     let found = output.trim_start_matches("git version ");
     let numbers: Vec<u32> = found.split('.').map_while(|number| number.parse().ok()).collect();
     if numbers < vec![2, 39] { Err(Error::OldGit { found: found.into() }) } else { Ok(()) }

@@ -31,6 +31,16 @@ pub(super) fn rows() -> [Row; 2] {
         runners: vec![super::runner_id()],
         // The reason why the schedule's last launch was skipped.
         skipped: "why".into(),
+        tasks: vec![model::workflow::Task {
+            project: "p".parse().unwrap(),
+            name: Some("n".parse().unwrap()),
+            count: 1,
+            no_queue: true,
+            spec: super::runner_spec(),
+            after: vec!["a".into()],
+            rivals: vec![super::runner_spec()],
+            rule: model::workflow::ChoiceRule::Manual,
+        }],
     };
     [Row::User(user), schedule.into()]
 }

@@ -70,6 +70,8 @@ pub(super) fn full_row() -> model::RunnerRecord {
                 request: model::spending::Cost { tokens: 22, micro_usd: 23 },
             }),
             nominated: Some(host_id()),
+            is_paused: true,
+            awaits_predecessors: true,
         },
     }
 }

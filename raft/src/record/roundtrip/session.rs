@@ -10,6 +10,7 @@ use model::session::start::{Phase, Start};
 use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
 use stratavore_model as model;
+use stratavore_model::workflow::{Attempt, ChoiceRule, Handed, Predecessor, Step};
 use uuid::Uuid;
 
 use super::{EPOCH, decode_entry, encode_entry, entry_for_command, host_id, runner_id};
@@ -43,6 +44,9 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         })),
         publishing: Some(Box::default()),
         guarded: true,
+        profile: "p".into(),
+        instructions: "t".into(),
+        has_predecessors: true,
     })
 }
 
@@ -50,7 +54,18 @@ fn session_record() -> SessionRecord {
     let phases = vec![Phase { name: "files".into(), ms: 9 }];
     let start =
         Some(Box::new(Start { phases, waits_for: "w".into(), notes: vec!["n".into()], inputs: "i".into() }));
+    let handed = Some(Handed { session: SESSION_ID, epoch: EPOCH, checkpoint: "c".into() });
+    let attempt = Attempt {
+        task: SESSION_ID,
+        name: "t".into(),
+        rule: ChoiceRule::First,
+        publishes: true,
+        is_chosen: true,
+    };
+    let after = vec![Predecessor { id: SESSION_ID, name: "a".into(), handed }];
     SessionRecord {
+        step: Some(Box::new(Step { after, skipped_because: "s".into(), attempt: Some(attempt) })),
+        has_succeeded: true,
         allowed_hosts: vec!["example.com:443".into()],
         overlaps: vec![model::session::overlap::Overlap {
             other: Some(SESSION_ID),
@@ -86,12 +101,15 @@ fn mailbox() -> model::session::mailbox::Mailbox {
     mailbox
 }
 
-/// A session, its mailbox and a secret as rows.
-pub(super) fn sample_rows() -> [Row; 3] {
+/// A session, its mailbox, a secret and a profile as rows.
+pub(super) fn sample_rows() -> [Row; 4] {
+    let (holder, name, description) = ("h".into(), "n".into(), "d".into());
+    let (options, set_by, set_at) = (SecretBytes::new(vec![2]), Actor::System, Millis(4));
     let secret_value = SecretBytes::new(vec![1]);
     [
         session_record().into(),
         mailbox().into(),
+        model::profile::ProfileRecord { holder, name, description, options, set_by, set_at }.into(),
         SecretRecord { holder: "h".into(), name: "N".into(), secret_value, set_at: Millis(5) }.into(),
     ]
 }

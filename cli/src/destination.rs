@@ -3,13 +3,15 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
+const USAGE: &str = "a machine is [USER@]HOST, as for ssh, and does not start with -";
+
 /// `[USER@]HOST` or `ssh://[USER@]HOST[:PORT]`. It cannot be taken for an option, and means nothing to a shell that ssh's
 /// configuration might pass it to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Destination(String);
+pub struct Destination(String);
 
 impl Destination {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let plain = text.strip_prefix("ssh://").unwrap_or(text);
         let (user, host) = plain.rsplit_once('@').map_or((None, plain), |(user, host)| (Some(user), host));
         let is_word = |word: &str, others: &str| {
@@ -18,10 +20,13 @@ impl Destination {
                 && word.chars().all(|letter| letter.is_alphanumeric() || others.contains(letter))
         };
         if !is_word(host, "._-+:%[]") || !user.is_none_or(|user| is_word(user, "._-+@")) {
-            return Err("a machine is [USER@]HOST, as for ssh, and does not start with -".to_owned());
+            return Err(USAGE.to_owned());
         }
         if plain.len() < text.len() {
-            return Ok(Self(text.to_owned()));
+            return match is_word(without_port(host), "._-+:%") {
+                true => Ok(Self(text.to_owned())),
+                false => Err(USAGE.to_owned()),
+            };
         }
         // ssh takes an IPv6 address without its brackets.
         let host = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
@@ -32,17 +37,17 @@ impl Destination {
             );
         }
         if !is_word(host, "._-+:%") {
-            return Err("a machine is [USER@]HOST, as for ssh, and does not start with -".to_owned());
+            return Err(USAGE.to_owned());
         }
         Ok(Self(user.map_or_else(|| host.to_owned(), |user| format!("{user}@{host}"))))
     }
 
-    pub(super) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The name or address, without user and port.
-    pub(super) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         let uri = self.0.strip_prefix("ssh://");
         let host = uri.unwrap_or(&self.0).rsplit('@').next().unwrap_or_default();
         if uri.is_some() { without_port(host) } else { host }
@@ -56,7 +61,7 @@ impl fmt::Display for Destination {
 }
 
 /// The host of `HOST[:PORT]` or `[IPV6][:PORT]`.
-pub(super) fn without_port(address: &str) -> &str {
+pub fn without_port(address: &str) -> &str {
     match address.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or(rest),
         None => address.split(':').next().unwrap_or(address),
@@ -64,7 +69,7 @@ pub(super) fn without_port(address: &str) -> &str {
 }
 
 /// The destinations in their order, each once.
-pub(super) fn distinct(destinations: &[Destination]) -> Vec<Destination> {
+pub fn distinct(destinations: &[Destination]) -> Vec<Destination> {
     let mut found = Vec::new();
     for destination in destinations {
         if !found.contains(destination) {

@@ -1,0 +1,38 @@
+//! `stratavore sessions attempts` and `sessions choose`.
+
+use stratavore_proto::v1::{ChooseAttemptRequest, ListAttemptsRequest};
+
+use crate::app::App;
+use crate::errors::Result;
+use crate::{client, filter, view};
+
+pub(super) async fn compare(app: &App, name: &str) -> Result<()> {
+    let request = ListAttemptsRequest { session: name.into(), count_lines: true };
+    let call = async |channel| client::workflows(channel).list_attempts(request.clone()).await;
+    let task = app.client()?.read(&format!("list the attempts at {name}"), call).await?;
+    view::attempt::print(app.output(), &task)?;
+    task.notes.iter().for_each(|note| view::print_message(&filter::one_line(note)));
+    match task.attempts.iter().find(|attempt| attempt.chosen) {
+        Some(chosen) if !chosen.succeeded && ["resting", "failed"].contains(&chosen.state.as_str()) => {
+            view::print_message(&format!(
+                "{0} is not handed on until it succeeds; next: stratavore resume {0} -m TEXT",
+                chosen.name
+            ));
+        }
+        None if task.choose == "manual" => {
+            view::print_message("none is chosen yet; next: stratavore sessions choose ATTEMPT")
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+pub(super) async fn choose(app: &App, name: &str) -> Result<()> {
+    let call = async |channel, request_id| {
+        client::workflows(channel)
+            .choose_attempt(ChooseAttemptRequest { request_id, session: name.into() })
+            .await
+    };
+    app.client()?.mutate(&format!("choose {name}"), None, call).await?;
+    compare(app, name).await
+}

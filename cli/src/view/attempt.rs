@@ -1,0 +1,88 @@
+//! Prints the attempts at one task side by side, as a table or as JSON.
+
+use serde::Serialize;
+use stratavore_proto::v1::{Attempt, ListAttemptsResponse};
+
+use super::json::non_empty;
+use super::session::abbreviated_count;
+use super::spending::format_dollars;
+use super::style::{BAD, GOOD, QUIET};
+use super::table::{Cell, Table};
+use crate::args::Output;
+use crate::errors::Result;
+
+#[derive(Debug, Serialize)]
+struct AttemptJson<'a> {
+    session: &'a str,
+    name: &'a str,
+    task: &'a str,
+    agent: &'a str,
+    model: Option<String>,
+    state: &'a str,
+    succeeded: bool,
+    checks: Option<String>,
+    rounds: u32,
+    files_changed: u32,
+    lines_added: Option<u32>,
+    lines_removed: Option<u32>,
+    tokens: u64,
+    micro_usd: u64,
+    chosen: bool,
+}
+
+pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
+    let items = task.attempts.iter().map(|attempt| AttemptJson {
+        session: &attempt.session,
+        name: &attempt.name,
+        task: &task.name,
+        agent: &attempt.agent,
+        model: non_empty(&attempt.model),
+        state: &attempt.state,
+        succeeded: attempt.succeeded,
+        checks: non_empty(&attempt.checks),
+        rounds: attempt.rounds,
+        files_changed: attempt.files_changed,
+        lines_added: attempt.lines_added,
+        lines_removed: attempt.lines_removed,
+        tokens: attempt.tokens,
+        micro_usd: attempt.micro_usd,
+        chosen: attempt.chosen,
+    });
+    super::print_list(output, "AttemptList", items.collect(), || {
+        let mut table = Table::new(&[
+            "ATTEMPT", "AGENT", "MODEL", "STATE", "CHECKS", "FILES", "LINES", "TOKENS", "COST", "CHOSEN",
+        ])
+        .optional_columns(&["TOKENS", "FILES"]);
+        task.attempts.iter().for_each(|attempt| table.add_row(row(attempt)));
+        table
+    })
+}
+
+fn row(attempt: &Attempt) -> Vec<Cell> {
+    let nothing = || Cell::styled(QUIET, "-");
+    let fixes = match attempt.rounds {
+        0 => String::new(),
+        1 => ", 1 fix".into(),
+        rounds => format!(", {rounds} fixes"),
+    };
+    let checks = match attempt.checks.as_str() {
+        "" => nothing(),
+        "passed" => Cell::styled(GOOD, format!("passed{fixes}")),
+        "failed" => Cell::styled(BAD, format!("failed{fixes}")),
+        other => other.into(),
+    };
+    let lines =
+        attempt.lines_added.zip(attempt.lines_removed).map(|(added, removed)| format!("+{added} -{removed}"));
+    vec![
+        attempt.name.as_str().into(),
+        attempt.agent.as_str().into(),
+        non_empty(&attempt.model).map_or_else(nothing, Cell::from),
+        attempt.state.as_str().into(),
+        checks,
+        attempt.files_changed.to_string().into(),
+        lines.map_or_else(nothing, Cell::from),
+        abbreviated_count(attempt.tokens).into(),
+        format!("${}", format_dollars(attempt.micro_usd.next_multiple_of(1000))).into(),
+        if attempt.chosen { Cell::styled(GOOD, "yes") } else { nothing() },
+    ]
+}

@@ -1,0 +1,299 @@
+//! Pools and their orders. A *pool* says how machines are created and removed, and how many it may have. An *order* stands for one
+//! machine, from before it is asked for until it is known to be gone, so that none is paid for without being listed.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::apply::reply::{Code, Rejected};
+use crate::apply::tx::Tx;
+use crate::cluster::SecretBytes;
+use crate::event::EventKind;
+use crate::host::{HostFacts, HostRecord, HostState, Labels};
+use crate::id::{HostId, HostName, NAME_BYTES_MAX, TokenId};
+use crate::session::start::ENVIRONMENT_FEATURE_PREFIX;
+use crate::state::State;
+use crate::state::row::RowKey;
+use crate::time::Millis;
+
+/// The label that names a host's pool.
+pub const POOL_LABEL: &str = "pool";
+/// Leaves room for a hyphen and an order's id in the names of the pool's hosts.
+pub const POOL_NAME_BYTES_MAX: usize = NAME_BYTES_MAX - 1 - TokenId::LENGTH;
+
+const RETRY_MS_MIN: u64 = 5000;
+const RETRY_MS_MAX: u64 = 10 * 60_000;
+/// A session that its host has not stored this long after its last report needs a person.
+const STORING_MS_MAX: u64 = 10 * 60_000;
+
+/// A pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PoolRecord {
+    pub name: HostName,
+    pub settings: PoolSettings,
+    /// Rises with each change of the settings. Machines of an earlier revision say nothing about the next one.
+    pub revision: u32,
+    /// The pool was removed, and goes with its last order.
+    pub is_closing: bool,
+    /// What its last removed host offered.
+    pub sample: Option<HostFacts>,
+    /// The failed orders since a machine last arrived.
+    pub trouble: Trouble,
+}
+
+/// What an admin has chosen for a pool. It has either a command or a webhook.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PoolSettings {
+    pub command: Vec<String>,
+    pub webhook: Option<PoolWebhook>,
+    pub labels: Labels,
+    pub min: u32,
+    pub max: u32,
+    pub slots: u32,
+    pub idle_ms: u64,
+    /// How long a machine has to connect. It also limits each call of the command or webhook.
+    pub join_timeout_ms: u64,
+}
+
+impl Default for PoolSettings {
+    fn default() -> Self {
+        let (command, labels, ten_minutes) = (Vec::new(), Labels::new(), 10 * 60_000);
+        Self {
+            command,
+            webhook: None,
+            labels,
+            min: 0,
+            max: 1,
+            slots: 4,
+            idle_ms: ten_minutes,
+            join_timeout_ms: ten_minutes,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PoolWebhook {
+    pub secret_url: SecretBytes,
+    /// Signs the requests.
+    pub secret_token: SecretBytes,
+}
+
+/// Failures in a row, with the last one's details.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Trouble {
+    pub count: u32,
+    pub at: Millis,
+    pub problem: String,
+    /// The end of what the command has printed. Only admins see it.
+    pub output: String,
+}
+
+impl Trouble {
+    /// How long the next attempt still has to wait.
+    #[must_use]
+    pub fn wait_ms(&self, now: Millis) -> u64 {
+        // A failure in the future is from before a reset of the clock.
+        if self.count == 0 || now < self.at {
+            return 0;
+        }
+        self.at.plus((RETRY_MS_MIN << (self.count - 1).min(16)).min(RETRY_MS_MAX)).since(now)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum OrderState {
+    /// The machine was asked for, and has not connected yet.
+    Ordered,
+    Serving,
+    /// The machine is no member of the cluster, but might still exist.
+    Removing,
+}
+
+impl OrderState {
+    pub const ALL: [Self; 3] = [Self::Ordered, Self::Serving, Self::Removing];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ordered => "ordered",
+            Self::Serving => "serving",
+            Self::Removing => "removing",
+        }
+    }
+}
+
+/// An order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct OrderRecord {
+    /// Also the id of its join token.
+    pub id: TokenId,
+    pub pool: HostName,
+    pub revision: u32,
+    pub state: OrderState,
+    /// The host that has joined with its token.
+    pub host: Option<HostId>,
+    pub ordered_at: Millis,
+    /// When the order is given up unless its host has connected.
+    pub deadline: Millis,
+    /// Another machine has presented the token after that host.
+    pub has_twin: bool,
+    /// The failed attempts to remove the machine.
+    pub trouble: Trouble,
+}
+
+impl OrderRecord {
+    /// The order's host, once that has connected, and until it is removed.
+    #[must_use]
+    pub fn arrived_host<'a>(&self, state: &'a State) -> Option<&'a HostRecord> {
+        state.host(self.host?).filter(|host| matches!(host.state, HostState::Ready | HostState::Unreachable))
+    }
+
+    pub(crate) fn emit(&self, tx: &mut Tx<'_>, kind: EventKind, detail: &str) {
+        tx.emit_event(kind, format!("{} {} {detail}", self.pool, self.id).trim_end());
+    }
+}
+
+impl PoolRecord {
+    /// The labels that its hosts get.
+    #[must_use]
+    pub fn host_labels(&self) -> Labels {
+        let mut labels = self.settings.labels.clone();
+        labels.insert(POOL_LABEL.into(), self.name.to_string());
+        labels
+    }
+
+    /// The host that the next order is expected to bring, and whether the pool has had one to judge by. If not, its CPU and memory
+    /// are unlimited, and it has no features.
+    #[must_use]
+    pub fn expected_host(&self, state: &State) -> (HostRecord, bool) {
+        let current = state.orders_of(&self.name).filter(|order| order.revision == self.revision);
+        let newest = current.filter_map(|order| order.arrived_host(state)).max_by_key(|host| host.joined_at);
+        let seen = newest.map(facts_of).or_else(|| self.sample.clone());
+        let is_seen = seen.is_some();
+        let unlimited = || HostFacts {
+            slots: self.settings.slots,
+            cpu_milli: u64::MAX,
+            memory_bytes: u64::MAX,
+            ..HostFacts::default()
+        };
+        let HostFacts { slots, cpu_milli, memory_bytes, features, .. } = seen.unwrap_or_else(unlimited);
+        let blank = HostRecord::new(
+            HostId::from_random([0; HostId::LENGTH]),
+            self.name.clone(),
+            [0; 32],
+            0,
+            Millis(0),
+        );
+        (
+            HostRecord {
+                state: HostState::Ready,
+                labels: self.host_labels(),
+                slots,
+                cpu_milli,
+                memory_bytes,
+                features,
+                ..blank
+            },
+            is_seen,
+        )
+    }
+}
+
+/// What another machine of the same kind would offer too.
+pub(crate) fn facts_of(host: &HostRecord) -> HostFacts {
+    let features = host.features.iter().filter(|feature| !feature.starts_with(ENVIRONMENT_FEATURE_PREFIX));
+    let HostRecord { slots, cpu_milli, memory_bytes, kill_mechanism, .. } = *host;
+    HostFacts { slots, cpu_milli, memory_bytes, features: features.cloned().collect(), kill_mechanism }
+}
+
+/// Whether a host can be removed without losing anything.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HostUse {
+    /// It has had no work since then, and has stored everything.
+    IdleSince(Millis),
+    /// Why it is needed at the moment.
+    Busy(String),
+    /// Why it stays until a person acts.
+    Stuck(String),
+}
+
+/// The one rule for when a pool may give up a host. It takes several hosts, because it reads all runners and sessions.
+pub fn host_uses<'a>(
+    state: &State,
+    hosts: impl IntoIterator<Item = &'a HostRecord>,
+    now: Millis,
+) -> BTreeMap<HostId, HostUse> {
+    let first_look = |host: &HostRecord| match state.runners_on(host.id).count() {
+        _ if host.state != HostState::Ready => {
+            HostUse::Stuck("it does not answer, and might have work that is not stored".into())
+        }
+        0 => HostUse::IdleSince(host.since),
+        1 => HostUse::Busy("1 runner".into()),
+        count => HostUse::Busy(format!("{count} runners")),
+    };
+    let mut uses: BTreeMap<_, _> = hosts.into_iter().map(|host| (host.id, first_look(host))).collect();
+    if !uses.values().any(|found| matches!(found, HostUse::IdleSince(_))) {
+        return uses;
+    }
+    let mut note = |host: Option<HostId>, finding: &dyn Fn() -> HostUse| {
+        if let Some(found) = host.and_then(|host| uses.get_mut(&host))
+            && let HostUse::IdleSince(since) = *found
+        {
+            *found = match finding() {
+                HostUse::IdleSince(at) => HostUse::IdleSince(at.max(since)),
+                other => other,
+            };
+        }
+    };
+    for session in state.sessions().filter(|session| !session.deleted) {
+        let (point, summary, name) = (session.resume_point, &session.summary, &session.name);
+        note(point.map(|point| point.host), &|| {
+            if (summary.closed && summary.problem.is_empty())
+                || session.loss_accepted_for == point.map(|point| point.epoch)
+            {
+                HostUse::IdleSince(session.active_at)
+            } else if summary.problem.is_empty() && now.since(session.active_at) < STORING_MS_MAX {
+                HostUse::Busy(format!("it is storing session {name}"))
+            } else {
+                HostUse::Stuck(format!("session {name} is not stored"))
+            }
+        });
+    }
+    for runner in state.runners() {
+        match runner.ended_at.filter(|_| !runner.is_live()) {
+            Some(at) => note(runner.host, &|| HostUse::IdleSince(at)),
+            None => {
+                note(runner.pinned, &|| HostUse::Busy(format!("runner {} waits for this host", runner.name)))
+            }
+        }
+    }
+    uses
+}
+
+pub(crate) fn require_pool<'a>(state: &'a State, name: &HostName) -> Result<&'a PoolRecord, Rejected> {
+    state.pool(name).ok_or_else(|| {
+        Rejected::new(
+            Code::PoolNotFound,
+            format!("there is no pool {name}"),
+            "list them with `stratavore pools`",
+        )
+        .with_field("name")
+    })
+}
+
+/// Ties a new host to the order whose token it has used, if there is one.
+pub(crate) fn record_join(tx: &mut Tx<'_>, token: TokenId, host: HostId) {
+    if let Some(order) = tx.state().order(token).cloned() {
+        tx.put(OrderRecord { host: Some(host), ..order }.into());
+    }
+}
+
+/// Deletes a removed pool once it has no order left.
+pub(crate) fn finish_closing(tx: &mut Tx<'_>, name: &HostName) {
+    if tx.state().pool(name).is_some_and(|pool| pool.is_closing)
+        && tx.state().orders_of(name).next().is_none()
+    {
+        tx.emit_event(EventKind::PoolRemoved, name.as_str());
+        tx.remove(RowKey::Pool(name.clone()));
+    }
+}

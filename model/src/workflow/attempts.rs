@@ -1,0 +1,119 @@
+//! Chooses among the attempts at one task. Only the chosen one is handed on or published (rule W4).
+
+use uuid::Uuid;
+
+use super::{Attempt, ChoiceRule, Outcome};
+use crate::apply::reply::Rejected;
+use crate::apply::tx::Tx;
+use crate::command::{CommandHandler, Kill, PublishSession, Selector};
+use crate::event::EventKind;
+use crate::session::SessionRecord;
+use crate::state::State;
+
+/// # Errors
+/// Fails for a session that was not launched as one of several attempts.
+pub fn require_attempt(session: &SessionRecord) -> Result<&Attempt, Rejected> {
+    session.attempt().ok_or_else(|| {
+        let message = format!("session {} is not one of several attempts", session.name);
+        Rejected::bad_argument("session", message, "launch a task with --attempts N")
+    })
+}
+
+pub(crate) fn chosen(state: &State, task: Uuid) -> Option<&SessionRecord> {
+    state.attempts(task).into_iter().find(|attempt| attempt.is_chosen())
+}
+
+/// Refuses to publish an attempt that is not chosen.
+pub(crate) fn check_may_publish(session: &SessionRecord) -> Result<(), Rejected> {
+    let Some(attempt) = session.attempt().filter(|attempt| !attempt.is_chosen) else { return Ok(()) };
+    let message =
+        format!("{} is an attempt at {}, and only the chosen one is published", session.name, attempt.name);
+    Err(Rejected::bad_argument(
+        "session",
+        message,
+        format!("run `stratavore sessions choose {}` first", session.name),
+    ))
+}
+
+pub(super) fn outcome<'a>(state: &State, name: &str, attempts: &[&'a SessionRecord]) -> Outcome<'a> {
+    if let Some(chosen) = attempts.iter().find(|attempt| attempt.is_chosen()) {
+        return chosen.outcome(state);
+    }
+    let outcomes = Vec::from_iter(attempts.iter().map(|attempt| attempt.outcome(state)));
+    let skipped_because = |attempt: &&SessionRecord| {
+        Some(attempt.step.as_ref()?.skipped_because.clone()).filter(|cause| !cause.is_empty())
+    };
+    if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Succeeded(_)))
+        && attempts.iter().any(|one| one.attempt().is_some_and(|attempt| attempt.rule == ChoiceRule::Manual))
+    {
+        Outcome::Open(" (choose one of its attempts)")
+    } else if outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Failed(_))) {
+        Outcome::Open("")
+    } else {
+        let failed = || format!("no attempt at {name} has passed; resuming one continues the rest");
+        Outcome::Failed(attempts.iter().find_map(skipped_because).unwrap_or_else(failed))
+    }
+}
+
+/// Chooses an attempt if the task's rule says that it is time.
+pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
+    let (state, attempts) = (tx.state(), tx.state().attempts(task));
+    let is_due = match attempts.iter().find_map(|first| first.attempt()).map(|attempt| attempt.rule) {
+        _ if attempts.iter().any(|attempt| attempt.is_chosen()) => false,
+        Some(ChoiceRule::First) => true,
+        Some(ChoiceRule::Best) => {
+            !attempts.iter().any(|attempt| matches!(attempt.outcome(state), Outcome::Open(_)))
+        }
+        Some(ChoiceRule::Manual) | None => false,
+    };
+    // Checks that pass without any change say little about an attempt.
+    let rank = |attempt: &&SessionRecord| {
+        let summary = &attempt.summary;
+        (summary.files_changed == 0, summary.files_changed, summary.tokens())
+    };
+    if let Some(best) =
+        attempts.into_iter().filter(|attempt| is_due && attempt.is_done(state)).min_by_key(rank)
+    {
+        choose(tx, task, best.id);
+    }
+}
+
+/// Makes `winner` the chosen attempt, and stops the others.
+pub(crate) fn choose(tx: &mut Tx<'_>, task: Uuid, winner: Uuid) {
+    for mut session in Vec::from_iter(tx.state().attempts(task).into_iter().cloned()) {
+        let Some(step) = session.step.as_deref_mut() else { continue };
+        let is_winner = session.id == winner;
+        step.attempt.iter_mut().for_each(|attempt| attempt.is_chosen = is_winner);
+        if is_winner {
+            tx.emit_session_event(EventKind::SessionChosen, &session);
+        } else {
+            // It is not to come back when its predecessors are mended.
+            step.skipped_because.clear();
+        }
+        let rival = session
+            .owning_runner(tx.state())
+            .filter(|owner| !is_winner && owner.is_live())
+            .map(|owner| owner.id);
+        tx.put(session.into());
+        if let Some(rival) = rival {
+            // Stopping a live runner is never refused.
+            Kill { selector: Selector::Runners(vec![rival.to_string()]), force: false }.apply(tx).ok();
+        }
+    }
+}
+
+/// Gives the chosen attempt its pull, once it has succeeded.
+pub(super) fn publish(tx: &mut Tx<'_>, task: Uuid) {
+    let is_due = |session: &&SessionRecord| {
+        session.attempt().is_some_and(|attempt| attempt.publishes) && session.is_done(tx.state())
+    };
+    let Some(mut session) = chosen(tx.state(), task).filter(is_due).cloned() else { return };
+    session.step.iter_mut().flat_map(|step| &mut step.attempt).for_each(|attempt| attempt.publishes = false);
+    let (publish, name, project) =
+        (PublishSession { session: session.id }, session.name.clone(), session.project.clone());
+    tx.put(session.into());
+    if publish.apply(tx).is_err() {
+        let reason = format!("{name} is chosen but not published, because its project has no forge any more");
+        tx.emit_project_event(EventKind::SystemAlert, &project, &reason);
+    }
+}

@@ -1,0 +1,238 @@
+use super::{ChoiceRule, Task};
+use crate::command::{ChooseAttempt, CreateSchedule, DeleteSession, FireSchedule, PublishSession};
+use crate::lab::tasks::{FEATURES, contest, task};
+use crate::lab::{Lab, admin};
+use crate::{Code, Command, EventKind, HostId, Isolation, Millis, RunnerState};
+
+fn farm(tasks: Vec<Task>) -> (Lab, HostId) {
+    let mut lab = Lab::new();
+    lab.create_project("tasks", 5).unwrap();
+    let host = lab.add_connected_host("a", 9);
+    lab.connect_with_features(host, &FEATURES);
+    if !tasks.is_empty() {
+        lab.launch_tasks(tasks).unwrap();
+    }
+    (lab, host)
+}
+
+fn diamond() -> Vec<Task> {
+    vec![
+        task("merge", &["left", "right"]),
+        task("left", &["plan"]),
+        task("right", &["plan"]),
+        task("plan", &[]),
+    ]
+}
+
+fn reasons<const N: usize>(lab: &Lab, names: [&str; N]) -> [String; N] {
+    names.map(|name| lab.runner_of(name).reason.clone())
+}
+
+fn choose(lab: &mut Lab, name: &str) -> Result<(), Code> {
+    let session = lab.session_named(name).id;
+    lab.apply_as_admin(Command::ChooseAttempt(ChooseAttempt { session }))
+        .map(drop)
+        .map_err(|refusal| refusal.code)
+}
+
+fn handed(lab: &Lab, name: &str) -> Vec<String> {
+    lab.session_named(name).handed().map(|handed| handed.checkpoint.clone()).collect()
+}
+
+#[test]
+fn w1_a_task_starts_only_when_all_predecessors_have_succeeded_and_are_stored() {
+    let (mut lab, host) = farm(diamond());
+    assert_eq!(reasons(&lab, ["plan", "left", "merge"]), ["", "waits for plan", "waits for left, right"]);
+    assert_eq!(lab.state.admitted_runner_count(&"tasks".parse().unwrap()), 1);
+    assert_eq!(lab.assign(lab.runner_of("left").id, host), Err("it waits for other tasks".into()));
+    lab.run_task(host, "plan", 0);
+    assert_eq!(reasons(&lab, ["left"]), ["waits for plan (its host has yet to store its files)"]);
+    lab.store_task("plan", 1);
+    lab.finish_task(host, "left", 0);
+    assert_eq!(reasons(&lab, ["right", "merge"]), ["", "waits for right"]);
+    lab.finish_task(host, "right", 0);
+    assert!(lab.runner_of("merge").admitted);
+
+    // What a predecessor does later neither holds it back again, nor starts it twice.
+    lab.resume("left").unwrap();
+    lab.finish_task(host, "merge", 0);
+    lab.finish_task(host, "left", 0);
+    assert_eq!(
+        (handed(&lab, "merge"), lab.state.live_runner_count()),
+        (vec!["left".into(), "right".into()], 0)
+    );
+}
+
+#[test]
+fn a_failure_skips_the_rest_and_a_resume_continues_it_but_not_what_a_person_has_stopped() {
+    let (mut lab, host) = farm([diamond(), vec![task("extra", &["plan"])]].concat());
+    lab.kill(&[lab.runner_of("extra").id], false).unwrap();
+    lab.finish_task(host, "plan", 1);
+    let cause = "skipped: plan has failed; `stratavore resume plan` continues the rest";
+    assert_eq!(reasons(&lab, ["left", "merge", "extra"]), [cause, cause, "killed"]);
+    assert_eq!(lab.session_named("merge").detail(&lab.state), cause);
+    assert!(lab.resume("merge").unwrap_err().message.contains("cannot start: plan has failed"));
+    lab.restart(lab.runner_of("left").id).unwrap();
+    assert_eq!(lab.runner_of("left").state, RunnerState::Failed);
+
+    lab.resume("plan").unwrap();
+    assert_eq!(
+        reasons(&lab, ["left", "merge", "extra"]),
+        ["waits for plan", "waits for left, right", "killed"]
+    );
+    assert!(lab.session_named("merge").summary.detail.is_empty());
+    for name in ["plan", "left", "right", "merge"] {
+        lab.finish_task(host, name, 0);
+    }
+}
+
+#[test]
+fn a_refusal_launches_nothing_and_names_the_cause() {
+    let (mut lab, _) = farm(Vec::new());
+    let boxed = |mut task: Task| {
+        task.spec.isolation = Isolation::Sandbox;
+        task
+    };
+    for (tasks, cause) in [
+        (
+            vec![task("ok", &[]), task("tail", &["a"]), task("a", &["b"]), task("b", &["a"])],
+            "in a cycle: a after b after a",
+        ),
+        (vec![task("a", &["a"])], "in a cycle: a after a"),
+        (
+            vec![task("ok", &[]), task("a", &["nobody"])],
+            "task a: project tasks has no session or task \"nobody\"",
+        ),
+        (vec![task("a", &[]), task("a", &[])], "a live runner is called a"),
+        (vec![boxed(task("a", &[])), task("b", &["a"])], "a runs in a sandbox"),
+        (vec![task("a", &[]); 1001], "1 to 1000 runners"),
+    ] {
+        let refusal = lab.launch_tasks(tasks).unwrap_err();
+        assert!(refusal.message.contains(cause), "{refusal:?}");
+        assert_eq!((lab.state.runners().count(), lab.state.sessions().count()), (0, 0));
+    }
+}
+
+#[test]
+fn w3_a_predecessor_that_has_moved_into_a_sandbox_is_not_handed_to_a_task_outside() {
+    let (mut lab, host) = farm(vec![task("a", &[]), task("b", &["a"])]);
+    lab.finish_task(host, "a", 1);
+    let mut launch = lab.launch_command("tasks", 1);
+    launch.spec =
+        crate::RunnerSpec { isolation: Isolation::Sandbox, ..(*lab.session_named("a").spec).clone() };
+    launch.spec.session.as_mut().unwrap().resumes = true;
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
+    lab.finish_task(host, "a", 0);
+    assert!(lab.runner_of("b").reason.starts_with("skipped: a has become more confined"));
+}
+
+#[test]
+fn a_predecessor_is_deleted_only_when_nothing_waits_for_its_files() {
+    let (mut lab, host) = farm(diamond());
+    let delete = |lab: &mut Lab, name| {
+        lab.apply_as_admin(Command::DeleteSession(DeleteSession { session: lab.session_named(name).id }))
+    };
+    lab.finish_task(host, "plan", 0);
+    assert!(delete(&mut lab, "plan").unwrap_err().message.contains("needs the files of plan"));
+    lab.finish_task(host, "left", 0);
+    lab.finish_task(host, "right", 1);
+    delete(&mut lab, "plan").unwrap();
+    delete(&mut lab, "right").unwrap();
+    assert_eq!(
+        lab.session_named("merge").detail(&lab.state),
+        "skipped: right was deleted; launch the task again"
+    );
+}
+
+#[test]
+fn a_chain_of_a_thousand_is_skipped_and_continued_in_one_entry_each() {
+    let link = |number: usize| task(&format!("t{number}"), &[&format!("t{}", number - 1)]);
+    let (mut lab, host) = farm([task("t0", &[])].into_iter().chain((1..1000).map(link)).collect());
+    lab.run_task(host, "t0", 1);
+    assert_eq!(lab.state.live_runner_count(), 0);
+    assert!(lab.runner_of("t999").reason.starts_with("skipped: t0 has failed"));
+    lab.resume("t0").unwrap();
+    assert_eq!((lab.state.live_runner_count(), reasons(&lab, ["t999"])), (1000, ["waits for t998".into()]));
+}
+
+#[test]
+fn w4_the_smallest_change_that_passes_is_handed_on_once_all_have_ended() {
+    let (mut lab, host) = farm(vec![contest("part", &[], ChoiceRule::Best), task("next", &["part"])]);
+    for (name, code, files) in [("part-1", 10, 1), ("part-2", 0, 0)] {
+        lab.run_task(host, name, code);
+        lab.store_task(name, files);
+    }
+    assert_eq!(reasons(&lab, ["next"]), ["waits for part"]);
+    lab.run_task(host, "part-3", 0);
+    lab.store_task("part-3", 7);
+    assert_eq!((handed(&lab, "next"), lab.events_of(EventKind::SessionChosen)), (vec!["part-3".into()], 1));
+    assert_eq!(choose(&mut lab, "part-2"), Err(Code::SessionOwned));
+    // Naming a loser still gives the chosen one.
+    lab.launch_tasks(vec![task("late", &["part-1"])]).unwrap();
+    assert_eq!(handed(&lab, "late"), ["part-3"]);
+    assert!(super::attempts::check_may_publish(lab.session_named("part-2")).is_err());
+    let session = lab.session_named("part-2").id;
+    assert!(lab.apply_as_admin(Command::PublishSession(PublishSession { session })).is_err());
+}
+
+#[test]
+fn the_first_that_passes_stops_the_others_and_a_person_can_be_the_one_to_choose() {
+    let (mut lab, host) = farm(vec![contest("fast", &[], ChoiceRule::First), task("next", &["fast"])]);
+    lab.finish_task(host, "fast-2", 0);
+    assert_eq!(
+        (reasons(&lab, ["fast-1", "fast-3"]), handed(&lab, "next")),
+        (["killed".into(), "killed".into()], vec!["fast-2".into()])
+    );
+
+    lab.launch_tasks(vec![contest("slow", &[], ChoiceRule::Manual), task("last", &["slow"])]).unwrap();
+    ["slow-1", "slow-2", "slow-3"].into_iter().for_each(|name| lab.finish_task(host, name, 10));
+    assert!(lab.runner_of("last").reason.starts_with("skipped: no attempt at slow has passed"));
+    lab.resume("slow-3").unwrap();
+    lab.finish_task(host, "slow-3", 0);
+    assert_eq!(reasons(&lab, ["last"]), ["waits for slow (choose one of its attempts)"]);
+    choose(&mut lab, "slow-1").unwrap();
+    assert!(lab.runner_of("last").reason.starts_with("skipped: slow-1 has failed"));
+    choose(&mut lab, "slow-3").unwrap();
+    assert_eq!(handed(&lab, "last"), ["slow-3"]);
+}
+
+#[test]
+fn a_repeated_request_launches_nothing_new() {
+    let (mut lab, _) = farm(Vec::new());
+    let request = Some(lab.request_id_with_age(0));
+    let replies = [(); 2].map(|()| {
+        let command = lab.tasks_command(diamond());
+        lab.apply(admin(), request, command).reply.into_result().unwrap()
+    });
+    assert_eq!((&replies[0], lab.state.runners().count()), (&replies[1], 4));
+}
+
+#[test]
+fn a_schedule_launches_all_of_its_tasks_or_none() {
+    let (mut lab, host) = farm(Vec::new());
+    let tasks = vec![task("a", &[]), task("b", &["a"])];
+    let launch = tasks[0].launch(tasks[0].spec.clone(), &[lab.fresh_runner_id()]);
+    let (cron, time_zone) = ("@daily".into(), String::new());
+    let create = CreateSchedule { id: "s".into(), launch, cron, time_zone, first_at: Millis(0), tasks };
+    lab.apply_as_admin(Command::CreateSchedule(Box::new(create))).unwrap();
+    let fire = |lab: &mut Lab, day: u64| {
+        let runners = vec![lab.fresh_runner_id(), lab.fresh_runner_id()];
+        let fire = FireSchedule {
+            id: "s".into(),
+            due_at: Millis(day),
+            next_at: Some(Millis(day + 1)),
+            runners,
+            file: None,
+        };
+        lab.apply_as_system(Command::FireSchedule(fire)).unwrap();
+        (lab.state.schedule("s").unwrap().skipped.clone(), lab.state.live_runner_count())
+    };
+    lab.launch_tasks(vec![task("b", &[])]).unwrap();
+    assert_eq!(fire(&mut lab, 0), ("name_taken".into(), 1));
+    assert_eq!(lab.events_of(EventKind::RunnerLaunched), 1);
+    lab.kill(&[lab.state.live_runner_named(&"b".parse().unwrap()).unwrap().id], false).unwrap();
+    assert_eq!(fire(&mut lab, 1), (String::new(), 2));
+    lab.finish_task(host, "a", 1);
+    lab.resume("a").unwrap();
+    assert_eq!(fire(&mut lab, 2), ("still_running".into(), 2));
+}

@@ -1,0 +1,141 @@
+//! Decides which machines pools order and remove, as a pure function of the replicated state. Nothing is remembered between two
+//! decisions, so a new leader goes on where the last one stopped.
+
+mod demand;
+
+use stratavore_model::command::{AdvanceOrder, OrderStep};
+use stratavore_model::pool::{HostUse, OrderRecord, OrderState, PoolRecord, host_uses};
+use stratavore_model::{HostName, Millis, Need, RunnerRecord, RunnerState, State, TokenId, TokenState};
+
+use self::demand::{Demand, Source, Supplier};
+use crate::view::View;
+
+/// One thing for the leader to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Record an order, and then ask for its machine.
+    Order(HostName),
+    Advance(AdvanceOrder),
+    /// Ask for the removal of the order's machine.
+    Remove(TokenId),
+}
+
+/// Everything that is due at `now`.
+#[must_use]
+pub fn decide(view: &View<'_>, now: Millis) -> Vec<Action> {
+    let state = view.state;
+    let suppliers = Supplier::all(view, now);
+    let demand = Demand::of(view, &suppliers, now);
+    let mut actions: Vec<_> = demand.new_orders().cloned().map(Action::Order).collect();
+    actions.extend(state.orders().filter_map(|order| next_step(view, order, now)));
+    let serving = || state.orders().filter(|order| order.state == OrderState::Serving);
+    let uses = host_uses(state, serving().filter_map(|order| order.arrived_host(state)), now);
+    for Supplier { pool, open_hosts, .. } in &suppliers {
+        let (min, idle_ms) =
+            if pool.is_closing { (0, 0) } else { (pool.settings.min, pool.settings.idle_ms) };
+        let mut spare = open_hosts.saturating_sub(min);
+        for order in serving().filter(|order| order.pool == pool.name) {
+            let Some(host) = order.arrived_host(state).filter(|host| !demand.needs(host.id)) else {
+                continue;
+            };
+            let is_idle =
+                matches!(uses.get(&host.id), Some(HostUse::IdleSince(at)) if now.since(*at) >= idle_ms);
+            // A cordoned host does not count towards the minimum.
+            if is_idle && (host.cordoned || spare > 0) {
+                spare -= u32::from(!host.cordoned);
+                actions.push(Action::Advance(AdvanceOrder::new(order.id, OrderStep::Retire)));
+            }
+        }
+    }
+    actions
+}
+
+/// What follows for an order whatever the demand is.
+fn next_step(view: &View<'_>, order: &OrderRecord, now: Millis) -> Option<Action> {
+    let state = view.state;
+    let advance =
+        |step, problem| Some(Action::Advance(AdvanceOrder { problem, ..AdvanceOrder::new(order.id, step) }));
+    let is_revoked =
+        state.token(order.id).is_some_and(|token| matches!(token.state, TokenState::Revoked { .. }));
+    // The machine might have joined after the restored backup was made, and have runners.
+    let might_be_forgotten = view.expects_hosts || state.hosts_without_runner_list().len() > 0;
+    match (order.state, order.arrived_host(state)) {
+        (OrderState::Ordered, Some(_)) => advance(OrderStep::Arrived, String::new()),
+        (OrderState::Ordered, None) if might_be_forgotten => None,
+        (OrderState::Ordered, None) if now >= order.deadline => {
+            let what = if order.host.is_some() {
+                "its host has joined, but not connected"
+            } else {
+                "no machine has joined"
+            };
+            advance(
+                OrderStep::NotCreated,
+                format!("{what} within {} s", order.deadline.since(order.ordered_at) / 1000),
+            )
+        }
+        (OrderState::Ordered, None) if is_revoked => {
+            advance(OrderStep::NotCreated, "its token was revoked".into())
+        }
+        (OrderState::Serving, None) => advance(OrderStep::Retire, String::new()),
+        (OrderState::Removing, _) if order.trouble.wait_ms(now) == 0 => Some(Action::Remove(order.id)),
+        _ => None,
+    }
+}
+
+/// Adds to the summary and the advice of `stratavore explain` what the pools do for a runner that lacks a host.
+pub(crate) fn extend_explanation(
+    view: &View<'_>,
+    runner: &RunnerRecord,
+    (summary, advice): (String, String),
+    now: Millis,
+) -> (String, String) {
+    let code = ["no_host", "no_capacity"].into_iter().find(|code| summary.starts_with(code));
+    let Some(code) = code.filter(|_| runner.state == RunnerState::Pending && view.state.pools().len() > 0)
+    else {
+        return (summary, advice);
+    };
+    let suppliers = Supplier::all(view, now);
+    let coming = match Demand::of(view, &suppliers, now).source_of(runner.id) {
+        Some(Source::Ordered(order)) => {
+            format!(
+                "a host is on order from pool {} (order {}, {} s ago)",
+                order.pool,
+                order.id,
+                now.since(order.ordered_at) / 1000
+            )
+        }
+        Some(Source::New(pool)) => format!("pool {pool} is about to order a host for it"),
+        Some(Source::Host(_)) => return (summary, advice),
+        None => {
+            let fitting = suppliers.iter().filter(|supplier| supplier.would_fit(&Need::of(runner)));
+            let notes: Vec<_> =
+                fitting.map(|supplier| why_no_order(view.state, supplier.pool, now)).collect();
+            let none = "the hosts of no pool would do (after a change of its machines, run `stratavore pools set POOL`)";
+            return (
+                format!("{summary}; {}", if notes.is_empty() { none.into() } else { notes.join("; ") }),
+                advice,
+            );
+        }
+    };
+    (format!("{code}: {coming}"), String::new())
+}
+
+/// For a pool whose hosts would do.
+fn why_no_order(state: &State, pool: &PoolRecord, now: Millis) -> String {
+    let PoolRecord { name, settings, trouble, .. } = pool;
+    if pool.is_closing {
+        format!("pool {name} is being removed")
+    } else if trouble.count > 0 {
+        let when = match trouble.wait_ms(now) {
+            0 => "one machine at a time".into(),
+            ms => format!("again in {} s", ms.div_ceil(1000)),
+        };
+        format!("the last order of pool {name} has failed ({}), and it tries {when}", trouble.problem)
+    } else if state.orders_of(name).count() >= settings.max as usize {
+        format!("pool {name} has its maximum of {} (`stratavore pools set {name} --max N`)", settings.max)
+    } else {
+        format!(
+            "pool {name} orders nothing for it, since other runners come first, or its launch needs more than the pool's maximum"
+        )
+    }
+}
