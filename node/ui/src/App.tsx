@@ -6,8 +6,10 @@ import { capital, compact, sentence, span } from "./format";
 import { Keys, PLACES, showsKeys } from "./keyboard";
 import { Dialog } from "./parts/Dialog";
 import { Icon } from "./parts/Icon";
+import { lazy } from "./parts/lazy";
 import { Empty, Loading, Problem, Prose } from "./parts/small";
 import { grouped } from "./state/groups";
+import { forgetKept } from "./state/kept";
 import { loaded, rows, staleness } from "./state/live";
 import { me, startFailure } from "./state/me";
 import { useAction } from "./state/query";
@@ -20,9 +22,10 @@ import { Cluster } from "./views/Cluster";
 import { Hosts } from "./views/Hosts";
 import { Inbox } from "./views/Inbox";
 import { Queue } from "./views/Queue";
-import { Session } from "./views/session/Session";
 import { Sessions } from "./views/Sessions";
-import { Start } from "./views/Start";
+
+const Session = lazy(() => import("./views/session/Session").then((module) => module.Session));
+const Start = lazy(() => import("./views/start/Start").then((module) => module.Start));
 
 const VIEWS = new Map(
   Object.entries({
@@ -52,7 +55,7 @@ export function App() {
       <header class="brand">
         <a href="#/sessions">
           <img src="icon.svg" alt="" width="24" height="24" />
-          Stratavore
+          <span>Stratavore</span>
         </a>
       </header>
       <Navigation place={place} />
@@ -94,7 +97,7 @@ function Navigation({ place }: { place: string }) {
   return (
     <nav aria-label="Main">
       {PLACES.map((name) => (
-        <a key={name} href={`#/${name}`} aria-current={name === place ? "page" : undefined}>
+        <a key={name} href={`#/${name}`} title={capital(name)} aria-current={name === place ? "page" : undefined}>
           <Icon name={name} />
           <span>{capital(name)}</span>
           {Boolean(counts[name]) && <span class={`count ${name}`}>{compact(counts[name]!)}</span>}
@@ -111,11 +114,16 @@ function Account() {
   const [leaving, setLeaving] = useState(false);
   const action = useAction();
   const stale = staleness.value;
-  const leave = () => action.run(() => request("logout", {}).then(() => location.reload()));
+  const leave = () =>
+    action.run(() =>
+      request("logout", {})
+        .then(forgetKept)
+        .then(() => location.reload()),
+    );
   return (
     <footer class="account">
       <span class={`connection ${stale ? "failed" : loaded.value ? "good" : "resting"}`}>
-        {stale ? stale.what : loaded.value ? "Live" : "Connecting"}
+        <span>{stale ? stale.what : loaded.value ? "Live" : "Connecting"}</span>
       </span>
       <span class="name">{me.value?.name}</span>
       <button class="plain wide-only" title="Keys" aria-label="Keys" onClick={() => (showsKeys.value = true)}>
@@ -136,7 +144,8 @@ function Account() {
       {leaving && (
         <Dialog title="Sign out?" onClose={() => setLeaving(false)}>
           <p>
-            Sessions go on. This browser needs a new link from <code>stratavore ui</code> to come back.
+            Sessions go on. This browser needs a new link from <code>stratavore ui</code> to come back. It forgets the
+            messages and comments that you have not sent.
           </p>
           <Problem failure={action.failure} />
           <div class="buttons">

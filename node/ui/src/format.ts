@@ -41,6 +41,8 @@ export function revealed(text: string): string {
   );
 }
 
+export const fileName = (path: string): string => revealed(path).replaceAll("\n", "‹U+000A›");
+
 /** The words of a command line. Quotes and backslashes group, as in a shell; nothing is expanded. */
 export function splitCommand(line: string): string[] | undefined {
   const word = /(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|[^\s'"\\])+/gs;

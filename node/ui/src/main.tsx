@@ -9,7 +9,10 @@ import "./style/frame.css";
 import "./style/views.css";
 import "./style/session.css";
 
-render(<App />, document.getElementById("app")!);
+const root = document.getElementById("app")!;
+// Until now it has had the words for a browser that does not get this script.
+root.replaceChildren();
+render(<App />, root);
 
 // A new login link in a tab that is already open may be another person's: nothing of the old one may stay.
 addEventListener("hashchange", () => location.hash.startsWith("#login=") && location.reload());

@@ -24,6 +24,7 @@ const { STRATAVORE_PAGE_PICTURES: pictures, STRATAVORE_PAGE_FILES: files } = pro
 const children = [];
 const faults = [];
 const pages = [];
+const lostFiles = [];
 let browser;
 
 export const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
@@ -83,6 +84,9 @@ export async function newContext(options = {}) {
   context.on("page", (page) => {
     pages.push(page);
     page.on("pageerror", (error) => faults.push(error.stack));
+    const lost = (request, why) => request.url().includes("/api/") || lostFiles.push(`${request.url()}: ${why}`);
+    page.on("requestfailed", (request) => lost(request, request.failure().errorText));
+    page.on("response", (response) => response.status() >= 400 && lost(response.request(), response.status()));
     page.on("dialog", (dialog) => (faults.push(`a dialog: ${dialog.message()}`), dialog.dismiss()));
     // Refused and broken requests are part of the scenarios.
     page.on(
@@ -105,6 +109,13 @@ export const go = (page, hash) => page.evaluate((hash) => void (location.hash = 
 export const sees = (page, text) => page.getByText(text).filter({ visible: true }).first().waitFor();
 export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
 export const follow = (page, name) => page.getByRole("link", { name }).first().click();
+
+export const confirm = (page, name) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
+export const texts = (within, selector) => within.locator(selector).allTextContents();
+
+/** Waits until the diffs in sight have exactly these lines of a kind. */
+export const showsLines = (page, kind, lines) =>
+  until(`the ${kind} lines ${lines}`, async () => String(await texts(page, `.diff .${kind} code`)) === String(lines));
 
 /** Checks the present view: no fault by axe, nothing wider than the window, no markup of others. */
 export async function inspect(page, name, { hasScript = true } = {}) {
@@ -170,6 +181,7 @@ export async function scenario(steps) {
     for (const page of pages.filter((page) => !page.isClosed()).slice(-2)) {
       console.error(page.url(), "\n", (await page.innerText("body", { timeout: 5000 }).catch(String)).slice(0, 3000));
     }
+    console.error("files that did not arrive:", lostFiles.slice(-3).join(", ") || "none");
     process.exitCode = 1;
   } finally {
     await browser?.close();

@@ -45,6 +45,16 @@ async function outageAndUpgrade(page) {
   await page.unrouteAll({ behavior: "ignoreErrors" });
 }
 
+async function lostScript(page) {
+  await page.route(/index-.*\.js$/, (route) => route.abort());
+  await page.reload();
+  await sees(page, "has not arrived: reload it");
+  await page.unrouteAll();
+  await page.reload();
+  await page.locator(".connection.good").waitFor();
+  assert.equal(await page.getByText("has not arrived").count(), 0);
+}
+
 async function many(page) {
   await cli(`quotas set web max-runners ${2 * MANY}`);
   for (let launched = 0; launched < MANY; launched += 500)
@@ -92,5 +102,5 @@ async function noQuorum(page) {
 
 await scenario(async () => {
   const page = await visit(await serve().link());
-  for (const step of [failOver, outageAndUpgrade, many, tabs, noQuorum]) await step(page);
+  for (const step of [failOver, outageAndUpgrade, lostScript, many, tabs, noQuorum]) await step(page);
 });

@@ -1,7 +1,21 @@
 // A telephone, admitted by the link of a QR code, starts a shell and reads awkward diffs until it is removed.
 
 import assert from "node:assert/strict";
-import { cli, enter, follow, inspect, items, NARROW, press, scenario, sees, shows, until, visit } from "./browser.mjs";
+import {
+  cli,
+  enter,
+  follow,
+  inspect,
+  items,
+  NARROW,
+  press,
+  scenario,
+  sees,
+  shows,
+  texts,
+  until,
+  visit,
+} from "./browser.mjs";
 
 await scenario(async () => {
   const { url } = JSON.parse(await cli("ui --phone -o json"));
@@ -17,7 +31,7 @@ await scenario(async () => {
   await shows(page, "done");
 
   await follow(page, "Changes");
-  const headers = () => page.locator(".file summary").allTextContents();
+  const headers = async () => (await texts(page, ".file > header")).map((text) => text.replace(/Viewed$/, ""));
   await until("four files", async () => (await headers()).length === 4);
   assert.deepEqual(await headers(), [
     "a b/c d renamed from list +0 −0",

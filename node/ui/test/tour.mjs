@@ -29,7 +29,7 @@ const turnsEnd = (turns) =>
   );
 
 async function say(page, message) {
-  await page.getByLabel("Message").fill(message);
+  await page.getByLabel("Message", { exact: true }).fill(message);
   await page.locator(".composer").getByRole("button").click();
 }
 
@@ -42,9 +42,10 @@ async function start(page) {
     .getByLabel("What shall it do?")
     .fill(`run: echo '${MARKUP}' | tee '${FILE}' ;; say: The first file is there.`);
   await page.getByLabel("Name of the project").fill("not a name");
-  await page.getByLabel("Its directory on the hosts").fill(directory);
+  await page.getByLabel("Its repository or directory").fill(directory);
+  await page.getByLabel("Runs as").selectOption("terminal");
   await page.getByText("More options").click();
-  await page.getByLabel("Command").fill("claude --permission-mode manual");
+  await page.getByRole("textbox", { name: "Command" }).fill("claude --permission-mode manual");
   await press(page, "Start session");
   await page.getByRole("alert").waitFor();
   await page.getByLabel("Name of the project").fill("web");
@@ -72,19 +73,31 @@ async function read(page) {
   await follow(page, "web-1");
   await follow(page, "Conversation");
   await sees(page, "The first file is there.");
-  await say(page, "run: sed -i s/first/second/ README ;; ask: Shall I go on? ;; say: Both are done.");
+  const edit = { file_path: `${directory}/README`, old_string: "first", new_string: "second" };
+  const read = JSON.stringify({ file_path: edit.file_path });
+  await say(
+    page,
+    `tool: Read ${read} ;; tool: Edit ${JSON.stringify(edit)} ;; ask: Shall I go on? ;; say: Both are done.`,
+  );
   await press(page, "Allow");
   await card(page, "Shall I go on?").getByRole("button", { name: "Yes" }).click();
   await page.locator(".agent-said", { hasText: "Both are done." }).waitFor();
   await turnsEnd(2);
   assert.equal(await page.locator(".person-said").count(), 2);
+  // The numbers of the lines are only in the result of the call.
+  await page.locator(".edit .added [data-number='1']").waitFor();
+  assert.deepEqual(await page.locator(".edit > p, .edit .diff > div").allTextContents(), [
+    "README+1 −1",
+    "−first",
+    "+second",
+  ]);
   await inspect(page, "conversation");
 
   await follow(page, "Changes");
   const shown = (paths) =>
     until(
       `the files ${paths}`,
-      async () => String(await page.locator(".file summary code").allTextContents()) === String(paths),
+      async () => String(await page.locator(".file h2 code").allTextContents()) === String(paths),
     );
   await shown([FILE, "README"]);
   assert.deepEqual(await page.locator(".diff .added code").allTextContents(), [MARKUP, "second"]);

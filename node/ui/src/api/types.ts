@@ -45,6 +45,36 @@ export interface Answers {
   RestartRunner: RestartRunnerResponse;
   SendInput: SendInputResponse;
   SetSecret: SetSecretResponse;
+  ChooseAttempt: ChooseAttemptResponse;
+  ListAttempts: ListAttemptsResponse;
+  ListForges: ListForgesResponse;
+  ListMessages: ListMessagesResponse;
+  ListProfiles: ListProfilesResponse;
+  PublishSession: PublishSessionResponse;
+  WithdrawMessage: WithdrawMessageResponse;
+}
+
+export interface Attempt {
+  agent: string;
+  checks: string;
+  chosen: boolean;
+  files_changed: number;
+  lines_added?: number;
+  lines_removed?: number;
+  micro_usd: number;
+  model: string;
+  name: string;
+  rounds: number;
+  session: string;
+  state: string;
+  succeeded: boolean;
+  tokens: number;
+}
+
+export interface AttemptChoices {
+  agent: string;
+  home: string;
+  model: string;
 }
 
 export interface AuditEntry {
@@ -109,6 +139,14 @@ export interface Checks {
   rounds?: number;
 }
 
+export interface ChooseAttemptRequest {
+  request_id: string;
+  session: string;
+}
+
+export interface ChooseAttemptResponse {
+}
+
 export interface CodingAgent {
   agent: string;
   command: string[];
@@ -128,6 +166,9 @@ export interface Constraints {
 }
 
 export interface ConversationMessage {
+  call_id: string;
+  edits: FileEdit[];
+  failed: boolean;
   role: string;
   text: string;
   truncated: boolean;
@@ -212,6 +253,31 @@ export interface ExplainRunnerResponse {
   summary: string;
 }
 
+export interface FileEdit {
+  after: string;
+  before: string;
+  patch: string;
+  path: string;
+  truncated: boolean;
+}
+
+export interface Forge {
+  api_url: string;
+  bots: string[];
+  ci_wait_ms: number;
+  kind: string;
+  label: string;
+  linked_only: boolean;
+  links: Record<string, string>;
+  login: string;
+  poll_ms: number;
+  problem: string;
+  project: string;
+  repository: string;
+  rounds: number;
+  token_limit: number;
+}
+
 export interface GetBillRequest {
   by: string[];
   since_unix_ms: number;
@@ -225,14 +291,20 @@ export interface GetBillResponse {
 }
 
 export interface GetConversationRequest {
+  before: string;
   cursor: string;
+  details: boolean;
+  newest: number;
   session: string;
 }
 
 export interface GetConversationResponse {
   cursor: string;
+  earlier: string;
+  earlier_messages: number;
   messages: ConversationMessage[];
   more: boolean;
+  origin?: SessionOrigin;
   reset: boolean;
 }
 
@@ -397,16 +469,21 @@ export interface LastStart {
 }
 
 export interface LaunchChoices {
+  after: string[];
   agent: string;
+  attempts: AttemptChoices[];
   branch: string;
   chat: boolean;
   checks?: Checks;
+  choose: string;
   has_agent_settings: boolean;
   home: string;
   inputs: string;
+  instructions: string;
   message: string;
   model: string;
   origin?: SessionOrigin;
+  profile: string;
   pull_request: boolean;
   task?: string;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
@@ -426,6 +503,18 @@ export interface LaunchRunnersResponse {
   notes: string[];
   queued_reason: string;
   runners: Runner[];
+}
+
+export interface ListAttemptsRequest {
+  count_lines: boolean;
+  session: string;
+}
+
+export interface ListAttemptsResponse {
+  attempts: Attempt[];
+  choose: string;
+  name: string;
+  notes: string[];
 }
 
 export interface ListAuditRequest {
@@ -464,6 +553,13 @@ export interface ListCodingAgentsResponse {
   agents: CodingAgent[];
 }
 
+export interface ListForgesRequest {
+}
+
+export interface ListForgesResponse {
+  forges: Forge[];
+}
+
 export interface ListHostsRequest {
   include_removed: boolean;
   read?: ReadOptions;
@@ -480,6 +576,22 @@ export interface ListLimitsRequest {
 
 export interface ListLimitsResponse {
   accounts: Account[];
+}
+
+export interface ListMessagesRequest {
+  session: string;
+}
+
+export interface ListMessagesResponse {
+  messages: WaitingMessage[];
+}
+
+export interface ListProfilesRequest {
+  project: string;
+}
+
+export interface ListProfilesResponse {
+  profiles: Profile[];
 }
 
 export interface ListProjectsRequest {
@@ -537,7 +649,10 @@ export interface Overlap {
 
 export interface OverviewRow {
   active_at_unix_ms: number;
+  after: string[];
+  attempt_of: string;
   checks: string;
+  chosen: boolean;
   created_by: string;
   detail: string;
   files_changed: number;
@@ -555,6 +670,36 @@ export interface OverviewRow {
   title: string;
   tokens: number;
   turns: number;
+}
+
+export interface Profile {
+  description: string;
+  name: string;
+  options?: ProfileOptions;
+  project: string;
+  scope: string;
+  set_at_unix_ms: number;
+  set_by: string;
+}
+
+export interface ProfileOptions {
+  agent: string;
+  checks?: Checks;
+  command: string[];
+  constraints?: Constraints;
+  cpu_milli: number;
+  env: EnvVar[];
+  image: string;
+  instructions: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  labels: Record<string, string>;
+  max_runtime_ms: number;
+  memory_bytes: number;
+  model: string;
+  priority: number;
+  pull_request: boolean;
+  token_limit: number;
+  unattended: boolean;
 }
 
 export interface Project {
@@ -591,6 +736,15 @@ export interface ProjectRepository {
   branch: string;
   keep_warm: number;
   url: string;
+}
+
+export interface PublishSessionRequest {
+  request_id: string;
+  session_id: string;
+}
+
+export interface PublishSessionResponse {
+  pull?: Pull;
 }
 
 export interface Publishing {
@@ -708,6 +862,13 @@ export interface Requests {
   RestartRunner: RestartRunnerRequest;
   SendInput: SendInputRequest;
   SetSecret: SetSecretRequest;
+  ChooseAttempt: ChooseAttemptRequest;
+  ListAttempts: ListAttemptsRequest;
+  ListForges: ListForgesRequest;
+  ListMessages: ListMessagesRequest;
+  ListProfiles: ListProfilesRequest;
+  PublishSession: PublishSessionRequest;
+  WithdrawMessage: WithdrawMessageRequest;
 }
 
 export interface ResourceUse {
@@ -824,7 +985,10 @@ export interface SendInputResponse {
 
 export interface Session {
   active_at_unix_ms: number;
+  after: string[];
   ancestors: string[];
+  attempt_of: string;
+  chosen: boolean;
   created_at_unix_ms: number;
   created_by: string;
   excerpt: string;
@@ -842,6 +1006,7 @@ export interface Session {
   summary?: SessionSummary;
   unsaved_on: string;
   waiting_messages: number;
+  waits_for: string[];
 }
 
 export interface SessionOrigin {
@@ -865,8 +1030,10 @@ export interface SessionSpec {
   home: string;
   id: string;
   inputs: string;
+  instructions: string;
   message: string;
   origin?: SessionOrigin;
+  profile: string;
   program: string;
   publishing?: Publishing;
   repository?: SessionRepository;
@@ -935,7 +1102,25 @@ export interface Usage {
   requests: number;
 }
 
+export interface WaitingMessage {
+  bytes: number;
+  id: string;
+  sender: string;
+  sent_at_unix_ms: number;
+  state: string;
+  text: string;
+}
+
 export interface WindowSize {
   cols: number;
   rows: number;
+}
+
+export interface WithdrawMessageRequest {
+  message_id: string;
+  request_id: string;
+  session_id: string;
+}
+
+export interface WithdrawMessageResponse {
 }

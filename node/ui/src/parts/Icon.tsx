@@ -14,6 +14,18 @@ const PATHS = {
   keys: "M3 7h18v11H3zM7 11h.01M11 11h.01M15 11h2M8 14.5h8",
   leave: "M10 5H5v14h5M15 8l4 4-4 4M19 12H10",
   check: "M5 12.5l4.5 4.5L19 7.5",
+  cross: "M6.5 6.5l11 11M17.5 6.5l-11 11",
+  fold: "M9.5 6l6 6-6 6",
+  down: "M12 5v14M6 13l6 6 6-6",
+  copy: "M9 9h11v11H9zM15 9V4H4v11h5",
+  edit: "M4.5 19.5l1-4.5L16 4.5 19.5 8 9 18.5zM13.5 7l3.5 3.5",
+  diff: "M12 4v10M7 9h10M7 19h10",
+  comment: "M4 5h16v11h-8l-4.5 4v-4H4z",
+  fork: "M7 3.5a2 2 0 1 0 .01 0M17 3.5a2 2 0 1 0 .01 0M12 16.5a2 2 0 1 0 .01 0M7 7.5V9a3 3 0 0 0 3 3h4a3 3 0 0 0 3-3V7.5M12 12v4.5",
+  pull: "M6 3.5a2 2 0 1 0 .01 0M6 16.5a2 2 0 1 0 .01 0M18 16.5a2 2 0 1 0 .01 0M6 7.5v9M18 16.5V9a3 3 0 0 0-3-3h-3.5M14 3.5L11.5 6 14 8.5",
+  rewind: "M9 5L4.5 9.5 9 14M4.5 9.5H14a5 5 0 0 1 0 10h-3",
+  beside: "M4 5h16v14H4zM14.5 5v14",
+  refresh: "M19 12a7 7 0 1 1-2.2-5.1L19 9M19 4.5V9h-4.5",
 };
 
 export type IconName = keyof typeof PATHS;

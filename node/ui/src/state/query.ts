@@ -1,7 +1,7 @@
 // Reads and changes for views.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { call, Failure, type Sparse } from "../api/http";
+import { call, Failure, uuid, type Sparse } from "../api/http";
 import type { Answers, Requests } from "../api/types";
 import { topic, visible } from "./live";
 import { refresher } from "./refresher";
@@ -65,13 +65,20 @@ export function useQuery<M extends keyof Answers>(
 export function useAction() {
   const [state, setState] = useState<{ busy: boolean; failure?: Failure }>({ busy: false });
   const running = useRef(false);
+  const doubtful = useRef<{ what: string; id: string } | undefined>(undefined);
+  /** A request id. It is that of the last try if that may have arrived, so that a second press does nothing twice. */
+  const idFor = (what: string): string => {
+    if (doubtful.current?.what !== what) doubtful.current = { what, id: uuid() };
+    return doubtful.current.id;
+  };
   const run = async (work: () => Promise<unknown>) => {
     if (running.current) return;
     running.current = true;
     setState({ busy: true });
     const failure = await work().then(() => undefined, Failure.of);
     running.current = false;
+    if (!failure?.passing) doubtful.current = undefined;
     setState({ busy: false, failure });
   };
-  return { ...state, run };
+  return { ...state, run, idFor };
 }

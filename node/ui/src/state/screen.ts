@@ -12,6 +12,7 @@ function media(query: string) {
 
 /** The same width as in the style sheets. */
 export const narrow = media("(max-width: 760px)");
+export const touched = media("(pointer: coarse)");
 const prefersDark = media("(prefers-color-scheme: dark)");
 const chosen = signal(stored("theme") ?? "");
 export const dark = computed(() => (chosen.value ? chosen.value === "dark" : prefersDark.value));

@@ -1,20 +1,34 @@
 // Local storage, which some browsers refuse: then values last as long as the page.
 
-const kept = new Map<string, string>();
+const refused = new Map<string, string>();
 
 export function stored(name: string): string | undefined {
   try {
-    return localStorage.getItem(`stratavore.${name}`) ?? kept.get(name);
+    return refused.get(name) ?? localStorage.getItem(`stratavore.${name}`) ?? undefined;
   } catch {
-    return kept.get(name);
+    return undefined;
   }
 }
 
-export function store(name: string, value: string): void {
-  kept.set(name, value);
+/** The empty value removes it. Returns whether the browser has taken it. */
+export function store(name: string, value: string): boolean {
   try {
-    localStorage.setItem(`stratavore.${name}`, value);
+    if (value) localStorage.setItem(`stratavore.${name}`, value);
+    else localStorage.removeItem(`stratavore.${name}`);
+    refused.delete(name);
+    return true;
   } catch {
-    // It is kept above.
+    refused.set(name, value);
+    return false;
+  }
+}
+
+/** Removes all whose names begin with `prefix`. */
+export function forget(prefix: string): void {
+  try {
+    for (const key of Object.keys(localStorage))
+      if (key.startsWith(`stratavore.${prefix}`)) localStorage.removeItem(key);
+  } catch {
+    // Then nothing was stored.
   }
 }

@@ -8,6 +8,7 @@ import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
+import { FirstSteps } from "./FirstSteps";
 import { WorkMarks } from "./session/Work";
 
 type Line = Item | Group;
@@ -31,8 +32,10 @@ export function Sessions() {
       New session
     </a>
   );
+  // `make up` leaves a shell running, which is no session.
+  const isNew = start && loaded.value && rows.value.size <= 1 && ![...rows.value.values()].some((row) => row.session);
   return (
-    <div class="view fills">
+    <div class={`view ${isNew ? "" : "fills"}`}>
       <Heading title="Sessions">
         {rows.value.size > 0 && (
           <>
@@ -41,19 +44,18 @@ export function Sessions() {
           </>
         )}
       </Heading>
+      {isNew && <FirstSteps />}
       {!loaded.value ? (
         <Loading />
       ) : rows.value.size === 0 ? (
-        <Empty icon="sessions" title="No sessions yet">
-          <p>
-            A session is an agent at work on one of your hosts. It goes on when you close this page, and calls you when
-            it has a question.
-          </p>
-          {start}
-        </Empty>
+        !isNew && (
+          <Empty icon="sessions" title="No sessions yet">
+            <p>Sessions appear here when a developer starts them.</p>
+          </Empty>
+        )
       ) : (
         <>
-          <div class="tiles" role="group" aria-label="Show only">
+          <div hidden={Boolean(isNew)} class="tiles" role="group" aria-label="Show only">
             {NAMES.map((group) => (
               <button
                 key={group}

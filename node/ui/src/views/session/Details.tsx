@@ -15,6 +15,8 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
     Directory: session?.summary?.tree || (repository ? "" : spec?.workdir),
     Repository: repository?.url,
     Branch: repository?.branch,
+    Profile: spec?.session?.profile,
+    After: session?.after?.join(", "),
     Model: session?.summary?.model,
     Problem: session?.summary?.problem,
     Id: row.id,

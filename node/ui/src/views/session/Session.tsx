@@ -16,14 +16,17 @@ import { useAction, useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
 import { route } from "../../state/route";
 import { narrow } from "../../state/screen";
-import { Changes } from "./Changes";
-import { Conversation } from "./Conversation";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
-import { resume } from "./resume";
+import { Order } from "./Order";
+import { resume } from "./relaunch";
+import { hasScreen } from "./send";
 import { Work } from "./Work";
 
 const Terminal = lazy(() => import("../../terminal/Terminal").then((module) => module.Terminal));
+const Conversation = lazy(() => import("./conversation/Conversation").then((module) => module.Conversation));
+const Attempts = lazy(() => import("./review/Attempts").then((module) => module.Attempts));
+const Changes = lazy(() => import("./review/Changes").then((module) => module.Changes));
 
 /** One that was just started is known to the page a moment later. */
 const GRACE_MS = 3000;
@@ -55,18 +58,22 @@ function Known({ row }: { row: Item }) {
   const query = useQuery("GetSession", row.session && mayUse ? { session: row.id } : undefined, { after: row });
   const session = query.data?.session;
   const talks = row.session && session?.spec?.session?.agent !== "command";
+  const attempts = row.attempt_of ? ["attempts"] : [];
   const tabs = !mayUse
     ? ["details"]
     : !row.session
       ? ["terminal", "details"]
       : talks
-        ? ["terminal", "conversation", "changes", "costs", "details"]
-        : ["terminal", "changes", "details"];
+        ? ["conversation", "changes", ...attempts, "terminal", "costs", "details"]
+        : ["terminal", "changes", ...attempts, "details"];
   // Chosen once: the tab must not change under the person when the session ends.
   const [prefersText] = useState(narrow.value || !row.live);
+  const opensOnText = tabs.includes("conversation") && (prefersText || (session && !hasScreen(session)));
+  // Until it is known whether this is a chat, a terminal would take the keyboard from somebody for nothing.
+  const isUndecided = row.session && mayUse && !session && !query.failure;
   const tab =
     tabs.find((tab) => tab === route.value.path[2]) ??
-    (prefersText && tabs.includes("conversation") ? "conversation" : tabs[0]);
+    (isUndecided ? undefined : opensOnText ? "conversation" : mayUse ? "terminal" : "details");
   const question = openQuestions.value.find((question) => question.session === row.id);
   // A session that waits for a budget keeps its process for a while, and so its terminal.
   const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
@@ -104,7 +111,7 @@ function Known({ row }: { row: Item }) {
           )}
         </p>
       )}
-      <Work row={row} />
+      <Order row={row} />
       <nav class="tabs" aria-label="Session">
         {tabs.map((name) => (
           <a key={name} href={`#/sessions/${row.id}/${name}`} aria-current={name === tab ? "page" : undefined}>
@@ -113,16 +120,19 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
+      <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
-      {tab === "terminal" && isQueued && (
-        <section class="card padded pane">
+      {!tab && <Loading />}
+      {(tab === "terminal" || (tab === "conversation" && row.turns === 0)) && isQueued && (
+        <section class="card padded pane" tabIndex={0}>
           <h2>It waits to start</h2>
           <Explanation runner={row.runner} />
         </section>
       )}
       {tab === "terminal" && !isQueued && <Terminal runner={row.runner} live={row.live} />}
       {tab === "conversation" && <Conversation row={row} session={session} />}
-      {tab === "changes" && <Changes row={row} />}
+      {tab === "changes" && <Changes row={row} session={session} />}
+      {tab === "attempts" && <Attempts row={row} />}
       {tab === "costs" && <Costs row={row} query={query} />}
       {tab === "details" && <Details row={row} session={session} />}
     </div>
@@ -136,7 +146,7 @@ function Actions({ row }: { row: Item }) {
   const stop = () => change("KillRunners", { runners: [row.runner] });
   const again = async () =>
     row.session
-      ? resume(row, (await call("GetSession", { session: row.id })).session!, "")
+      ? resume((await call("GetSession", { session: row.id })).session!, "")
       : change("RestartRunner", { runner: row.runner });
   const verb = (stops: boolean) => (stops ? "Stop" : row.session ? "Resume" : "Run again");
   const stops = asking === "stop";

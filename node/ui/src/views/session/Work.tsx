@@ -19,12 +19,12 @@ const TONES: Record<string, Group | "good"> = {
   failed: "failed",
 };
 
-function Mark({ of, state }: { of: string; state?: string }) {
+export function Mark({ of, state }: { of: string; state?: string }) {
   return state ? <Badge tone={TONES[state] ?? "resting"}>{`${of} ${state.replace("_", " ")}`.trim()}</Badge> : null;
 }
 
 /** The address is what the forge has said. */
-function Link({ url, text }: { url: string; text: string }) {
+export function Link({ url, text }: { url: string; text: string }) {
   if (!/^https?:\/\//i.test(url)) return <span>{text}</span>;
   return (
     <a href={url} target="_blank" rel="noopener noreferrer">
@@ -34,11 +34,17 @@ function Link({ url, text }: { url: string; text: string }) {
 }
 
 /** For a row of the list, where a pull's state already says that all is well. */
-export function WorkMarks({ row: { pull, checks, overlaps } }: { row: Item }) {
-  if (!pull && !checks && overlaps.length === 0) return null;
+export function WorkMarks({ row: { pull, checks, overlaps, after = [], attempt_of, chosen } }: { row: Item }) {
+  if (!pull && !checks && !attempt_of && overlaps.length + after.length === 0) return null;
   const open = pull && !["merged", "closed"].includes(pull.state) ? pull : undefined;
   return (
     <span class="marks">
+      {after.length > 0 && (
+        <Badge tone="queued">
+          after {after.slice(0, 3).join(", ") + (after.length > 3 ? ` and ${after.length - 3} more` : "")}
+        </Badge>
+      )}
+      {attempt_of && <Badge tone={chosen ? "good" : "resting"}>{chosen ? "chosen" : "attempt"}</Badge>}
       {pull && (
         <Mark of={pull.number ? `#${pull.number}` : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
       )}
@@ -50,7 +56,9 @@ export function WorkMarks({ row: { pull, checks, overlaps } }: { row: Item }) {
   );
 }
 
-export function Work({ row: { pull, checks, overlaps } }: { row: Item }) {
+/** `onlyOverlaps` is for the tabs that show the rest themselves. */
+export function Work({ row, onlyOverlaps }: { row: Item; onlyOverlaps: boolean }) {
+  const { pull, checks, overlaps } = onlyOverlaps ? { ...row, pull: undefined, checks: "" } : row;
   if (!pull && !checks && overlaps.length === 0) return null;
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its work">

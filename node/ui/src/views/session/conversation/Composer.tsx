@@ -1,0 +1,98 @@
+// The field for the next message, below the messages that still wait for the agent.
+
+import { change } from "../../../api/http";
+import type { Session, WaitingMessage } from "../../../api/types";
+import { count, person } from "../../../format";
+import { Badge, Problem } from "../../../parts/small";
+import { stateOf } from "../../../state/groups";
+import { kept } from "../../../state/kept";
+import type { Item } from "../../../state/live";
+import { me } from "../../../state/me";
+import { useAction, useQuery } from "../../../state/query";
+import { touched } from "../../../state/screen";
+import { obstacle, send } from "../send";
+import { GrowingField, isSubmit, Unkept } from "../Writing";
+import { POLL_MS } from "./messages";
+
+const STATES: Record<string, string> = { waiting: "waits", taken: "with the agent", unfinished: "has no end yet" };
+
+export function Composer({ row, session, onSent }: { row: Item; session: Session; onSent(): void }) {
+  const draft = kept(`message/${row.id}`, "");
+  const text = draft.read();
+  const waiting = useQuery("ListMessages", { session: row.id }, { after: row, every: row.live ? POLL_MS : undefined });
+  const messages = waiting.data?.messages ?? [];
+  const [action, withdrawal] = [useAction(), useAction()];
+  const why = obstacle(row, session);
+  const submit = () => {
+    if (why || !text.trim()) return;
+    action.run(async () => {
+      await send(row, session, text.trim(), action.idFor(text));
+      // What was typed while it was on its way stays.
+      draft.change((now) => (now.startsWith(text) ? now.slice(text.length) : now));
+      waiting.refresh();
+      onSent();
+    });
+  };
+  const withdraw = ({ id }: WaitingMessage) =>
+    withdrawal.run(() =>
+      change("WithdrawMessage", { session_id: row.id, message_id: id }).finally(() => void waiting.refresh()),
+    );
+  // A telephone's keyboard has no Shift+Enter.
+  const sends = (event: KeyboardEvent) =>
+    isSubmit(event) || (event.key === "Enter" && !event.shiftKey && !event.isComposing && !touched.value);
+  const isBusy = row.live && !["idle", "failed"].includes(stateOf(row));
+  const hint =
+    why ||
+    (!row.live ? "Write a message to resume it" : isBusy ? "Write a message for its next turn" : "Write a message");
+  return (
+    <div class="composing">
+      {messages.length > 0 && (
+        <ul class="card mailbox" aria-label="Messages that wait" tabIndex={0}>
+          {messages.map((message) => (
+            <Waiting key={message.id} message={message} withdraw={() => withdraw(message)} />
+          ))}
+        </ul>
+      )}
+      <Problem failure={action.failure ?? (waiting.failure?.passing ? undefined : waiting.failure)} />
+      <Problem failure={withdrawal.failure} />
+      <Unkept />
+      <form class="composer" onSubmit={(event) => (event.preventDefault(), submit())}>
+        <GrowingField
+          aria-label="Message"
+          placeholder={hint}
+          value={text}
+          onText={(text) => draft.change(() => text)}
+          onKeyDown={(event) => sends(event) && (event.preventDefault(), submit())}
+        />
+        <button class="primary" title={hint} disabled={Boolean(why) || !text.trim() || action.busy}>
+          Send
+        </button>
+      </form>
+      <p class="quiet hint wide-only">
+        {(text && why) || (!touched.value && "Enter sends, and Shift+Enter begins a new line.")}
+      </p>
+    </div>
+  );
+}
+
+function Waiting({ message, withdraw }: { message: WaitingMessage; withdraw(): void }) {
+  const { text, bytes, state, sender } = message;
+  return (
+    <li>
+      <Badge tone={state === "taken" ? "working" : "queued"}>{STATES[state] ?? state}</Badge>
+      <details>
+        <summary class="line">
+          {person(sender) !== me.value?.name && <strong>{person(sender)}: </strong>}
+          <bdi>{text}</bdi>
+        </summary>
+        <p class="words">{text}</p>
+        {bytes > 2048 && <p class="quiet">This is the beginning of {count(bytes, "byte")}.</p>}
+      </details>
+      {state !== "taken" && (
+        <button class="small" onClick={withdraw}>
+          Withdraw
+        </button>
+      )}
+    </li>
+  );
+}

@@ -1,0 +1,27 @@
+// Launches that go on from a session: resuming it, and forking it.
+
+import { call, change, Failure, type Sparse } from "../../api/http";
+import type { LaunchRunnersResponse, RunnerSpec, Session } from "../../api/types";
+
+/** As in `stratavore resume`, a finished task goes on as a chat, or with a message as a task. */
+function specOf({ spec, summary }: Session, message: string): Sparse<RunnerSpec> {
+  const chat = summary?.task ? !message && summary?.own_id !== "" : spec?.session?.chat;
+  // Whoever goes on with it need not be an operator.
+  return { ...spec, priority: Math.min(0, spec?.priority ?? 0), god: "", session: { ...spec?.session, chat, message } };
+}
+
+export function resume(session: Session, message: string, request?: string): Promise<LaunchRunnersResponse> {
+  const spec = specOf(session, message);
+  spec.session = { ...spec.session, id: session.id, origin: undefined };
+  return change("LaunchRunners", { project: session.project, spec }, request);
+}
+
+/** Returns the id of a new session with the conversation and the files as they were after `turn`. */
+export async function fork(session: Session, turn: number, message: string, request: string): Promise<string> {
+  const { origin } = await call("GetConversation", { session: session.id, newest: 1 });
+  if (!origin) throw new Failure("nothing of this session is stored yet", "try again in a moment", "NOT_FOUND");
+  const spec = { ...specOf(session, message), host: "" };
+  spec.session = { ...spec.session, id: "", origin: { ...origin, turn }, workspace: "WORKSPACE_WORKTREE" };
+  const { runners } = await change("LaunchRunners", { project: session.project, spec }, request);
+  return runners[0]!.spec!.session!.id;
+}

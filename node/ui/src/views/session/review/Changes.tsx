@@ -1,0 +1,163 @@
+// The review of a session's changes.
+
+import { useState } from "preact/hooks";
+import type { Session } from "../../../api/types";
+import { Sums } from "../../../diff/Lines";
+import { count } from "../../../format";
+import { Icon } from "../../../parts/Icon";
+import { Age, Choice, Empty, Loaded } from "../../../parts/small";
+import type { Item } from "../../../state/live";
+import { useQuery } from "../../../state/query";
+import { parameter, setParameter } from "../../../state/route";
+import { TurnActions } from "../TurnActions";
+import { Unkept } from "../Writing";
+import { CommentBox } from "./CommentBox";
+import { commentsOf, inOrder } from "./comments";
+import { FileDiff } from "./FileDiff";
+import { FileList } from "./FileList";
+import { useFiles } from "./files";
+import { isSplit, Layouts } from "./Layouts";
+import { DiffNotes, Truncation } from "./notes";
+import { Checks, PullRequest } from "./Outcome";
+import { SendReview } from "./SendReview";
+import "../../../style/review.css";
+
+const BESIDE = "Checks, pull request and files";
+
+export function Changes({ row, session }: { row: Item; session?: Session }) {
+  const turn = Math.max(0, Number.parseInt(parameter("turn")) || 0);
+  const isPast = turn > 0 && turn < row.turns;
+  const rewound = parameter("rewound");
+  const query = useQuery(
+    "GetDiff",
+    { session: row.id, turn, fresh: !isPast },
+    { after: isPast || `${row.turns} ${row.files_changed} ${row.live} ${rewound}` },
+  );
+  const comments = commentsOf(row.id);
+  const all = comments.read();
+  const unsent = all.filter(({ text }) => text.trim()).length;
+  const files = useFiles(row.id, query.data?.patch ?? "", all);
+  const unplaced = all.filter((comment) => !files.some(({ placed }) => placed.some(([it]) => it === comment)));
+  const talks = session && session.spec?.session?.agent !== "command";
+  const [hasAside, setAside] = useState(true);
+  const [sending, setSending] = useState(false);
+  // The number of turns that had ended when a review was sent.
+  const [sentAfter, setSentAfter] = useState<number | undefined>(undefined);
+  const sum = (key: "added" | "removed") => files.reduce((sum, { file }) => sum + file[key], 0);
+  const sent = () => {
+    setSending(false);
+    setSentAfter(row.turns);
+    setParameter("turn", "");
+    setParameter("rewound", "");
+  };
+  return (
+    <>
+      <div class="toolbar">
+        <TurnChoice row={row} />
+        {files.length > 0 && (
+          <span class="totals">
+            <span>{count(query.data!.truncated ? query.data!.files_changed : files.length, "file")}</span>{" "}
+            <Sums added={sum("added")} removed={sum("removed")} />
+          </span>
+        )}
+        <span class="quiet stored wide-only">
+          {Boolean(query.data?.stored_at_unix_ms) && (
+            <>
+              stored <Age at={query.data!.stored_at_unix_ms} ago />
+            </>
+          )}
+        </span>
+        <button class="plain refresh" title="Refresh" aria-label="Refresh" onClick={query.refresh}>
+          <Icon name="refresh" />
+        </button>
+        <button
+          class="plain beside"
+          title={BESIDE}
+          aria-label={BESIDE}
+          aria-pressed={hasAside}
+          onClick={() => setAside(!hasAside)}
+        >
+          <Icon name="beside" />
+        </button>
+        <Layouts />
+        {talks && (
+          <button class={unsent ? "primary" : undefined} onClick={() => setSending(true)}>
+            Review{unsent > 0 && <span class="count">{unsent}</span>}
+          </button>
+        )}
+      </div>
+      <Unkept />
+      {sentAfter !== undefined && (
+        <p class={`note ${row.turns > sentAfter ? "good" : ""}`} role="status">
+          {row.turns > sentAfter
+            ? "A turn has ended since your review. "
+            : "Your review is sent. The diff follows when the turn ends. "}
+          <a href={`#/sessions/${row.id}/conversation`}>Read the answer</a>
+        </p>
+      )}
+      <div class={`pane review ${hasAside ? "" : "alone"}`}>
+        <aside class="stack" aria-label={BESIDE} tabIndex={0}>
+          <Checks row={row} session={session} />
+          <PullRequest row={row} unsent={unsent} />
+          {files.length > 1 && <FileList files={files} />}
+        </aside>
+        <div class="stack changes" key={turn}>
+          {rewound && !turn && (
+            <p class="note good" role="status">
+              The files were put back as they were {rewound === "0" ? "at the start" : `after turn ${rewound}`}.
+            </p>
+          )}
+          {session && turn > 0 && turn <= row.turns && (
+            <div class="turn-end">
+              <span>Turn {turn}</span>
+              <TurnActions session={session} turn={turn} />
+            </div>
+          )}
+          <Loaded query={query}>
+            {(diff) => (
+              <>
+                <DiffNotes diff={diff} />
+                {unplaced.length > 0 && (
+                  <section class="comments">
+                    <h2>Comments not sent yet, on lines that are not in this diff</h2>
+                    {inOrder(unplaced).map(({ id }) => (
+                      <CommentBox key={id} comments={comments} id={id} withQuote />
+                    ))}
+                  </section>
+                )}
+                {files.length === 0 && (
+                  <Empty icon="check" title={turn ? "This turn has changed no file" : "No file has changed"}>
+                    <p>What the session adds, edits or deletes appears here, turn by turn.</p>
+                  </Empty>
+                )}
+                {files.map((it) => (
+                  <FileDiff
+                    key={`${it.file.path} ${it.file.notes}`}
+                    {...it}
+                    turn={turn}
+                    split={isSplit.value}
+                    comments={talks ? comments : undefined}
+                  />
+                ))}
+                <Truncation diff={diff} name={row.name} turn={turn} />
+              </>
+            )}
+          </Loaded>
+        </div>
+      </div>
+      {sending && session && (
+        <SendReview row={row} session={session} comments={comments} onClose={() => setSending(false)} onSent={sent} />
+      )}
+    </>
+  );
+}
+
+function TurnChoice({ row }: { row: Item }) {
+  const turns = Array.from({ length: Math.min(row.turns, 2000) }, (_, at) => row.turns - at).map(
+    (turn) => [String(turn), `Turn ${turn}`] as const,
+  );
+  const running = ["working", "waiting", "throttled"].includes(row.state)
+    ? [[String(row.turns + 1), `Turn ${row.turns + 1}, so far`] as const]
+    : [];
+  return <Choice name="turn" label="Changes of" options={[["", "All turns"], ...running, ...turns]} />;
+}

@@ -1,0 +1,113 @@
+import type { ComponentChildren } from "preact";
+import { useMemo, useState } from "preact/hooks";
+import { uuid } from "../../../api/http";
+import { Lines, Sums, type Commenting } from "../../../diff/Lines";
+import type { File } from "../../../diff/patch";
+import { count, fileName } from "../../../format";
+import { Icon } from "../../../parts/Icon";
+import { CommentBox, newest } from "./CommentBox";
+import { placeOf, update, type Comment, type Comments } from "./comments";
+
+/** Files are open until so many lines are shown, and a file shows so many at a time. */
+export const LINES_STEP = 1500;
+
+/** A file with what the reader has done to it. */
+export interface Reviewed {
+  file: File;
+  /** The id of its element. */
+  anchor: string;
+  isOpen: boolean;
+  isViewed: boolean;
+  /** Its comments, each with the index of its last line. */
+  placed: [Comment, number][];
+  setOpen(isOpen: boolean): void;
+  setViewed(isViewed: boolean): void;
+}
+
+interface Props extends Reviewed {
+  turn: number;
+  split: boolean;
+  /** Absent where nobody would read them. */
+  comments?: Comments;
+}
+
+function begin({ file, turn }: Props, comments: Comments, at: number, extend: boolean): void {
+  const open = comments.read().find(({ id, isOpen }) => isOpen && id === newest.value);
+  const end = open && placeOf(open, file);
+  if (extend && open && end !== undefined) {
+    const first = Math.max(0, end - open.lines.length + 1);
+    return update(comments, open.id, { lines: file.lines.slice(Math.min(at, first), Math.max(at, end) + 1), turn });
+  }
+  const comment = { id: uuid(), path: file.path, turn, lines: [file.lines[at]!], text: "", isOpen: true };
+  newest.value = comment.id;
+  comments.change((all) => [...all.filter(({ text }) => text.trim()), comment]);
+}
+
+export function FileDiff(props: Props) {
+  const { file, anchor, isOpen, isViewed, placed, turn, split, comments } = props;
+  const [steps, setSteps] = useState(1);
+  const limit = Math.max(steps * LINES_STEP, ...placed.map(([, at]) => at + 1));
+  const lines = useMemo(() => file.lines.slice(0, limit), [file, limit]);
+  // Typing in a comment does not draw the lines again.
+  const places = placed.map(([{ id, lines }, at]) => `${id} ${at} ${lines.length}`).join();
+  const commenting = useMemo((): Commenting | undefined => {
+    if (!comments) return undefined;
+    const [selected, below] = [new Set<number>(), new Map<number, ComponentChildren>()];
+    for (const [{ lines }, at] of placed) {
+      lines.forEach((_, back) => selected.add(at - back));
+      const here = placed.filter(([, other]) => other === at);
+      below.set(
+        at,
+        <div class="comments">
+          {here.map(([{ id }]) => (
+            <CommentBox key={id} comments={comments} id={id} />
+          ))}
+        </div>,
+      );
+    }
+    return { selected, below, begin: (at, extend) => begin(props, comments, at, extend) };
+  }, [file, turn, places, Boolean(comments)]);
+  return (
+    <section class="card file" id={anchor}>
+      <header>
+        <h2>
+          <button aria-expanded={isOpen} onClick={() => props.setOpen(!isOpen)}>
+            <Icon name="fold" />
+            <span>
+              <code>{fileName(file.path)}</code> <span class="quiet">{fileName(file.notes.join(", "))}</span>
+            </span>
+          </button>
+        </h2>
+        <CommentCount number={placed.length} /> <Sums {...file} />
+        <label>
+          <input type="checkbox" checked={isViewed} onChange={() => props.setViewed(!isViewed)} />
+          <span>Viewed</span>
+        </label>
+      </header>
+      {/* A new or deleted file has only one side. */}
+      {isOpen && lines.length > 0 && (
+        <Lines
+          path={file.path}
+          lines={lines}
+          commenting={commenting}
+          split={split && !file.notes.some((note) => note === "new" || note === "deleted")}
+        />
+      )}
+      {isOpen && file.lines.length > limit && (
+        <button class="more" onClick={() => setSteps(Math.floor(limit / LINES_STEP) + 1)}>
+          Show more ({count(file.lines.length - limit, "line")})
+        </button>
+      )}
+    </section>
+  );
+}
+
+export function CommentCount({ number }: { number: number }) {
+  if (number === 0) return null;
+  return (
+    <span class="commented" role="img" aria-label={count(number, "comment")}>
+      <Icon name="comment" />
+      {number}
+    </span>
+  );
+}
