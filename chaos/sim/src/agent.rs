@@ -289,7 +289,8 @@ impl World {
                     self.send_to_node(link, *message);
                 }
             }
-            Effect::ReportLoad => {}
+            // No simulated person pauses a runner.
+            Effect::ReportLoad | Effect::SetPaused { .. } => {}
             Effect::Failover(request) => self.seek_other_node(machine, request.cause),
             Effect::Exit(finish) => self.finished(machine, finish),
         }

@@ -54,7 +54,13 @@ impl World {
         stratavore_model::apply(&mut state, &mut Changes::new(), position, &entry);
         self.crash_node(node, lasts.max(TRIED_MIN));
         self.note(|| format!("a backup of index {index} is tried out in the place of node {}", node + 1));
-        self.rival = Some(Rival { place: node, state, unserved: BTreeMap::new() });
+        // An outage that has only just ended counts too.
+        let is_unanswered = |machine: &usize| {
+            self.machines[*machine].agent.as_ref().is_some_and(|agent| agent.unanswered > 0)
+        };
+        let unserved =
+            (0..self.machines.len()).filter(is_unanswered).map(|machine| (machine, self.now)).collect();
+        self.rival = Some(Rival { place: node, state, unserved });
         self.rival_pulse();
     }
 

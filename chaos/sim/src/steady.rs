@@ -406,7 +406,10 @@ impl Steady {
             | Table::Channel
             | Table::Mailbox
             | Table::Forge
-            | Table::Pull => 0,
+            | Table::Pull
+            | Table::Pool
+            | Table::Order
+            | Table::Profile => 0,
             Table::Host => HOSTS,
             Table::User => 1 + self.logins,
             Table::Key => 2 + HOSTS + self.logins,

@@ -37,6 +37,12 @@ impl Target {
     }
 }
 
+/// The kind of result that a refusal stands for. There are few, since messages quote their input, and refused inputs would
+/// otherwise crowd out those that get further.
+pub(crate) fn kind_of(message: &str) -> u64 {
+    u64::MAX - hash(message.as_bytes()) % 16
+}
+
 /// The FNV-1a hash, used to name inputs and to distinguish kinds of results.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     bytes

@@ -1,5 +1,7 @@
-//! Checks that nothing periodic enters the log and no loop reacts to its own entries: simulated people and
+//! Checks that nothing periodic enters the log and no loop reacts to its own entries: simulated
 //! machines cause at most about ten entries a second, so many more indicate a feedback loop.
+
+use stratavore_model::{Actor, Command};
 
 use super::super::clock::{Ns, SECOND};
 use super::Step;
@@ -11,7 +13,10 @@ pub(super) fn check(span: &mut (Ns, u32), now: Ns, step: &Step<'_>) -> Option<St
     if now >= span.0 + SPAN {
         *span = (now, 0);
     }
-    span.1 += 1;
+    // What people and joining machines ask for during an outage is all committed at its end.
+    span.1 += u32::from(
+        !matches!(step.entry.actor, Actor::User(_)) && !matches!(step.entry.command, Command::RedeemToken(_)),
+    );
     let name = step.entry.command.name();
     // Thousands of runners that start or end at once are reported in a few entries each.
     let limit = ENTRIES_MAX.max(u32::try_from(2 * step.before.live_runner_count()).unwrap_or(u32::MAX));

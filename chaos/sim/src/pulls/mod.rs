@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 
 pub use self::world::World;
+pub(crate) use self::world::connection;
 use crate::command::range;
 
 #[derive(Debug, Args)]

@@ -71,7 +71,7 @@ impl std::fmt::Debug for World {
     }
 }
 
-fn connection() -> ForgeRecord {
+pub(crate) fn connection() -> ForgeRecord {
     let [kind, api_url, repository, git_url, default_branch, name, app_id] =
         ["", "", "", "", "main", BOT, ""].map(String::from);
     ForgeRecord {

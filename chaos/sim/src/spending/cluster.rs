@@ -167,7 +167,7 @@ impl World {
             _ => next_time(&cron, ZONE, self.lab.now)?.unwrap_or_default(),
         };
         let project = launch.project.clone();
-        let create = CreateSchedule { id, launch, cron, time_zone: ZONE.into(), first_at };
+        let create = CreateSchedule { id, launch, cron, time_zone: ZONE.into(), first_at, tasks: Vec::new() };
         self.lab.apply_as_admin(Command::CreateSchedule(Box::new(create)))?;
         self.judge.schedules.push(Schedule { project, times, count, done_until: self.now });
         Ok(())

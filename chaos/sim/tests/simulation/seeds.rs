@@ -111,7 +111,7 @@ fn p4_refused_placements_do_not_loop_while_clocks_differ() {
 /// Regression test for the last findings in FINDINGS.md.
 #[test]
 fn seeds_that_once_failed_pass() {
-    for seed in [2518, 2665, 3048, 3372] {
+    for seed in [2518, 2665, 3048, 3372, 4029, 5378, 5822] {
         holds(&Case::new(seed, 10));
     }
 }

@@ -27,7 +27,7 @@ fn run(input: &[u8]) -> u64 {
     let kinds = input
         .iter()
         .fold(0u64, |kinds, byte| if byte.is_ascii_control() { kinds | 1 << (byte % 64) } else { kinds });
-    hash(&[sequences.min(3), u8::from(plain.is_empty())]) ^ kinds
+    hash(&[sequences.min(3) as u8, u8::from(plain.is_empty())]) ^ kinds
 }
 
 fn filtered(pieces: &[&[u8]], colour: bool) -> String {
@@ -43,7 +43,7 @@ fn is_harmless(c: char) -> bool {
 
 /// Counts the colour sequences in `text`, and asserts that it has no other control characters than line feeds
 /// and tabs.
-fn count_colour_sequences(text: &str) -> u8 {
+fn count_colour_sequences(text: &str) -> usize {
     let mut parts = text.split('\x1b');
     assert!(parts.next().unwrap_or_default().chars().all(is_harmless), "{text:?}");
     let mut sequences = 0;

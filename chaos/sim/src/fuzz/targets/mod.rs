@@ -4,21 +4,33 @@ mod agent;
 mod api;
 mod certificate;
 mod cluster;
+mod datagrams;
+mod devcontainer;
+mod egress;
 mod filter;
 mod frame;
 mod gateway;
+mod keys;
 mod log;
+mod machine;
+mod markup;
+mod memo;
 mod peer;
+mod project;
+mod push;
 mod record;
+mod remote;
+mod sandbox;
 mod screen;
 mod settings;
 mod shim;
+mod tasks;
 mod token;
 
 use super::Target;
 
 /// Every target.
-pub const ALL: [Target; 13] = [
+pub const ALL: [Target; 25] = [
     frame::TARGET,
     gateway::TARGET,
     agent::TARGET,
@@ -32,4 +44,16 @@ pub const ALL: [Target; 13] = [
     certificate::TARGET,
     filter::TARGET,
     settings::TARGET,
+    datagrams::TARGET,
+    project::TARGET,
+    devcontainer::TARGET,
+    remote::TARGET,
+    egress::TARGET,
+    push::TARGET,
+    keys::TARGET,
+    markup::TARGET,
+    memo::TARGET,
+    sandbox::TARGET,
+    tasks::TARGET,
+    machine::TARGET,
 ];

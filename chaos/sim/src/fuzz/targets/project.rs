@@ -1,0 +1,62 @@
+//! Fuzzes the three readers of `.stratavore.yaml`, which anybody who can commit to a repository can write.
+
+use std::path::{Component, Path};
+
+use stratavore_checkpoint::{CheckSettings, Settings};
+use stratavore_settings::project::{NAME, ProjectFile};
+use tempfile::TempDir;
+
+use crate::fuzz::{Form, Target, kind_of};
+
+pub(super) const TARGET: Target = Target {
+    name: "project",
+    about: ".stratavore.yaml: no path leaves the tree, no check is empty, and what is shown is printable",
+    #[rustfmt::skip]
+    form: Form::Text(&[
+        "workspace:", "carry:", "inputs:", "setup:", "timeout:", "checks:", "commands:", "rounds:", "quotas:", "claude:", "model:",
+        "  ", "\n", "\r\n", ": ", "- ", "&a ", "*a", "<<: ", "null", "-1", "1e999", "\"", "'", "|", "{", "}", "[", "]", "#", "..",
+        "/", "\\e", "\\0", "\u{feff}", "99999999999999999999h",
+    ]),
+    run,
+    examples,
+};
+
+thread_local! {
+    static TREE: TempDir = TempDir::new_in("/dev/shm")
+        .or_else(|_| TempDir::new())
+        .unwrap_or_else(|error| panic!("cannot create a temporary directory: {error}"));
+}
+
+fn run(input: &[u8]) -> u64 {
+    let file = TREE.with(|tree| {
+        std::fs::write(tree.path().join(NAME), input).unwrap_or_else(|error| panic!("{NAME}: {error}"));
+        ProjectFile::read(tree.path())
+    });
+    if let Ok(file) = &file {
+        for shown in file.warnings.iter().chain([&file.description, &file.model]) {
+            assert!(!shown.contains(char::is_control), "{shown:?}");
+        }
+    }
+    let workspace = Settings::parse(input);
+    for pattern in workspace.iter().flat_map(|it| it.carry.iter().chain(it.inputs.iter().flatten())) {
+        let stays_inside = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+        assert!(Path::new(pattern).components().all(stays_inside), "{pattern:?} leaves the tree");
+    }
+    let checks = CheckSettings::parse(input);
+    for command in checks.iter().flat_map(|checks| &checks.commands) {
+        assert!(!command.trim().is_empty(), "an empty check always passes");
+    }
+    file.map_or_else(|why| kind_of(&why), |file| file.warnings.len() as u64)
+        ^ u64::from(workspace.is_ok()) << 8
+        ^ u64::from(checks.is_ok()) << 9
+}
+
+fn examples() -> Vec<Vec<u8>> {
+    [
+        "project:\n  name: web\n  description: The shop\nquotas:\n  max_runners: 3\nclaude:\n  model: sonnet\n  max_tokens: 4k\n",
+        "workspace:\n  carry: [.env, data/*.db]\n  setup: npm ci\n  inputs:\n    - package-lock.json\n  timeout: 20m\n",
+        "checks:\n  commands:\n    - make test\n    - cargo fmt --check\n  rounds: 3\n  timeout: 90s\n",
+    ]
+    .map(|text| text.as_bytes().to_vec())
+    .to_vec()
+}
