@@ -32,11 +32,15 @@ PARTS := 6
 # Of `make fuzz`: all targets, and for each of them this long.
 TARGET ?=
 SECONDS ?= 10
+# Of `make run-daemon` and `make run-cli`: the node's directory, and what the program is given.
+DEV_NODE ?= target/dev-node
+ARGS ?=
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 packages:
 	@deploy/packages.sh build
@@ -89,6 +93,11 @@ demo-sandbox: build ## Claude Code works unattended in a sandbox, asks before it
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@deploy/demo-sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
+demo-workflow: build ## five tasks, one with three attempts, become one branch on hosts that a pool creates, although the leader dies
+	@deploy/packages.sh agents && deploy/agents.sh claude
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
+	@deploy/demo-workflow.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+
 demo-forge: export PATH := $(CACHE)/bin:$(PATH)
 demo-forge: build ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
 	@deploy/packages.sh agents && deploy/agents.sh claude && deploy/gitea.sh
@@ -119,7 +128,7 @@ test-tools: cargo
 	@deploy/packages.sh test
 	@deploy/nextest.sh
 	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh && deploy/gitea.sh && deploy/github.sh
-	@deploy/schemathesis.sh
+	@deploy/schemathesis.sh && deploy/venv.sh generator && deploy/pgvector.sh
 	@deploy/page.sh install
 
 test-build: test-tools
@@ -135,7 +144,7 @@ test-long: export STRATAVORE_LONG := 1
 # openraft looks over its own state, too, which is too slow for every day.
 test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
 test-long: test-tools ## what is slow, and what only repetition shows; PART=1 to 6 for a sixth of it, or ONLY as above
-	@deploy/agents.sh --newest
+	@deploy/agents.sh --newest && deploy/venv.sh embedder
 	$(DEBUG_ENV) cargo build $(LOOKS) --workspace --bins --tests
 	$(DEBUG_ENV) cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS)) $(if $(ONLY),-E '$(ONLY)')
 	@.ci/untested target/nextest/long/junit.xml
@@ -172,11 +181,11 @@ lint: packages cargo deny ## format and lints
 	$(DEBUG_ENV) deploy/toolchain.sh cargo clippy --workspace --all-targets -- -D warnings
 
 bench: export PATH := $(CACHE)/bin:$(PATH)
-bench: build ## figures as lines of "name value unit", beside etcd's
+bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="fleet events" for some
 	@deploy/packages.sh bench || echo "going on without etcd" >&2
 	@deploy/agents.sh claude && deploy/github.sh
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
-	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench
+	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench $(addprefix --only ,$(ONLY))
 
 sim: packages cargo ## play 500 seeds of the simulation, two days of steady load and a year of budgets, and say what was tried
 	@$(RELEASE_BUILD) --bin stratavore-sim
@@ -204,3 +213,30 @@ install: ## install what build made under PREFIX, as root with systemd units; IS
 
 uninstall: ## remove what install put there
 	@deploy/install.sh uninstall "$(PREFIX)" $(PROGRAMS)
+
+# The names that the predecessor's Makefile had.
+
+systemd-install: install ## the same as install
+
+test-integration: ## the tests of the real programs alone
+	$(MAKE) test ONLY='package(stratavore-chaos) & kind(test)'
+
+# The tests of the real programs give them an empty environment and kill them, so those would leave no counts.
+test-coverage: packages cargo ## which lines the unit tests reach; ARGS=--html for pages
+	$(DEBUG_ENV) deploy/coverage.sh --workspace --lib $(ARGS)
+
+format: cargo ## format the Rust code
+	deploy/toolchain.sh cargo fmt --all
+
+proto: packages cargo ## generate the code of the .proto files, as every build does
+	cargo build -p stratavore-proto
+
+run-daemon: packages cargo ## run a debug build of one node in the foreground, on loopback, with its data in target/dev-node
+	@$(DEBUG_ENV) cargo build --workspace --bin stratavored
+	@test -e "$(DEV_NODE)/admin.yaml" || "$(CARGO_TARGET_DIR)/debug/stratavored" init --data-dir "$(DEV_NODE)" --advertise 127.0.0.1 $(ARGS)
+	"$(CARGO_TARGET_DIR)/debug/stratavored" run --data-dir "$(DEV_NODE)" $(ARGS)
+
+run-cli: packages cargo ## run a debug build of the command line against that node: make run-cli ARGS=hosts
+	@test -e "$(DEV_NODE)/admin.yaml" || { echo "error: there is no node in $(DEV_NODE)" >&2; echo "next: make run-daemon" >&2; exit 2; }
+	@$(DEBUG_ENV) cargo build --quiet --workspace --bin stratavore
+	@"$(CARGO_TARGET_DIR)/debug/stratavore" --context "$(DEV_NODE)/admin.yaml" $(or $(ARGS),status)

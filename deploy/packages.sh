@@ -76,6 +76,8 @@ fetch() {
   # apt drops to an unprivileged user for downloads, who must be able to write here.
   chmod 0777 "$dir"
   (cd "$dir" && apt-get download -qq "$2" && dpkg-deb -x "$2"_*.deb tree) >&2 &&
+    # Debian's Alertmanager does not start without its templates.
+    { [ "$1" != prometheus-alertmanager ] || install -D -m 0644 -t "$tools/../alertmanager" "$dir"/tree/usr/share/prometheus/alertmanager/*.tmpl; } &&
     install -D -m 0755 "$dir/tree/usr/bin/$1" "$tools/$1"
   local result=$?
   rm -rf "$dir"
@@ -97,9 +99,9 @@ esac
 missing=()
 for entry in "${wanted[@]}"; do has "${entry%%:*}" || missing+=("${entry#*:}"); done
 if ! has_libclang; then missing+=(libclang); fi
-# A checker of metrics and rules and a registry of images (test), and the peer of the benchmarks.
+# A checker of metrics and rules, Alertmanager and a registry of images (test), and the peer of the benchmarks.
 case "$1" in
-  test) servers=(promtool:prometheus docker-registry:docker-registry) ;;
+  test) servers=(promtool:prometheus prometheus-alertmanager:prometheus-alertmanager docker-registry:docker-registry) ;;
   bench) servers=(etcd:etcd-server) ;;
   *) servers=() ;;
 esac

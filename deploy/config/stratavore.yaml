@@ -81,6 +81,13 @@ sessions:
   archive_access_key: ""
   archive_secret_key: ""
 
+# stratavored: lets `sessions --like` compare by meaning, the same on every node. It needs Postgres with pgvector, and sends parts of all
+# conversations to this service. See docs/similar.md.
+embeddings:
+  url: ""                   # for example http://127.0.0.1:8080/v1/embeddings; empty means off
+  model: ""
+  api_key: ""               # better: STRATAVORE_EMBEDDINGS__API_KEY in /etc/stratavore/stratavored.env
+
 # stratavored: encrypted backups that the leader takes, the same on every node. Keep a copy of the password elsewhere. See docs/backups.md.
 backup:
   to: ""                    # `archive` for sessions.archive, or the absolute path of a directory; empty means off

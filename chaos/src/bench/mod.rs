@@ -6,7 +6,9 @@ pub mod batched;
 pub mod control_rss;
 pub mod crowd;
 pub mod durable;
+pub mod events;
 pub mod failover;
+pub mod fleet;
 pub mod forge;
 pub mod handover;
 pub mod history;
@@ -75,6 +77,12 @@ impl Effort {
     }
 }
 
+/// How many runners `fleet` and `events` launch: `usual`, unless `STRATAVORE_BENCH_RUNNERS` asks for another number.
+fn runner_count(usual: u32) -> u32 {
+    let wanted = std::env::var("STRATAVORE_BENCH_RUNNERS");
+    wanted.map_or(usual, |text| text.parse().expect("a number in STRATAVORE_BENCH_RUNNERS"))
+}
+
 /// A benchmark: what it is called on the command line, and how it is run.
 #[derive(Clone, Copy, Debug)]
 pub struct Benchmark {
@@ -85,7 +93,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 38] = [
+pub const ALL: [Benchmark; 40] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -118,10 +126,12 @@ pub const ALL: [Benchmark; 38] = [
     Benchmark { name: "durable", run: durable::writes },
     Benchmark { name: "batched", run: batched::reports },
     Benchmark { name: "reads", run: reads::linearizable },
+    Benchmark { name: "events", run: events::delivered },
     Benchmark { name: "control-rss", run: control_rss::after_writes },
     Benchmark { name: "failover", run: failover::kills },
     Benchmark { name: "handover", run: handover::planned },
     Benchmark { name: "placed", run: placed::runners },
     Benchmark { name: "rehome", run: rehome::to_one_node },
+    Benchmark { name: "fleet", run: |_| fleet::three_thousand() },
     Benchmark { name: "agents-idle", run: idle_agents::many },
 ];

@@ -171,4 +171,15 @@ impl LocalFarm {
             if host.is_some_and(|h| h["state"] == state) { Ok(()) } else { Err(ran.stdout) }
         });
     }
+
+    /// Waits until every host has confirmed that its runners have deadlines, and returns the hosts. The first host of a cluster
+    /// sets none while it is alone, so it cannot be fenced until a renewal or two after the second has joined (rule P13).
+    #[track_caller]
+    pub fn await_deadlines(&self) -> Vec<serde_json::Value> {
+        eventually("the leases to be bounded", SOON, || {
+            let hosts = self.cli_until_ok(&["hosts", "-o", "json"]).items("HostList");
+            let are_bounded = hosts.iter().all(|host| host["lease"] == "bounded");
+            if are_bounded { Ok(hosts) } else { Err(format!("{hosts:?}")) }
+        })
+    }
 }

@@ -1,5 +1,6 @@
 //! Fake notification services on loopback. They record what they receive, and fail on request.
 
+mod embedder;
 mod mail;
 mod ntfy;
 mod server;
@@ -11,6 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub use self::embedder::Embedder;
 pub use self::mail::{Mail, MailServer};
 pub use self::ntfy::Ntfy;
 pub use self::server::Request;

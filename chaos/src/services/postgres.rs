@@ -43,7 +43,33 @@ impl Postgres {
     #[must_use]
     #[track_caller]
     pub fn start() -> Self {
+        Self::initialize(Self::prepare())
+    }
+
+    /// Like [`Self::start`], with a server that has the extension pgvector. The extension is not yet created in any database.
+    ///
+    /// # Panics
+    /// When neither `deploy/pgvector.sh` nor the system has installed it.
+    #[must_use]
+    #[track_caller]
+    pub fn start_with_pgvector() -> Self {
         let mut server = Self::prepare();
+        let cache = match server.installed.runs_as_other_user() {
+            true => PathBuf::from("/var/cache"),
+            false => PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache"),
+        };
+        let programs = cache.join("stratavore/pgvector/bin");
+        if programs.exists() {
+            server.installed = stratavore_servers::Postgres::at(programs).expect("the user postgres");
+        }
+        let server = Self::initialize(server);
+        let offered = server.number("SELECT count(*) FROM pg_available_extensions WHERE name = 'vector'");
+        assert_eq!(offered, 1, "pgvector is missing: run deploy/pgvector.sh");
+        server
+    }
+
+    #[track_caller]
+    fn initialize(mut server: Self) -> Self {
         let data = server.path("data");
         let mut initdb = server.command("initdb");
         initdb.args(["--auth-local=trust", "--auth-host=scram-sha-256", "--username=postgres", "-E", "UTF8"]);

@@ -33,7 +33,7 @@ fn texts() -> BTreeMap<String, String> {
 
 /// Whether the word is a rule number such as `P7`, `S2` or `I16`.
 fn is_rule(word: &str) -> bool {
-    let number = word.strip_prefix(['P', 'I', 'S', 'X', 'G']);
+    let number = word.strip_prefix(['P', 'I', 'S', 'X', 'G', 'W']);
     number.is_some_and(|n| {
         matches!(n.len(), 1 | 2) && !n.starts_with('0') && n.bytes().all(|b| b.is_ascii_digit())
     })

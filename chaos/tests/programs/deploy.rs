@@ -1,5 +1,7 @@
 //! Tests the files in `deploy/`: systemd units, example configurations, Prometheus rules and scripts.
 
+mod monitoring;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

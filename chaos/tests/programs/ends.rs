@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
-use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
+use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{Lease, LocalFarm, Plan, text};
 use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::ran::run;
@@ -20,10 +20,7 @@ const STOP: [&str; 2] = ["--on-disconnect", "stop"];
 fn with_restartable_work() -> (LocalFarm, String, Value) {
     let farm = Plan::default().agents(2).lease(LEASE).start();
     farm.project("demo");
-    eventually("the leases to be bounded", SOON, || {
-        let hosts = farm.cli(&["hosts", "-o", "json"]).ok().items("HostList");
-        if hosts.iter().all(|host| host["lease"] == "bounded") { Ok(()) } else { Err(format!("{hosts:?}")) }
-    });
+    farm.await_deadlines();
     let runner = farm.running("demo", &STOP, &["sleep", "100000"]);
     let before = farm.runner(&runner);
     (farm, runner, before)

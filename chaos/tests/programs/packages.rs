@@ -57,7 +57,7 @@ fn the_install_script_installs_a_release_and_nothing_of_a_damaged_one() {
 
 #[test]
 fn the_scripts_of_installation_pass_shellcheck() {
-    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh deploy/demo-install.sh chaos/systems.sh";
+    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh deploy/demo-install.sh chaos/systems.sh chaos/own-network.sh";
     run(Command::new("sh").args(["-c", check]).current_dir(project())).ok();
 }
 

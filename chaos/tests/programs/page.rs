@@ -3,18 +3,55 @@
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::page::{drive, tools};
 use stratavore_chaos::ports::Ports;
 use stratavore_chaos::receivers::Webhook;
 use stratavore_chaos::rest::Rest;
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::terminal::{Cell, Grid, Look};
+use stratavore_test_forge::TestForge;
 
 const SHELL: [&str; 3] = ["env", "PS1=$ ", "sh"];
 
 #[test]
 fn the_built_files_match_the_sources() {
     tools("compare");
+}
+
+#[test]
+fn the_first_page_is_under_100_kb_even_without_compression() {
+    let dist = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/ui/dist"));
+    let html = std::fs::read_to_string(dist.join("index.html")).unwrap();
+    let files = Vec::from_iter(html.split('"').map(|word| dist.join(word)).filter(|path| path.is_file()));
+    let bytes = html.len() as u64 + files.iter().map(|path| path.metadata().unwrap().len()).sum::<u64>();
+    assert!(files.len() >= 3 && bytes < 100_000, "{files:?} have {bytes} bytes");
+}
+
+#[test]
+fn the_page_alone_leads_from_a_first_message_through_comments_on_lines_to_a_corrected_pull_request() {
+    let files = [("greet.py", "def greet(name):\n    return \"Hi\"\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    drive(&farm, &farm.endpoints(), "review", &[]);
+    let published = farm.repo.file(&farm.await_ready("web-1").branch, "greet.py");
+    assert_eq!(published.unwrap(), "def greet(name):\n    return \"Hello, \" + name\n");
+}
+
+#[test]
+fn a_long_conversation_has_markdown_folded_calls_edits_and_waiting_messages() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    let runner = farm.launch("web", &["--from", ".", "--chat"], &["claude", "--allowedTools=Bash,Write"]);
+    let name = runner["name"].as_str().unwrap();
+    farm.await_session(name, "idle", |session| session["state"] == "idle");
+    drive(&farm, &farm.endpoints(), "reading", &[name]);
+}
+
+#[test]
+fn attempts_are_compared_and_chosen_for_the_task_that_waits_and_the_form_has_profiles() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    drive(&farm, &farm.endpoints(), "workflow", &[&farm.path("tmp/first").to_string_lossy()]);
 }
 
 #[test]
@@ -25,6 +62,8 @@ fn a_newcomer_starts_claude_code_answers_it_reads_its_diff_and_sees_the_farm() {
         "git init -qb main {0}; cd {0}; echo first >README; git add .; git commit -qm first",
         on_host.display()
     ));
+    // As after `make up`. The form must still ask for a repository.
+    farm.project("demo");
     let viewer = crate::roles::person(&farm, "guest", "--as viewer");
     drive(
         &farm,

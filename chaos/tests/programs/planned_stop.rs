@@ -29,15 +29,6 @@ fn logs(farm: &LocalFarm, nodes: &[usize]) -> String {
     nodes.iter().map(|at| farm.nodes[*at].process.as_ref().expect("a started node").log()).collect()
 }
 
-fn bounded(farm: &LocalFarm) {
-    eventually("the leases to be bounded", SOON, || {
-        let hosts = farm.cli(&["hosts", "-o", "json"]);
-        let hosts = if hosts.code == Some(0) { hosts.items("HostList") } else { Vec::new() };
-        let are_bounded = hosts.len() == 2 && hosts.iter().all(|host| host["lease"] == "bounded");
-        if are_bounded { Ok(()) } else { Err(format!("{hosts:?}")) }
-    });
-}
-
 fn maintenance(farm: &LocalFarm) -> Option<Value> {
     let ran = farm.cli(&["cluster", "status", "-o", "json"]);
     (ran.code == Some(0)).then(|| ran.json()["cluster"]["maintenance_until"].clone())
@@ -47,7 +38,7 @@ fn maintenance(farm: &LocalFarm) -> Option<Value> {
 fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_after_the_restart() {
     let mut farm = Plan::default().nodes(3).agents(2).lease(LEASE).start();
     farm.project("demo");
-    bounded(&farm);
+    farm.await_deadlines();
     let flags = ["--host", "host-0", "--on-disconnect", "stop"];
     let runner = farm.running("demo", &flags, &["sleep", "100000"]);
     let (pid, before) = (farm.pid_of(&runner), farm.runner(&runner));
@@ -83,7 +74,7 @@ fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_after_the
 fn p13_a_stop_that_ends_no_runner_sets_no_maintenance_and_manual_maintenance_is_kept() {
     let mut farm = Plan::default().nodes(1).agents(2).lease(LEASE).start();
     farm.project("demo");
-    bounded(&farm);
+    farm.await_deadlines();
     let kept = farm.running("demo", &["--host", "host-0"], &["sleep", "100000"]);
     // Until its first report is acknowledged, even a `keep` runner would be stopped after one lease (P10).
     farm.await_runner(&kept, "running");

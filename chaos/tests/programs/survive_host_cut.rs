@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
+use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{Lease, LocalFarm, Plan};
 use stratavore_chaos::network::Network;
 use stratavore_chaos::processes::{self, is_alive, with_argument};
@@ -101,10 +101,7 @@ fn p11_a_cut_off_host_kills_its_stop_runners_and_leaves_its_keep_runners_running
 fn a_host_is_cut_off() {
     let mut farm = Plan::default().nodes(3).agents(2).networked().lease(LEASE).start();
     farm.project("demo");
-    eventually("the leases to be bounded", SOON, || {
-        let hosts = farm.cli(&["hosts", "-o", "json"]).ok().items("HostList");
-        if hosts.iter().all(|host| host["lease"] == "bounded") { Ok(()) } else { Err(format!("{hosts:?}")) }
-    });
+    farm.await_deadlines();
     let [plain, frozen, kept] = ["plain", "frozen", "kept"].map(|name| Single::new(&farm, name));
     let plain_id = on_host(&farm, 0, &["--on-disconnect", "stop"], &plain);
     let frozen_id = on_host(&farm, 0, &["--on-disconnect", "stop"], &frozen);

@@ -189,7 +189,7 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     let request = editor.asked();
     assert!(
         request["params"]["toolCall"]["content"].to_string().contains(&long),
-        "the command must be shown in full"
+        "the command must be shown in full: {request}"
     );
     editor.choose(&request, "Allow");
     for choice in ["Deny", "No"] {

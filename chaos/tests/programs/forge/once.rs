@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Lease, Plan, text};
 use stratavore_chaos::forge::ForgeFarm;
@@ -27,8 +28,13 @@ fn g1_g3_each_issue_gets_one_conversation_and_one_pull_request(kind: Kind) {
                 .take(batch)
                 .map(|at| farm.assign(&format!("wish{at}x"), &format!("run: echo made >file{at}"))),
         );
-        // Now some sessions work, and some are being published.
-        eventually_true("a further branch", TIMEOUT * 2, || farm.repo.branches().len() > round * batch + 1);
+        // Now some sessions work, and some are being published. On a busy machine a batch takes long, so each branch has its time.
+        for wanted in farm.repo.branches().len()..=round * batch + 1 {
+            eventually_true("a further branch", TIMEOUT * 2, || {
+                answer_the_stuck(&farm, &farm.pulls());
+                farm.repo.branches().len() > wanted
+            });
+        }
         let (leader, host) = (farm.leader(), round % 2);
         farm.farm.kill_node_at(leader);
         farm.farm.kill_agent(host);
@@ -38,17 +44,7 @@ fn g1_g3_each_issue_gets_one_conversation_and_one_pull_request(kind: Kind) {
     }
     eventually("all to be ready", TIMEOUT * either(2, 8), || {
         let pulls = farm.pulls();
-        // A model that was interrupted is told to continue, and a script cannot.
-        for pull in pulls.iter().filter(|pull| pull["state"] == "stuck") {
-            let name = text(pull, "session");
-            assert!(
-                text(pull, "detail").contains("changed nothing")
-                    && farm.said(&name, "transcript", "person").len() > 1,
-                "{pull}"
-            );
-            farm.answer(&name, "changed nothing", &["--text", &format!("run: echo made >{name}")]);
-            farm.await_pull(&name, "ready", "");
-        }
+        answer_the_stuck(&farm, &pulls);
         let late = Vec::from_iter(pulls.iter().filter(|pull| pull["state"] != "ready").take(5));
         if pulls.len() == count && late.is_empty() {
             Ok(())
@@ -82,6 +78,22 @@ fn g1_g3_each_issue_gets_one_conversation_and_one_pull_request(kind: Kind) {
     }
     assert!(farm.forge.requests().iter().filter(|request| request.is_lost).count() >= count);
     farm.forge.assert_conforms();
+}
+
+/// A model that was interrupted is told to continue, and a script cannot.
+fn answer_the_stuck(farm: &ForgeFarm, pulls: &[Value]) {
+    for pull in pulls.iter().filter(|pull| pull["state"] == "stuck") {
+        let name = text(pull, "session");
+        assert!(
+            text(pull, "detail").contains("changed nothing")
+                && farm.said(&name, "transcript", "person").len() > 1,
+            "{pull}"
+        );
+        farm.answer(&name, "changed nothing", &["--text", &format!("run: echo made >{name}")]);
+        eventually_true("the answer to arrive", TIMEOUT, || {
+            farm.pulls().iter().all(|pull| pull["session"] != name || pull["state"] != "stuck")
+        });
+    }
 }
 
 #[test]

@@ -134,3 +134,33 @@ fn launches_resting_sessions_and_schedules_are_published() {
     assert_eq!(farm.repo.pulls().len(), 3);
     farm.forge.assert_conforms();
 }
+
+#[test]
+fn w4_of_several_attempts_only_the_chosen_one_becomes_a_pull_request() {
+    let farm = farm(Kind::GitHub);
+    let script = "git branch --show-current >made; grep -q 2 made";
+    farm.cli(&["launch", "web", "--name", "part", "--attempts", "2", "--pr", "--", "sh", "-c", script]).ok();
+    eventually_true("a pull request", TIMEOUT, || !farm.repo.pulls().is_empty());
+    let loser = farm.cli(&["pr", "part-1"]);
+    assert!(loser.code == Some(2) && loser.stderr.contains("only the chosen one is published"), "{loser}");
+    assert_eq!(Vec::from_iter(farm.repo.pulls().into_iter().map(|pull| pull.branch)), ["stratavore/part-2"]);
+}
+
+#[test]
+fn a_label_names_a_profile_and_an_unknown_one_can_be_corrected() {
+    let farm = farm(Kind::Gitea);
+    farm.line("profiles set careful --project web -e CARE=much --check true");
+    farm.line("profiles set mine");
+    farm.stub.teach("gently", "run: echo $CARE >care");
+    let issue = farm.repo.open_issue("writer", "gently", "Please.");
+    farm.repo.label("writer", issue, "stratavore:mine");
+    farm.await_comment(issue, "there is no profile");
+    farm.repo.label("writer", issue, "Stratavore:Careful");
+    let name = format!("web-issue-{issue}");
+    eventually_true("a pull request", TIMEOUT, || !farm.repo.pulls().is_empty());
+    let session = farm.session(&name);
+    assert!(session["profile"] == "careful" && session["checks"]["state"] == "passed", "{session}");
+    assert_eq!(farm.beside(&name, "cat care"), "much\n");
+    farm.repo.label("writer", issue, "stratavore:late");
+    farm.await_comment(issue, "goes on without the profile");
+}

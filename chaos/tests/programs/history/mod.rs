@@ -12,6 +12,7 @@ mod direct;
 mod lists;
 mod monitoring;
 mod outages;
+mod replica;
 mod restores;
 mod schema;
 mod service;

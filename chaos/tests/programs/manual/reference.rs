@@ -162,3 +162,19 @@ fn the_dashboard() {
         page.on_terminal(farm, "stratavore top web").shows("web-1");
     });
 }
+
+#[test]
+fn similar_sessions() {
+    let (farm, mut page) = (&mut Plan::default().agents(0).start(), Reader::open("docs/similar.md"));
+    let [login, logout, invoice] = [
+        ["Fix the login that fails after an hour", "The session cookie expired too early."],
+        ["Clear the session cookie at logout", "The cookie is cleared, and the next login works."],
+        ["Round the tax on invoices", "The tax is now rounded after the sum."],
+    ]
+    .map(|said| crate::sessions::like::import(farm, "web", said));
+    page.means("web-1", &login);
+    page.means("web-2", &logout);
+    page.means("web-3", &invoice);
+    assert!(page.through(farm, "--like").contains(&logout));
+    assert!(page.finish(farm).contains(&login));
+}

@@ -157,7 +157,8 @@ fn the_page_is_served_compressed_with_a_security_policy_and_an_etag() {
     let nobody = Rest::anonymous(&farm);
     let page = nobody.request(Method::GET, "/").send().unwrap();
     let headers = page.headers().clone();
-    assert_eq!(page.text().unwrap(), include_str!("../../../../node/ui/dist/index.html"));
+    let html = include_str!("../../../../node/ui/dist/index.html");
+    assert_eq!(page.text().unwrap(), html);
     assert!(headers["content-security-policy"].to_str().unwrap().contains("script-src 'self';"));
     assert_eq!(nobody.with("if-none-match", headers["etag"].to_str().unwrap()).get("/").status, 304);
     for path in ["/", "openapi.json"] {
@@ -166,6 +167,10 @@ fn the_page_is_served_compressed_with_a_security_policy_and_an_etag() {
             !nobody.with("accept-encoding", "gzip;q=0").get(path).headers.contains_key("content-encoding")
         );
     }
+    assert_eq!(headers["cache-control"], "no-cache");
+    let script = html.split('"').find_map(|word| word.strip_prefix("./index-")).unwrap();
+    let kept = nobody.request(Method::GET, &format!("/index-{script}")).send().unwrap();
+    assert_eq!(kept.headers()["cache-control"], "max-age=31536000, immutable");
     let version: Value = headers["stratavore-page"].to_str().unwrap().into();
     assert_eq!(admin(&farm).get("whoami").ok()["page"], version);
 }

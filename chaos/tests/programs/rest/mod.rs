@@ -4,6 +4,7 @@
 mod access;
 mod calls;
 mod fuzz;
+mod python;
 mod streams;
 mod ui;
 

@@ -97,6 +97,14 @@ fn request(
             let launch = v1::LaunchRunnersRequest { project: "web".into(), ..Default::default() };
             v1::PreviewLaunchRequest { launches: vec![launch], ..Default::default() }.encode_to_vec()
         }
+        "LaunchTasksRequest" => {
+            let launch = v1::LaunchRunnersRequest {
+                project: "web".into(),
+                name: "waits".into(),
+                ..Default::default()
+            };
+            v1::LaunchTasksRequest { launches: vec![launch], ..Default::default() }.encode_to_vec()
+        }
         "StoreRequest" => v1::StoreRequest {
             key: Some(v1::StoreKey { scope: session.into(), ..Default::default() }),
             ..Default::default()

@@ -9,6 +9,7 @@ mod git;
 mod history;
 mod images;
 mod inside;
+mod pause;
 mod plain;
 mod repositories;
 

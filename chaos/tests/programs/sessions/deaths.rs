@@ -91,6 +91,7 @@ fn sessions_in_worktrees_keep_their_own_files_through_the_death_of_two_hosts() {
     farm.project("web");
     farm.cli(&[&["launch", "web", "--chat", "--count", &count.to_string(), "--"], &CLAUDE[..]].concat()).ok();
     let names: Vec<_> = (1..=count).map(|n| format!("web-{n}")).collect();
+    farm.await_deadlines();
     for round in 0..3 {
         for name in &names {
             let is_alive = |host: &str| host >= format!("host-{round}").as_str();
@@ -215,9 +216,7 @@ fn a_session_stopped_by_lost_contact_resumes_on_a_host_with_a_supported_program(
     farm.await_runner_that(&text(&farm.session(&name), "runner"), "working", |runner| {
         runner["activity"] == "working"
     });
-    eventually_true("deadlines on both hosts", TIMEOUT, || {
-        farm.cli(&["hosts", "-o", "json"]).items("HostList").iter().all(|host| host["lease"] == "bounded")
-    });
+    farm.await_deadlines();
     farm.kill_node();
     farm.laptop(&format!("cd ../disk-{first}; rm bin/claude; printf '#!/bin/sh\\necho \"1.0.0 (Claude Code)\"' >bin/claude; chmod +x bin/claude"));
     eventually_true("the hold to end", TIMEOUT, || {

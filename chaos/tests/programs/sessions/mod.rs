@@ -8,9 +8,12 @@ mod continuing;
 mod deaths;
 mod demanding;
 mod laptop;
+pub(crate) mod like;
 mod messages;
+mod profiles;
 pub(crate) mod store;
 mod unsaved;
+mod workflows;
 
 use stratavore_chaos::farm::Lease;
 

@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Installs Python packages for the tests into an environment of their own, ~/.cache/stratavore/NAME. Does nothing when they are there.
+# Usage: venv.sh generator|embedder
+# generator = what makes a client from the OpenAPI document; embedder = what runs a model of embeddings, and that model.
+set -euo pipefail
+
+case "${1:-}" in
+  generator) packages=(openapi-python-client==0.29.1) ;;
+  embedder) packages=(onnxruntime==1.31.1 tokenizers==0.23.3) ;;
+  *) echo "usage: $0 generator|embedder" >&2; exit 2 ;;
+esac
+home=$HOME/.cache/stratavore/$1
+
+is_installed() { [[ -x $home/bin/python && -f $home/installed && $(<"$home/installed") == "${packages[*]}" ]]; }
+
+is_installed && exit
+mkdir -p "${home%/*}"
+exec 9>"$home.lock"
+flock 9
+# Whoever held the lock may have done it.
+is_installed && exit
+
+echo "Installing ${packages[*]} into $home" >&2
+python3 -m venv --clear "$home" || {
+  echo "Cannot make a Python environment in $home. Install python3-venv and try again." >&2
+  exit 1
+}
+"$home/bin/pip" install --quiet --disable-pip-version-check --no-compile "${packages[@]}"
+if [ "$1" = embedder ]; then
+  "$home/bin/hf" download --quiet Xenova/all-MiniLM-L6-v2 tokenizer.json onnx/model.onnx --local-dir "$home/model" >/dev/null
+fi
+echo "${packages[*]}" >"$home/installed"
