@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import {
   cli,
   confirm,
+  follow,
   go,
   inspect,
   MARKUP,
@@ -122,8 +123,16 @@ async function parts(page) {
   assert.deepEqual(await texts(page, "details.calls .call summary code"), commands);
 }
 
+/** The event of a scroll can come after the reader has left. `scenario` fails on any error of the page. */
+async function lateScroll(page) {
+  const pane = await page.locator(".conversation").elementHandle();
+  await follow(page, "Changes");
+  await page.locator(".conversation").waitFor({ state: "detached" });
+  await pane.dispatchEvent("scroll");
+}
+
 await scenario(async () => {
   const page = await visit(await serve().link());
   await go(page, `#/sessions/${name}`);
-  for (const step of [markdown, toolsAndWaitingMessages, parts]) await step(page);
+  for (const step of [markdown, toolsAndWaitingMessages, parts, lateScroll]) await step(page);
 });

@@ -28,7 +28,9 @@ function useScrolling(part?: Part) {
     pane.current!.scrollTo(0, pane.current!.scrollHeight);
   };
   const onScroll = () => {
-    const { scrollHeight, scrollTop: top, clientHeight } = pane.current!;
+    // A scroll's event comes a frame later, when another tab may be open.
+    if (!pane.current) return;
+    const { scrollHeight, scrollTop: top, clientHeight } = pane.current;
     // Content that grows between a scroll and its event is not the reader leaving.
     const atEnd = scrollHeight - top - clientHeight < AT_END_PX || (last.current.atEnd && top >= last.current.top);
     last.current = { ...last.current, atEnd, top };
@@ -38,7 +40,7 @@ function useScrolling(part?: Part) {
   const onClick = ({ target }: MouseEvent) => {
     if ((target as HTMLElement).closest("summary, .more")) {
       last.current.atEnd = false;
-      setTimeout(() => pane.current && onScroll(), 100);
+      setTimeout(onScroll, 100);
     }
   };
   useLayoutEffect(() => {
