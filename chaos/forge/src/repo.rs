@@ -1,6 +1,7 @@
 //! What people do in a repository, and what they see there. It does not use the product's client, which it is to check.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -9,6 +10,8 @@ use stratavore_forge::Address;
 use crate::git::{self, Bare, Commit};
 use crate::gitea::PASSWORD;
 use crate::{CiState, Kind, OWNER, Server, TestForge, USERS, Verdict, fake, items, number, text, wait_for};
+
+const CONFLICT_CHECK_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
 pub struct Repo {
@@ -276,9 +279,18 @@ impl Repo {
     }
 
     /// With a merge commit. Waits while Gitea looks for conflicts.
+    ///
+    /// Gitea looks only after a push, and keeps a result that failed or was overtaken by the next push. So a long wait is answered
+    /// with an empty commit on `main`, which makes it look again and leaves a real conflict in place.
     pub fn merge(&self, user: &str, pull: u64) {
         let (method, body) = self.forge.either(("POST", json!({"Do": "merge"})), ("PUT", json!({})));
+        let mut waiting_since = Instant::now();
         wait_for("the pull request to be mergeable", || {
+            if waiting_since.elapsed() > CONFLICT_CHECK_WAIT {
+                eprintln!("Gitea does not find #{pull} mergeable yet, and is made to look again");
+                self.commit(user, "main", "Look for conflicts again", &[]);
+                waiting_since = Instant::now();
+            }
             let reply = self.forge.try_api(
                 user,
                 method,
