@@ -237,7 +237,7 @@ pub struct RefusedPlacement {
 }
 
 /// One epoch of a runner that a fence covers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct FencedRun {
     pub runner: RunnerId,
     pub epoch: Epoch,

@@ -125,8 +125,8 @@ pub struct Leases {
     last_tick: Moment,
     /// For each host epoch, the moment from which its silence is counted.
     timers: BTreeMap<(HostId, Epoch), Moment>,
-    /// Fences proposed in this term whose outcome is unknown.
-    fences_in_flight: BTreeSet<(HostId, Epoch)>,
+    /// Fences proposed in this term whose outcome is unknown, with the runners that they name.
+    fences_in_flight: BTreeMap<(HostId, Epoch), Vec<FencedRun>>,
     /// The current phase number of each host epoch that is getting bounding grants (rule P13). The number is the applied log
     /// index at which this leader began the phase. At least one log entry is applied between two phases of a host, so its phases
     /// have different numbers, even if the leader changes.
@@ -143,7 +143,7 @@ impl Leases {
             timers_started_at: first_commit_at,
             last_tick: first_commit_at,
             timers: BTreeMap::new(),
-            fences_in_flight: BTreeSet::new(),
+            fences_in_flight: BTreeMap::new(),
             bounding_phases: BTreeMap::new(),
             stop_waiting_proposed_at: BTreeMap::new(),
         }
@@ -160,7 +160,7 @@ impl Leases {
         let Some(terms) = renewal.terms.filter(|terms| terms.host_epoch == renewal.host_epoch) else {
             return (RenewalAnswer::Fenced, None);
         };
-        if self.fences_in_flight.contains(&key) {
+        if self.fences_in_flight.contains_key(&key) {
             return (RenewalAnswer::NoAnswer, None);
         }
         let timer = self.timers.entry(key).or_insert(self.timers_started_at);
@@ -224,7 +224,7 @@ impl Leases {
             self.timers =
                 current.iter().map(|key| (*key, self.timers.get(key).copied().unwrap_or(now))).collect();
         }
-        self.fences_in_flight.retain(|key| current.binary_search(key).is_ok());
+        self.fences_in_flight.retain(|key, _| current.binary_search(key).is_ok());
         self.bounding_phases.retain(|key, _| current.binary_search(key).is_ok());
     }
 
@@ -255,13 +255,13 @@ impl Leases {
                 commands.push(Command::HostUnreachable(HostUnreachable { host, host_epoch }));
             }
             let runners = if lease_expired {
-                with_expired_hold(state.coverable_runners(host), waited_ms)
+                self.runners_to_fence(host, host_epoch, waited_ms, state)
             } else {
                 Vec::new()
             };
             if !runners.is_empty() {
                 // From here on the host gets no reply until the outcome is known.
-                self.fences_in_flight.insert((host, host_epoch));
+                self.fences_in_flight.insert((host, host_epoch), runners.clone());
                 commands.push(Command::FenceHost(FenceHost { host, host_epoch, waited_ms, runners }));
             }
         }
@@ -280,6 +280,22 @@ impl Leases {
             && self.claim_stop_waiting_proposal(host, now, state)
         {
             commands.push(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms }));
+        }
+    }
+
+    /// The runners whose holds have expired. Without any, a fence of unknown outcome is repeated although it will be refused:
+    /// only an outcome lets the host have grants again (rule P7).
+    fn runners_to_fence(
+        &self,
+        host: HostId,
+        host_epoch: Epoch,
+        waited_ms: u64,
+        state: &impl LeaseState,
+    ) -> Vec<FencedRun> {
+        let expired = with_expired_hold(state.coverable_runners(host), waited_ms);
+        match self.fences_in_flight.get(&(host, host_epoch)) {
+            Some(proposed) if expired.is_empty() => proposed.clone(),
+            _ => expired,
         }
     }
 

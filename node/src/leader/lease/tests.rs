@@ -160,6 +160,21 @@ fn p7_renewals_get_no_answer_until_a_proposed_fence_is_applied() {
 }
 
 #[test]
+fn p7_a_fence_of_unknown_outcome_is_repeated_after_its_runners_have_ended() {
+    let mut state = FakeState::new();
+    let mut leases = Leases::new(at(0));
+    let (_, first) = fences(&tick_through(&mut leases, &state, 0, 61_000)).remove(0);
+    leases.on_proposal_outcome(&Command::FenceHost(first.clone()), NOT_YET_APPLIED);
+    state.coverable.clear();
+    let (_, again) = fences(&tick_through(&mut leases, &state, 61_500, 61_500)).remove(0);
+    assert_eq!(again.runners, first.runners);
+    assert_eq!(leases.on_renewal(&renewal(61_600)).0, RenewalAnswer::NoAnswer);
+    leases.on_proposal_outcome(&Command::FenceHost(again), APPLIED);
+    assert_eq!(fences(&tick_through(&mut leases, &state, 62_000, 63_000)), []);
+    assert_eq!(leases.on_renewal(&renewal(63_100)).0, GRANT);
+}
+
+#[test]
 fn p7_an_unanswered_renewal_does_not_restart_the_timer() {
     let state = FakeState::new();
     let mut leases = Leases::new(at(0));
