@@ -343,6 +343,7 @@ fn an_adopted_runner_with_an_unknown_command_cannot_be_restarted() {
 #[test]
 fn an_unknown_runner_that_never_started_is_not_queued() {
     let (mut lab, a, _) = two_hosts();
+    restore(&mut lab);
     let (unknown, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 1 });
     lab.connect(a, "boot-a", 2, vec![lab.build_observation(unknown, epoch, 0, RunnerState::Starting)]);
     let unstarted =

@@ -210,6 +210,7 @@ impl HostConnect {
             adopt_newer_epoch(tx, self.host, observation);
             if apply_observation(tx, self.host, observation) == ObserveResult::UnknownRunner
                 && unknown_count < UNKNOWN_RUNNERS_MAX
+                && !is_obsolete_order(tx, observation)
             {
                 unknown_count += u32::from(record_orphan(tx, self.host, observation));
             }
@@ -384,6 +385,14 @@ fn will_have_deadline(tx: &Tx<'_>, host: HostId, observation: &Observation) -> b
     tx.state().is_version_at_least(crate::command::VERSION_7)
         && observation.stops_after_ms > 0
         && tx.state().host(host).is_some_and(must_confirm)
+}
+
+/// Whether an unknown runner is an order that was never started, of a runner that has since ended and been deleted. No recovery
+/// can have lost an epoch of this incarnation. Without a record, the host discards the order (rule P14).
+fn is_obsolete_order(tx: &Tx<'_>, observation: &Observation) -> bool {
+    tx.state().is_version_at_least(crate::command::VERSION_7)
+        && observation.rev == 0
+        && observation.epoch.incarnation == tx.epoch().incarnation
 }
 
 /// Records a live runner that the cluster does not know. It goes into the project `orphaned`, where an operator can see and kill

@@ -262,6 +262,15 @@ fn p14_an_unknown_runner_is_shown_and_can_be_killed() {
 }
 
 #[test]
+fn p14_an_unstarted_order_of_a_deleted_runner_is_not_revived() {
+    let mut lab = Lab::new();
+    let host = lab.add_connected_host("a", 4);
+    let (deleted, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 2 });
+    lab.connect(host, "boot-a", 2, vec![lab.build_observation(deleted, epoch, 0, RunnerState::Starting)]);
+    assert_eq!(lab.state.runner(deleted), None);
+}
+
+#[test]
 fn a_hello_with_invalid_facts_is_refused() {
     let mut lab = Lab::new();
     let host = lab.join_host("a", 4);
