@@ -242,7 +242,9 @@ impl World {
         let lost = forgotten.filter_map(|key| {
             let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
             let runner = state.runner(key.runner_id().parse().ok()?)?;
-            ((runner.lost.is_some() || !runner.settled) && runner.epoch == Some(epoch)).then_some(runner.id)
+            let is_open = (runner.lost.is_some() || !runner.settled) && runner.epoch == Some(epoch);
+            // What a copy of the machine has forgotten may still run on the original.
+            (is_open && self.running_epochs(runner.id).is_empty()).then_some(runner.id)
         });
         for runner in lost.collect::<Vec<_>>() {
             let (runner, seen) = (runner.to_string(), self.seen());

@@ -141,7 +141,10 @@ impl World {
         if now - way.held_since > IDLE_TIMEOUT {
             return self.break_link(number);
         }
-        if !self.network.is_open(from, to) {
+        // A paused receiver has later messages waiting, which would overtake these.
+        let host = &self.machines[link.machine];
+        let pauses = if upwards { self.nodes[link.node].paused } else { host.agent_paused + host.suspended };
+        if !self.network.is_open(from, to) || pauses > 0 {
             return self.queue_retry(number, upwards);
         }
         let held = std::mem::take(&mut way.held);

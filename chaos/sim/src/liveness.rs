@@ -34,11 +34,12 @@ impl World {
         self.keep_host_broken();
         self.heal();
         let healed = self.now;
-        // A host that joins meanwhile has its own deadline.
-        let present: BTreeSet<HostId> = self.log.mirror.hosts().map(|host| host.id).collect();
-        self.play(healed + LEADER_WITHIN);
-        if !self.is_over() && !self.log.leader.is_some_and(|leader| self.log.began && self.can_serve(leader))
-        {
+        // A host that joins meanwhile, or that is still shutting down, has its own deadline.
+        let mut present: BTreeSet<HostId> = self.log.mirror.hosts().map(|host| host.id).collect();
+        for machine in self.machines.iter().filter(|machine| machine.power.going_down.is_some()) {
+            present.remove(&machine.host);
+        }
+        if !self.finds_leader(healed) && !self.is_over() {
             return self.broken("I16", "nobody leads 5 s after everything is healed".into());
         }
         self.undo_operator_changes();
@@ -63,6 +64,19 @@ impl World {
         if !self.is_over() {
             self.check_promises();
         }
+    }
+
+    /// A person's request that has waited for the healing may remove the new leader, whose successor gets as long again.
+    fn finds_leader(&mut self, healed: Ns) -> bool {
+        let removed = |world: &Self| world.log.mirror.nodes().filter(|node| node.removed).count();
+        let is_led =
+            |world: &Self| world.log.leader.is_some_and(|leader| world.log.began && world.can_serve(leader));
+        let removed_before = removed(self);
+        self.play(healed + LEADER_WITHIN);
+        if !is_led(self) && removed(self) > removed_before {
+            self.play(healed + 2 * LEADER_WITHIN);
+        }
+        is_led(self)
     }
 
     fn check_convergence(&mut self) {
@@ -166,8 +180,9 @@ impl World {
         let host = runner.host.filter(|host| working.contains(host))?;
         let HostRecord { name, cloned, .. } = self.log.mirror.host(host)?;
         // The runner may be running on the other machine, until a person declares that there is none (rule
-        // P8).
-        if *cloned && runner.on_disconnect == OnDisconnect::Keep && runner.run_details.boot.is_some() {
+        // P8). Cluster version 5 does not mark the earlier boot.
+        let is_of_earlier_boot = runner.run_details.boot.is_some() || runner.reason == "host_rebooted";
+        if *cloned && runner.on_disconnect == OnDisconnect::Keep && is_of_earlier_boot {
             return None;
         }
         if !runner.is_live() {

@@ -72,15 +72,18 @@ impl World {
     /// replaces has started again.
     pub(super) fn rival_pulse(&mut self) {
         let Some(mut rival) = self.rival.take().filter(|rival| !self.nodes[rival.place].up) else { return };
-        // After a restore, the cluster counts as a host's own only once the host has followed it.
-        let has_own = |machine: usize| self.machines[machine].disk.followed == self.log.mirror.incarnation();
-        for machine in
-            (0..self.machines.len()).filter(|machine| !(has_own(*machine) && self.is_served(*machine)))
-        {
+        for machine in (0..self.machines.len()).filter(|machine| !self.is_served_by_own(*machine)) {
             rival.unserved.insert(machine, self.now);
         }
         self.rival = Some(rival);
         self.at(self.now + PULSE, SimEvent::RivalPulse);
+    }
+
+    /// After a restore, the cluster counts as a host's own only once the host has followed it. Lost answers leave a hello unanswered.
+    fn is_served_by_own(&self, machine: usize) -> bool {
+        self.machines[machine].disk.followed == self.log.mirror.incarnation()
+            && self.wrong.lost_answer == 0
+            && self.is_served(machine)
     }
 
     pub(super) fn is_served(&self, machine: usize) -> bool {
@@ -114,7 +117,7 @@ impl World {
         };
         // An operator notices and ends the trial: the effect of two clusters on one host is not simulated.
         let unserved = rival.unserved.get(&machine);
-        if unserved.is_none_or(|unserved| self.now - unserved > SERVED) {
+        if self.is_served_by_own(machine) && unserved.is_none_or(|unserved| self.now - unserved > SERVED) {
             let name = self.machines[machine].name.clone();
             self.broken("P1", format!("{name} leaves nodes that serve it for a later incarnation"));
         }

@@ -43,6 +43,25 @@ pub(super) fn start_left_to_original(
     before.epoch.filter(|_| is_replaced && !(has_deadlines && state.is_version_at_least(VERSION_7)))
 }
 
+/// The epoch that this step ends by a reboot which was a copy's boot, while the original runs it without a deadline. Silence proves
+/// nothing about such a runner. That is a known limit, except for a `keep` runner once the cluster has noticed the copy (rule P8).
+pub(super) fn run_left_to_original(
+    world: &World,
+    before: &RunnerRecord,
+    after: &RunnerRecord,
+) -> Option<Epoch> {
+    before.run_details.boot?;
+    let must_wait = world.log.mirror.host(before.host?)?.cloned && before.on_disconnect == OnDisconnect::Keep;
+    if must_wait || (after.epoch == before.epoch && after.occupied_host().is_some()) {
+        return None;
+    }
+    let has_no_deadline = |(machine, key): &(usize, RunnerKey)| {
+        let machine = &world.machines[*machine];
+        machine.cloned && machine.shims.get(key).is_some_and(|shim| shim.timer_ns().is_none())
+    };
+    before.epoch.filter(|_| world.running_epochs(before.id).iter().any(has_no_deadline))
+}
+
 /// Returns the runner's previous record if this step frees the slot that its epoch occupied.
 fn left_behind<'a>(pair: &Pair<'a>) -> Option<&'a RunnerRecord> {
     let before = pair.before.filter(|before| before.occupied_host().is_some())?;

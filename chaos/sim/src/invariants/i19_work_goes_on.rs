@@ -52,7 +52,8 @@ fn wrongly_ended(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> 
         (before.on_disconnect == OnDisconnect::Stop || is_first_deadline) && after.want == Want::Run;
     // A runner that waits for its leftover processes continues once they have ended.
     let stays_ended = before.is_live() && after.state.is_ended() && !after.restart_wanted;
-    let lost_with_machine = world.taken.since(before.id, before.epoch).is_some();
+    // After a restore, the step that ends the runner may have adopted a later epoch.
+    let lost_with_machine = world.taken.since(after.id, after.epoch.or(before.epoch)).is_some();
     // A stop order that a restore has lost may have come from a person; see the known limits in FINDINGS.md.
     let before_restore = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
     let maybe_user_stop = before_restore && reason == "not_wanted";

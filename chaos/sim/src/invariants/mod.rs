@@ -104,7 +104,7 @@ pub(super) struct CheckState {
     /// Epochs that an operator abandoned with their host; these runners may restart although they may still
     /// be running there (rule P18).
     pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
-    /// See [`i01_fenced_is_dead::start_left_to_original`].
+    /// See [`i01_fenced_is_dead::start_left_to_original`] and [`i01_fenced_is_dead::run_left_to_original`].
     left_to_original: BTreeSet<(RunnerId, Epoch)>,
     /// Runners that a person has killed and that have not been restarted since (rule I19).
     killed: BTreeSet<RunnerId>,
@@ -229,6 +229,11 @@ impl World {
             let Some(after) = self.log.mirror.runner(*id) else {
                 // `i02_launches_stay` has already checked that the runner was old enough to be deleted.
                 self.clients.promised.retain(|promised| promised != id);
+                // Before version 7, a host's old order brings a deleted runner back as an orphan (finding 58 in FINDINGS.md).
+                if !self.log.mirror.is_version_at_least(stratavore_model::VERSION_7) {
+                    self.checks.killed.remove(id);
+                    self.checks.newest.remove(id);
+                }
                 continue;
             };
             if let Some(last) =
@@ -236,10 +241,11 @@ impl World {
             {
                 self.checks.given_up.insert((*id, last.epoch));
             }
-            let left = |before| i01_fenced_is_dead::start_left_to_original(&self.log.mirror, before, after);
-            self.checks
-                .left_to_original
-                .extend(step.before.runner(*id).and_then(left).map(|epoch| (*id, epoch)));
+            let left = step.before.runner(*id).and_then(|before| {
+                i01_fenced_is_dead::start_left_to_original(&self.log.mirror, before, after)
+                    .or_else(|| i01_fenced_is_dead::run_left_to_original(self, before, after))
+            });
+            self.checks.left_to_original.extend(left.map(|epoch| (*id, epoch)));
             let Some(epoch) = after.epoch else { continue };
             let newest = self.checks.newest.entry(*id).or_insert(epoch);
             *newest = (*newest).max(epoch);
