@@ -153,7 +153,9 @@ impl World {
     /// The deadline is armed before the command is forked (rule P10).
     pub(super) fn armed(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
-        let Some(shim) = self.shim(machine, key).filter(|shim| shim.alive) else { return };
+        // The event may be left from an earlier shim of this epoch, which was killed while it started.
+        let is_forked = |shim: &&mut Shim| shim.alive && shim.stage == Stage::Forked;
+        let Some(shim) = self.shim(machine, key).filter(is_forked) else { return };
         if shim.countdown.is_kill_due(now_ns) {
             let cause = "the deadline of its lease passed before the command could start".to_owned();
             self.notify_agent(machine, key, RunnerEvent::ShimStartFailed { cause });

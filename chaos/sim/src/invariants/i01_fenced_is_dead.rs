@@ -3,7 +3,8 @@
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_model::{
-    Epoch, HostState, LeaseBound, OnDisconnect, PastStart, RunnerRecord, RunnerState, State, VERSION_7,
+    Epoch, HostState, LeaseBound, OnDisconnect, PastStart, RunnerRecord, RunnerState, State, VERSION_6,
+    VERSION_7,
 };
 
 use super::super::clock::MS;
@@ -72,6 +73,10 @@ fn left_behind<'a>(pair: &Pair<'a>) -> Option<&'a RunnerRecord> {
 
 pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     let Some(before) = left_behind(pair) else { return };
+    // Version 5 knows a runner's boot only by its epoch; see the known limits in FINDINGS.md.
+    if before.reason == "closed_while_lost" && !world.log.mirror.is_version_at_least(VERSION_6) {
+        return;
+    }
     let given_up = pair.after.is_some_and(|after| is_given_up(&world.log.mirror, Some(before), after));
     let Some(epoch) = before.epoch.filter(|_| !given_up) else { return };
     for (machine, key) in world.running_epochs(pair.id) {
