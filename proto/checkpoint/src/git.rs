@@ -12,6 +12,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::error::{Error, Result, WithPath};
@@ -27,6 +28,18 @@ const CONFIG_OVERRIDES: [(&str, &str); 9] = [
     ("gc.auto", "0"),
     ("maintenance.auto", "false"),
 ];
+
+/// Git's path. Given a bare name and a changed environment, the standard library forks, and a node spends more on copying its page
+/// tables than git does on its work.
+fn program() -> PathBuf {
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let is_program =
+        |path: &PathBuf| path.is_absolute() && path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    std::env::split_paths(&search_path)
+        .map(|dir| dir.join("git"))
+        .find(is_program)
+        .unwrap_or_else(|| "git".into())
+}
 
 /// A builder for one git command.
 pub(crate) struct Git {
@@ -44,8 +57,8 @@ pub(crate) struct Git {
 impl Git {
     /// Prepares to run git in `dir`. `arguments` are separated by spaces.
     pub(crate) fn new(dir: &Path, arguments: &str) -> Self {
-        let mut command = Command::new("git");
-        command.args(arguments.split(' ')).current_dir(dir).env_clear();
+        let mut command = Command::new(program());
+        command.arg0("git").args(arguments.split(' ')).current_dir(dir).env_clear();
         // Without `HOME`, git fails on a configuration that has a path with `~`.
         command.env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/nonexistent".into()));
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path))).envs([
