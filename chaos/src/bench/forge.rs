@@ -9,11 +9,11 @@ use stratavore_chaos::samples::median;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_test_forge::TestForge;
 
-use crate::bench::{Effort, Figure};
+use crate::bench::{Effort, Figure, runner_count};
 
 const FILES: [(&str, &str); 1] = [("README", "first\n")];
 const REPOSITORIES: usize = 20;
-const PULLS: usize = 100;
+const PULLS: u32 = 2000;
 const HOURLY_LIMIT: f64 = 5000.0;
 /// Until the cursor has passed the last change, with a poll every 30 s.
 const SETTLING: Duration = Duration::from_secs(200);
@@ -56,9 +56,9 @@ pub fn quiet(effort: Effort) -> Vec<Figure> {
         // Writes are paced for each token.
         farm.cli_with_input(&["forge", "connect", project, "--ci-wait", "1ms"], &forge.new_token()).ok();
     }
+    let each = (runner_count(PULLS) as usize).div_ceil(REPOSITORIES);
     for project in &projects {
-        farm.cli(&["launch", project, "-d", "--pr", "--count", &PULLS.to_string(), "--", "touch", "new"])
-            .ok();
+        farm.cli(&["launch", project, "-d", "--pr", "--count", &each.to_string(), "--", "touch", "new"]).ok();
     }
     eventually_true("all pull requests to be ready", 20 * TIMEOUT, || {
         std::thread::sleep(Duration::from_secs(30));
@@ -66,7 +66,7 @@ pub fn quiet(effort: Effort) -> Vec<Figure> {
         let ready = pulls.iter().filter(|pull| pull["state"] == "ready").count();
         eprintln!("{ready} pull requests are ready");
         assert_eq!(pulls.iter().find(|pull| pull["state"] == "stuck"), None);
-        ready == REPOSITORIES * PULLS
+        ready == REPOSITORIES * each
     });
     std::thread::sleep(SETTLING);
     let (before, seconds) = (forge.counted_requests(), effort.seconds(300));

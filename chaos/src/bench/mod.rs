@@ -77,7 +77,7 @@ impl Effort {
     }
 }
 
-/// How many runners `fleet` and `events` launch: `usual`, unless `STRATAVORE_BENCH_RUNNERS` asks for another number.
+/// How many runners `fleet`, `events` and `quiet-pulls` launch: `usual`, unless `STRATAVORE_BENCH_RUNNERS` asks for another number.
 fn runner_count(usual: u32) -> u32 {
     let wanted = std::env::var("STRATAVORE_BENCH_RUNNERS");
     wanted.map_or(usual, |text| text.parse().expect("a number in STRATAVORE_BENCH_RUNNERS"))
