@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{Flood, Plan, text};
 use stratavore_chaos::survival;
 
@@ -46,9 +47,15 @@ fn p7_a_thawed_leader_commits_nothing_and_grants_nothing_of_its_old_term() {
         survival::lasts(frozen, survival::either(FROZEN_FOR[0], FROZEN_FOR[1]));
         farm.thaw_node(old);
         farm.await_voters(3);
-        let nodes = farm.node_statuses().expect("cluster status");
-        let leaders: Vec<_> = nodes.iter().filter(|(_, node)| node["role"] == "leader").collect();
-        assert_eq!(leaders.len(), 1, "{nodes:?}");
+        // It answers before it has heard of the new term, and until then calls itself the leader of its own.
+        eventually("one leader, of a new term", SOON, || {
+            let nodes = farm.node_statuses()?;
+            let leaders: Vec<_> = nodes.iter().filter(|(_, node)| node["role"] == "leader").collect();
+            match leaders[..] {
+                [(_, leader)] if leader["term"].as_u64() > Some(old_term) => Ok(()),
+                _ => Err(format!("{nodes:?}")),
+            }
+        });
         for at in 0..3 {
             let ran = farm.cli_through(at, &["events", "--since", "0", "--no-follow", "-o", "json"]).ok();
             let now = ids(&ran.json_lines());
