@@ -32,6 +32,11 @@ impl Binaries {
         Self { directory: directory.to_path_buf() }
     }
 
+    /// Uses the programs that were built with the running test, whatever [`DIRECTORY_VARIABLE`] says.
+    pub(crate) fn of_this_build() -> Self {
+        Self { directory: beside_this_program() }
+    }
+
     fn existing(&self, program: &str, packages: &str) -> PathBuf {
         let path = self.directory.join(program);
         let profile = if self.directory.ends_with("release") { " --release" } else { "" };

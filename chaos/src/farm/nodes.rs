@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually};
 use crate::http;
 use crate::ports::Ports;
@@ -108,7 +109,10 @@ impl LocalFarm {
     #[must_use]
     pub fn node_command(&self, at: usize, what: &str) -> Command {
         let node = &self.nodes[at];
-        let mut command = self.command_at(node.place.as_deref(), &self.binaries.node());
+        // A release build cannot be told to die at a step.
+        let program =
+            if node.dies_at_step.is_some() { Binaries::of_this_build().node() } else { self.binaries.node() };
+        let mut command = self.command_at(node.place.as_deref(), &program);
         command.arg(what).arg("--data-dir").arg(&node.data);
         if node.clock_ahead_s != 0 {
             command.envs(wall_clock::ahead_by(node.clock_ahead_s, self.root()));
