@@ -413,10 +413,7 @@ impl Reference {
         if self.hosts[host].state == HostState::Removed {
             return Err(Code::HostRemoved);
         }
-        let on: Vec<_> = (0..self.runners.len())
-            .filter(|at| self.runners[*at].host == Some(host))
-            .filter(|at| placed(&self.runners[*at]) || !self.runners[*at].settled)
-            .collect();
+        let on = self.on(host);
         if !force && on.iter().any(|at| placed(&self.runners[*at])) {
             return Err(Code::HostHasRunners);
         }
