@@ -516,3 +516,22 @@ fn p30_a_host_cannot_claim_a_runner_that_another_host_reports_as_running() {
     assert!(query::desired_set(&lab.state, b).is_empty());
     assert_eq!(lab.events_of(EventKind::RunnerRecovered), 1);
 }
+
+#[test]
+fn p30_a_queued_runner_does_not_go_back_to_a_start_before_its_last() {
+    let (mut lab, a, b) = two_hosts();
+    let (runner, first) = lab.place_runner(a, Stop, true);
+    let declare_dead = |lab: &mut Lab, host, name: &str| {
+        lab.mark_unreachable(host).unwrap();
+        lab.apply_as_admin(Command::DeclareHostDead(DeclareHostDead { host: name.into(), seen: None }))
+            .unwrap();
+    };
+    declare_dead(&mut lab, a, "a");
+    lab.assign(runner, b).unwrap();
+    declare_dead(&mut lab, b, "b");
+    restore(&mut lab);
+    lab.connect(a, "boot-a", 2, vec![ended(&lab, runner, first, exit(1))]);
+    assert_eq!(lab.events_of(EventKind::RunnerRecovered), 0);
+    let record = lab.state.runner(runner).unwrap();
+    assert_eq!((record.state, record.epoch), (RunnerState::Pending, None));
+}

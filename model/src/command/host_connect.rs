@@ -322,7 +322,10 @@ fn clone_message(host: &HostRecord) -> String {
 fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     let state = tx.state();
     let (Some(runner), Some(host)) = (state.runner(observation.runner), state.host(host)) else { return };
-    let is_newer = Some(observation.epoch) > runner.epoch;
+    // A runner that waits for its next start has no epoch, so its last start says how far it had come.
+    let is_superseded = state.is_version_at_least(crate::command::VERSION_7)
+        && runner.earlier.last().is_some_and(|start| start.epoch > observation.epoch);
+    let is_newer = Some(observation.epoch) > runner.epoch && !is_superseded;
     // If the runner has ended both in the state and on the host, there is nothing to adopt. If it has ended only in the
     // state, then the lost log entries restarted it, and the new epoch is adopted.
     let ended_on_both = !runner.is_live() && observation.state.is_ended();

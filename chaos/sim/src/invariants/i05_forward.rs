@@ -3,7 +3,7 @@
 
 use super::{CheckState, Found, Pair};
 
-pub(super) fn check(checks: &CheckState, pair: &Pair<'_>, found: &mut Found) {
+pub(super) fn check(checks: &mut CheckState, is_version_7: bool, pair: &Pair<'_>, found: &mut Found) {
     let Some(after) = pair.after else { return };
     if let Some(before) = pair.before
         && before.epoch == after.epoch
@@ -18,6 +18,12 @@ pub(super) fn check(checks: &CheckState, pair: &Pair<'_>, found: &mut Found) {
             );
             found.push(("I5", what));
         }
+    }
+    // Before version 7, a queued runner adopts any epoch from before a recovery (finding 60 in FINDINGS.md).
+    let was_queued = pair.before.is_some_and(|before| before.epoch.is_none());
+    if !is_version_7 && was_queued && after.epoch.is_some_and(|epoch| epoch.incarnation < checks.incarnation)
+    {
+        checks.newest.remove(&pair.id);
     }
     let newest = checks.newest.get(&pair.id);
     if after.epoch.is_some() && newest > after.epoch.as_ref() {

@@ -176,6 +176,7 @@ impl World {
             return;
         }
         let mut found = Found::new();
+        let is_version_7 = self.log.mirror.is_version_at_least(stratavore_model::VERSION_7);
         for (key, _) in step.changes.row_refs() {
             let RowKey::Runner(id) = key else { continue };
             let pair = Pair { id: *id, before: step.before.runner(*id), after: self.log.mirror.runner(*id) };
@@ -186,7 +187,7 @@ impl World {
             }
             i02_launches_stay::check(self, step, &pair, &mut found);
             i04_capacity::check(self, step, &pair, &mut found);
-            i05_forward::check(&self.checks, &pair, &mut found);
+            i05_forward::check(&mut self.checks, is_version_7, &pair, &mut found);
             i17_one_exit::check(self, &pair, &mut found);
             i19_work_goes_on::check(self, step, &pair, &mut found);
             p25_launched_once::check(self, step, &pair, &mut found);
