@@ -48,13 +48,10 @@ impl CommandHandler for InitCluster {
             let message = format!("this is already cluster {}", cluster.id);
             return Err(Rejected::new(Code::AlreadyInitialized, message, "start it with `stratavored run`"));
         }
-        // Its key's row could be written, but not read again.
-        if self.node == NodeId(0) {
-            return Err(Rejected::bad_argument(
-                "node_id",
-                "0 is not the id of a node",
-                "number the nodes from 1",
-            ));
+        // With 0, its key's row could be written, but not read again. The highest id leaves none for the next node.
+        if [0, u64::MAX].contains(&self.node.0) {
+            let message = format!("{} is not the id of a node", self.node);
+            return Err(Rejected::bad_argument("node_id", message, "number the nodes from 1"));
         }
         if self.node_spki == self.admin_spki {
             return Err(key_in_use_error("admin_spki"));
