@@ -46,6 +46,8 @@ within() {
   done
 }
 is_gone() { ! kill -0 "$1" 2>/dev/null; }
+# A process whose parent is frozen stays as a zombie. It has let go of its files and ports once no other thread is left.
+is_zombie() { grep -q '^State:.Z' "/proc/$1/status" && grep -qx 'Threads:.1' "/proc/$1/status"; }
 is_state() { [ "$(runner "$1" | field state)" = "$2" ]; }
 runs_on() { [ "$(runner "$1" | field host)" = "$2" ] && is_state "$1" running; }
 is_ready() { "$stratavore" hosts -o json | sed -n "/\"name\": *\"$1\"/,/^    }/p" | grep -q '"state": *"ready"'; }
@@ -163,11 +165,13 @@ leave_dead
 readarray -d '' -t node <"/proc/$(member node-3)/cmdline"
 address=$("$stratavore" context list -o json | sed -n "$((first + 3))p" | tr -d ' ",')
 kill -9 "$(member node-3)"
+within 30 "node-3 has ended" is_zombie "$(member node-3)"
 LD_PRELOAD=$own/wall-clock.so WALL_CLOCK_AHEAD_S=259200 "${node[@]}" >"$own/wrong-clock.log" 2>&1 &
 by_hand=$!
 disown
 through() { "$stratavore" --cluster "$address" --timeout 5s "$@"; }
-within 60 "node-3 answers" through runners >/dev/null 2>&1
+answers() { through runners >/dev/null 2>&1; }
+within 60 "node-3 answers" answers
 through cluster status | grep 'clock of node 3' | sed 's/^/  /'
 through launch story --name heard --detach -- sh -c "$hold" >/dev/null
 within 30 "a runner that was launched through it runs" is_state heard running
