@@ -63,10 +63,7 @@ impl CommandHandler for HostConnect {
         let same_boot = host.boot_id == self.boot_id;
         let rebooted = !same_boot && !host.boot_id.is_empty();
         let previous_boot_is_back = rebooted && host.previous_boot_id == self.boot_id;
-        // Refuse a hello that is older than the host's newest connection. From version 6 on, this also applies to a hello with
-        // the host's previous boot id, because that hello might merely have been delayed. If it comes instead from a second
-        // machine that uses this host's identity, that machine retries with a higher connection number and is detected below.
-        if (same_boot || (is_version_6 && previous_boot_is_back)) && self.connection < host.connection {
+        if self.is_stale(tx, &host) {
             // The agent parses the number at the end of this message and continues counting from there, so keep the format.
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
             return Err(Rejected::new(Code::StaleConnection, message, "close it"));
@@ -110,6 +107,18 @@ impl CommandHandler for HostConnect {
 }
 
 impl HostConnect {
+    /// Whether the hello is refused for being older than the host's newest connection. One from another boot might merely have been
+    /// delayed. If that boot is alive, as a copy or with a restored disk, it retries with a higher connection number.
+    fn is_stale(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
+        let is_version = |version| tx.state().is_version_at_least(version);
+        let is_previous_boot = is_version(VERSION_6) && host.previous_boot_id == self.boot_id;
+        // Taking it for a reboot would start again what the connected boot is starting (rule P8). A silent host is left out,
+        // because an agent of the first release raises its number only by one with each attempt.
+        let is_connected = is_version(crate::command::VERSION_7) && host.state == HostState::Ready;
+        let is_comparable = host.boot_id == self.boot_id || is_previous_boot || is_connected;
+        !host.boot_id.is_empty() && is_comparable && self.connection < host.connection
+    }
+
     /// Whether a boot that the host's record does not describe has live runners, whose deadlines are then unknown (rule P13).
     /// Either a recovery has lost its earlier connections (rule P30), or it is an original that returns after its clone (rule P8).
     fn has_unknown_deadlines(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
@@ -177,9 +186,8 @@ impl HostConnect {
         rebooted: bool,
         is_version_6: bool,
     ) -> HostRecord {
-        // `apply` refuses a delayed hello only if its boot id is the host's current or previous one. With any other boot id, the
-        // hello gets here and looks like a reboot. But the boot in `host.boot_id` is still running, so its id must not be moved
-        // to `previous_boot_id`. Otherwise its next hello would seem to come from a clone.
+        // A delayed hello that `is_stale` lets through looks like a reboot. But the boot in `host.boot_id` is still running, so its
+        // id must not be moved to `previous_boot_id`. Otherwise its next hello would seem to come from a clone.
         let is_delayed = is_version_6 && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {

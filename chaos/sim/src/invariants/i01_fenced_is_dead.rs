@@ -44,6 +44,17 @@ pub(super) fn start_left_to_original(
     before.epoch.filter(|_| is_replaced && !(has_deadlines && state.is_version_at_least(VERSION_7)))
 }
 
+/// The epoch that this step replaces because a delayed hello passes for a reboot, so that the running boot can start both epochs.
+/// That is a known limit before cluster version 7 (finding 61 in FINDINGS.md).
+pub(super) fn start_replaced_by_delayed_hello(
+    (old, new): (&State, &State),
+    after: &RunnerRecord,
+) -> Option<Epoch> {
+    let is_delayed = new.host(after.host?)?.connection < old.host(after.host?)?.connection;
+    start_left_to_original(new, old.runner(after.id)?, after)
+        .filter(|_| is_delayed && !new.is_version_at_least(VERSION_7))
+}
+
 /// The epoch that this step ends by a reboot which was a copy's boot, while the original runs it without a deadline. Silence proves
 /// nothing about such a runner. That is a known limit, except for a `keep` runner once the cluster has noticed the copy (rule P8).
 pub(super) fn run_left_to_original(

@@ -102,7 +102,7 @@ pub(super) struct CheckState {
     ends: BTreeMap<(RunnerId, Epoch), End>,
     newest: BTreeMap<RunnerId, Epoch>,
     /// Epochs that an operator abandoned with their host; these runners may restart although they may still
-    /// be running there (rule P18).
+    /// be running there (rule P18). Also those of [`i01_fenced_is_dead::start_replaced_by_delayed_hello`].
     pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
     /// See [`i01_fenced_is_dead::start_left_to_original`] and [`i01_fenced_is_dead::run_left_to_original`].
     left_to_original: BTreeSet<(RunnerId, Epoch)>,
@@ -247,6 +247,9 @@ impl World {
                     .or_else(|| i01_fenced_is_dead::run_left_to_original(self, before, after))
             });
             self.checks.left_to_original.extend(left.map(|epoch| (*id, epoch)));
+            let replaced =
+                i01_fenced_is_dead::start_replaced_by_delayed_hello((step.before, &self.log.mirror), after);
+            self.checks.given_up.extend(replaced.map(|epoch| (*id, epoch)));
             let Some(epoch) = after.epoch else { continue };
             let newest = self.checks.newest.entry(*id).or_insert(epoch);
             *newest = (*newest).max(epoch);

@@ -231,8 +231,25 @@ fn p13_an_original_that_returns_after_its_clone_is_not_fenced_before_it_has_shor
 }
 
 #[test]
+fn p8_a_delayed_hello_of_an_earlier_boot_does_not_start_a_runner_again() {
+    let mut lab = Lab::new();
+    lab.create_project("web", 3).unwrap();
+    let host = lab.add_connected_host("a", 4);
+    lab.connect(host, "boot-c", 3, vec![]);
+    let (runner, epoch) = lab.place_runner(host, OnDisconnect::Keep, false);
+    let delayed = Command::HostConnect(lab.connect_command(host, "boot-b", 2, None, vec![]));
+    assert_eq!(lab.as_host(host, delayed).unwrap_err().code, Code::StaleConnection);
+    assert_eq!(lab.state.runner(runner).unwrap().epoch, Some(epoch));
+    // A boot whose disk was restored gets in with its next number.
+    lab.connect(host, "boot-b", 4, vec![]);
+    assert_eq!(lab.state.host(host).unwrap().boot_id, "boot-b");
+}
+
+#[test]
 fn p8_a_delayed_hello_of_an_earlier_boot_is_not_taken_for_a_clone() {
-    let (mut lab, host, ..) = running();
+    // From version 7 on, a ready host's delayed hello is refused instead.
+    let mut lab = crate::lab::lab_at_cluster_version(VERSION_6);
+    let host = lab.add_connected_host("a", 4);
     lab.connect(host, "boot-c", 3, vec![]);
     lab.connect(host, "boot-b", 2, vec![]);
     lab.connect(host, "boot-c", 4, vec![]);
