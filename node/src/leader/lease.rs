@@ -23,6 +23,7 @@ use stratavore_model::LeaseBound;
 use stratavore_model::command::{
     ConfirmReboot, FenceHost, HostUnreachable, MarkLeaseBounded, StopWaitingForHost,
 };
+use stratavore_model::limits::MAINTENANCE_MS_MAX;
 use stratavore_model::state::query::{Coverable, GrantTerms};
 use stratavore_model::{
     Command, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, FencedRun, HostId, has_silence_outlasted,
@@ -275,8 +276,9 @@ impl Leases {
             }
         }
         let waited_ms = millis(now.saturating_sub(self.timers_started_at));
+        // The lost log entries might have extended every hold. Nodes that stop cleanly before a restore do just that.
         if view.is_runner_list_missing
-            && has_silence_outlasted(state.hold_max_ms(), waited_ms)
+            && has_silence_outlasted(state.hold_max_ms() + MAINTENANCE_MS_MAX, waited_ms)
             && self.claim_stop_waiting_proposal(host, now, state)
         {
             commands.push(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms }));

@@ -111,7 +111,7 @@ fn p4_refused_placements_do_not_loop_while_clocks_differ() {
 /// Regression test for the last findings in FINDINGS.md.
 #[test]
 fn seeds_that_once_failed_pass() {
-    let of_the_product = [2518, 2665, 3372, 4029, 9565, 11354, 13127, 46263, 51051];
+    let of_the_product = [2518, 2665, 3372, 4029, 9565, 11354, 13127, 46263, 51051, 57344];
     let of_the_simulation =
         [3048, 5378, 5822, 8754, 11329, 12775, 12815, 16386, 17033, 21745, 27105, 33079, 40129];
     for seed in of_the_product.into_iter().chain(of_the_simulation) {

@@ -280,16 +280,16 @@ fn p8_a_reboot_is_confirmed_only_after_the_hold_of_the_earlier_boot() {
 }
 
 #[test]
-fn p30_ending_the_wait_for_a_runner_list_is_proposed_once_per_longest_hold() {
+fn p30_the_wait_for_a_runner_list_outlasts_lost_maintenance_and_is_ended_once_per_longest_hold() {
     let mut state = FakeState::new();
     state.coverable.clear();
     state.view =
         HostView { current_epoch: None, is_reachable: false, is_runner_list_missing: true, ..state.view };
     let mut leases = Leases::new(at(0));
-    assert!(tick_through(&mut leases, &state, 0, 605_500).is_empty());
-    assert_eq!(tick_through(&mut leases, &state, 606_000, 620_000).len(), 1);
-    assert_eq!(tick_through(&mut leases, &state, 620_000, 1_205_500).len(), 0);
-    assert_eq!(tick_through(&mut leases, &state, 1_205_500, 1_210_000).len(), 1);
+    assert!(tick_through(&mut leases, &state, 0, 2_423_500).is_empty());
+    assert_eq!(tick_through(&mut leases, &state, 2_424_000, 2_438_000).len(), 1);
+    assert_eq!(tick_through(&mut leases, &state, 2_438_000, 3_023_500).len(), 0);
+    assert_eq!(tick_through(&mut leases, &state, 3_023_500, 3_028_000).len(), 1);
 }
 
 #[test]
