@@ -147,5 +147,7 @@ fn s6_a_resume_after_a_restore_names_the_host_that_stays_away_to_person_and_mode
 
     let (request, notice) = (farm.request_with("after the restore"), format!("host-{later} did not answer"));
     assert!(request.contains("rhubarb") && request.contains(&notice), "{request}");
-    farm.await_session(&name, "with the notice", |session| text(session, "missing").contains(&notice));
+    farm.await_session(&name, "with the notice", |session| {
+        session["missing"].as_str().is_some_and(|missing| missing.contains(&notice))
+    });
 }
