@@ -5,14 +5,14 @@ export CARGO_TARGET_DIR ?= $(CACHE)/target
 export CCACHE_DIR ?= $(CACHE)/ccache
 export CC := ccache gcc
 # Found through PATH: with the clone's path in CXX, each clone would build RocksDB again.
-export PATH := $(CURDIR)/deploy/bin:$(PATH)
+export PATH := $(CURDIR)/chaos/tools/bin:$(PATH)
 export CXX := unity-g++
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 PROGRAMS := stratavore stratavored stratavore-agent
 # The whole workspace selects the features, so that every target shares one build of the dependencies.
 RELEASE_BUILD := cargo build --release --workspace
 # Debug builds link a prebuilt RocksDB where one is at hand. It is looked for once, by the first recipe that asks.
-ROCKSDB = $(eval ROCKSDB := $(shell deploy/rocksdb.sh))$(ROCKSDB)
+ROCKSDB = $(eval ROCKSDB := $(shell chaos/tools/rocksdb.sh))$(ROCKSDB)
 DEBUG_ENV = $(if $(ROCKSDB),ROCKSDB_LIB_DIR="$(ROCKSDB)")
 # The test harness and the child program that it starts.
 CHAOS := --bin stratavore-chaos --bin stratavore-probe
@@ -43,7 +43,7 @@ help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 packages:
-	@deploy/packages.sh build
+	@chaos/tools/packages.sh build
 
 cargo:
 	@command -v cargo >/dev/null || { \
@@ -53,70 +53,70 @@ cargo:
 build: packages cargo ## build the release programs into target/release
 	@echo "building (the first time takes 20 minutes or more on two cores)" >&2
 	@$(RELEASE_BUILD) $(addprefix --bin ,$(PROGRAMS))
-	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
+	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
 
 package: cargo ## build archives, .deb and .rpm into dist; CROSS_NODES=1 adds the node for aarch64
-	@deploy/packages.sh package && deploy/page.sh install
+	@chaos/tools/packages.sh package && chaos/tools/page.sh install
 	@deploy/package/release.sh dist $(TARGETS)
 
 up: build ## build, start a local cluster, run the demo
-	@case "$(UP_FLAGS)" in *--with-*) deploy/packages.sh history ;; esac
+	@case "$(UP_FLAGS)" in *--with-*) chaos/tools/packages.sh history ;; esac
 	@target/release/stratavore up $(UP) $(UP_FLAGS)
-	@deploy/demo.sh target/release/stratavore
+	@chaos/demos/shell.sh target/release/stratavore
 
 demo: ## start the demo runner on a local cluster that is up
-	@deploy/demo.sh target/release/stratavore
+	@chaos/demos/shell.sh target/release/stratavore
 
 stub: build ## install Claude Code and build a stand-in for its model, to follow the tutorial without a key
-	@deploy/packages.sh agents && deploy/agents.sh claude
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" stratavore-stub
+	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)" stratavore-stub
 
 demo-claude: build ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
-	@deploy/packages.sh agents && deploy/agents.sh claude
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@deploy/demo-claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@chaos/demos/claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-budget: build ## five projects share three hosts; a budget ends, a limit passes, a session makes room; the bill is compared
-	@deploy/packages.sh agents && deploy/agents.sh claude
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@deploy/demo-budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@chaos/demos/budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-inbox: build ## Claude Code asks, and is answered from the command line, the page and a message
-	@deploy/packages.sh agents && deploy/agents.sh claude
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub $(CHAOS)
-	@deploy/demo-inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
+	@chaos/demos/inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
 	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
 
 demo-sandbox: build ## Claude Code works unattended in a sandbox, asks before it reaches a new host, finds no key, and outlives its host
-	@deploy/packages.sh agents && deploy/agents.sh claude
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@deploy/demo-sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@chaos/demos/sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-workflow: build ## five tasks, one with three attempts, become one branch on hosts that a pool creates, although the leader dies
-	@deploy/packages.sh agents && deploy/agents.sh claude
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@deploy/demo-workflow.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@chaos/demos/workflow.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-forge: export PATH := $(CACHE)/bin:$(PATH)
 demo-forge: build ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
-	@deploy/packages.sh agents && deploy/agents.sh claude && deploy/gitea.sh
+	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude && chaos/tools/gitea.sh
 	@$(RELEASE_BUILD) --quiet $(CHAOS)
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" forge
 
 demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
-	@deploy/packages.sh test && deploy/agents.sh claude
+	@chaos/tools/packages.sh test && chaos/tools/agents.sh claude
 	@cargo build --quiet -p stratavore-stub --bin stratavore-stub
-	@deploy/demo-install.sh dist "$(CARGO_TARGET_DIR)/debug/stratavore-stub" "$(CACHE)/agents/bin/claude"
+	@chaos/demos/install.sh dist "$(CARGO_TARGET_DIR)/debug/stratavore-stub" "$(CACHE)/agents/bin/claude"
 
 demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
-	@deploy/demo-failover.sh target/release/stratavore
+	@chaos/demos/failover.sh target/release/stratavore
 
 demo-history: build ## launches under dying Postgres and RabbitMQ; then log, tables and messages are compared
-	@deploy/packages.sh history
+	@chaos/tools/packages.sh history
 	@$(RELEASE_BUILD) $(CHAOS)
-	@deploy/demo-history.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-chaos"
+	@chaos/demos/history.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-chaos"
 
 down: ## stop the local cluster and its runners
 	@test -x target/release/stratavore || { echo "error: nothing is built here" >&2; echo "next: make up" >&2; exit 2; }
@@ -125,11 +125,11 @@ down: ## stop the local cluster and its runners
 test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
 
 test-tools: cargo
-	@deploy/packages.sh test
-	@deploy/nextest.sh
-	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh && deploy/ntfy.sh && deploy/gitea.sh && deploy/github.sh
-	@deploy/schemathesis.sh && deploy/venv.sh generator && deploy/pgvector.sh
-	@deploy/page.sh install
+	@chaos/tools/packages.sh test
+	@chaos/tools/nextest.sh
+	@chaos/tools/agents.sh && chaos/tools/archives.sh && chaos/tools/clients.sh && chaos/tools/ntfy.sh && chaos/tools/gitea.sh && chaos/tools/github.sh
+	@chaos/tools/schemathesis.sh && chaos/tools/venv.sh generator && chaos/tools/pgvector.sh
+	@chaos/tools/page.sh install
 
 test-build: test-tools
 	$(DEBUG_ENV) cargo build --workspace --bins --tests $(BUILD_FLAGS)
@@ -144,19 +144,19 @@ test-long: export STRATAVORE_LONG := 1
 # openraft looks over its own state, too, which is too slow for every day.
 test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
 test-long: test-tools ## what is slow, and what only repetition shows; PART=1 to 6 for a sixth of it, or ONLY as above
-	@deploy/agents.sh --newest && deploy/venv.sh embedder
+	@chaos/tools/agents.sh --newest && chaos/tools/venv.sh embedder
 	$(DEBUG_ENV) cargo build $(LOOKS) --workspace --bins --tests
 	$(DEBUG_ENV) cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS)) $(if $(ONLY),-E '$(ONLY)')
 	@.ci/untested target/nextest/long/junit.xml
 	$(if $(ONLY)$(filter-out 1,$(PART)),,$(DEBUG_ENV) STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin cargo nextest run $(LOOKS) --workspace --tests -E 'package(stratavore-stub)')
 
 chaos: build ## twenty sessions under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS
-	@deploy/packages.sh chaos
+	@chaos/tools/packages.sh chaos
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-scripted
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" trial $(CHAOS_FLAGS)
 
 record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.3.0
-	@deploy/packages.sh test
+	@chaos/tools/packages.sh test
 	$(DEBUG_ENV) cargo build --workspace --bins
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
 
@@ -165,25 +165,25 @@ manual: ## write the manual's lists, its examples' output and the page's types; 
 	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='$(or $(ONLY),test(/^manual::/) - test(/^manual::text::/) + test(/::page_types::/))'
 
 page: ## build the web page into node/ui/dist, after a change of its sources
-	@deploy/packages.sh agents
-	deploy/page.sh build
+	@chaos/tools/packages.sh agents
+	chaos/tools/page.sh build
 
 deny: cargo ## check the licences, bans and sources of the dependencies
-	@deploy/deny.sh
+	@chaos/tools/deny.sh
 
 doc: cargo ## build the documentation of the code, and fail on a broken link in it
 	$(DEBUG_ENV) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
 lint: packages cargo deny ## format and lints
-	deploy/toolchain.sh cargo fmt --all --check
-	@deploy/packages.sh agents
-	deploy/page.sh lint
-	$(DEBUG_ENV) deploy/toolchain.sh cargo clippy --workspace --all-targets -- -D warnings
+	chaos/tools/toolchain.sh cargo fmt --all --check
+	@chaos/tools/packages.sh agents
+	chaos/tools/page.sh lint
+	$(DEBUG_ENV) chaos/tools/toolchain.sh cargo clippy --workspace --all-targets -- -D warnings
 
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="fleet events" for some
-	@deploy/packages.sh bench || echo "going on without etcd" >&2
-	@deploy/agents.sh claude && deploy/github.sh
+	@chaos/tools/packages.sh bench || echo "going on without etcd" >&2
+	@chaos/tools/agents.sh claude && chaos/tools/github.sh
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench $(addprefix --only ,$(ONLY))
 
@@ -223,10 +223,10 @@ test-integration: ## the tests of the real programs alone
 
 # The tests of the real programs give them an empty environment and kill them, so those would leave no counts.
 test-coverage: packages cargo ## which lines the unit tests reach; ARGS=--html for pages
-	$(DEBUG_ENV) deploy/coverage.sh --workspace --lib $(ARGS)
+	$(DEBUG_ENV) chaos/tools/coverage.sh --workspace --lib $(ARGS)
 
 format: cargo ## format the Rust code
-	deploy/toolchain.sh cargo fmt --all
+	chaos/tools/toolchain.sh cargo fmt --all
 
 proto: packages cargo ## generate the code of the .proto files, as every build does
 	cargo build -p stratavore-proto

@@ -4,5 +4,5 @@
 set -eu
 if [ "$(id -u)" != 0 ] || ! unshare --net ip link set lo up 2>/dev/null; then exec "$@"; fi
 # The test would fetch them itself, but no registry can be reached from there.
-"$(dirname "$0")/../deploy/page.sh" install
+"$(dirname "$0")/tools/page.sh" install
 exec unshare --net sh -ec 'ip link set lo up; exec "$@"' sh "$@"

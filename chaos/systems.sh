@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Boots systems with real systemd and sshd, for deploy/demo-install.sh and deploy/package/check.sh. Each is a container with a copy-on-write
+# Boots systems with real systemd and sshd, for chaos/demos/install.sh and deploy/package/check.sh. Each is a container with a copy-on-write
 # view of this machine's /usr, an empty /usr/local and an /etc of its own. The caller is root in a new network namespace, and has made $own.
 declare -A init_of container_of
 cgroups=$(awk '$3 == "cgroup2" { print $2; exit }' /proc/mounts)/stratavore-systems-$$

@@ -21,7 +21,7 @@ jobs:
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build the packages, with nodes for aarch64
-        run: deploy/toolchain.sh make package CROSS_NODES=1
+        run: chaos/tools/toolchain.sh make package CROSS_NODES=1
       - uses: actions/upload-artifact@v4
         with:
           name: release

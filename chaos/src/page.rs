@@ -16,12 +16,18 @@ fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// Runs `deploy/page.sh VERB` and checks that it succeeds.
+/// Runs `chaos/tools/page.sh VERB` and checks that it succeeds.
 #[track_caller]
 pub fn tools(verb: &str) {
-    let output =
-        Command::new(in_repository("deploy/page.sh")).arg(verb).output().expect("start deploy/page.sh");
-    assert!(output.status.success(), "deploy/page.sh {verb}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(in_repository("chaos/tools/page.sh"))
+        .arg(verb)
+        .output()
+        .expect("start chaos/tools/page.sh");
+    assert!(
+        output.status.success(),
+        "chaos/tools/page.sh {verb}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// Runs a script as the cluster's administrator against `endpoints`, checks that it succeeds, and returns its output.

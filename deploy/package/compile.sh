@@ -8,7 +8,7 @@ shift
 cache=$HOME/.cache/stratavore
 profile=${PROFILE:-release}
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$cache/target}
-export PATH=$cache/zig/bin:$PWD/deploy/bin:$PATH
+export PATH=$cache/zig/bin:$PWD/chaos/tools/bin:$PATH
 deploy/package/tools.sh
 
 case $target in

@@ -49,7 +49,7 @@ impl Postgres {
     /// Like [`Self::start`], with a server that has the extension pgvector. The extension is not yet created in any database.
     ///
     /// # Panics
-    /// When neither `deploy/pgvector.sh` nor the system has installed it.
+    /// When neither `chaos/tools/pgvector.sh` nor the system has installed it.
     #[must_use]
     #[track_caller]
     pub fn start_with_pgvector() -> Self {
@@ -64,7 +64,7 @@ impl Postgres {
         }
         let server = Self::initialize(server);
         let offered = server.number("SELECT count(*) FROM pg_available_extensions WHERE name = 'vector'");
-        assert_eq!(offered, 1, "pgvector is missing: run deploy/pgvector.sh");
+        assert_eq!(offered, 1, "pgvector is missing: run chaos/tools/pgvector.sh");
         server
     }
 
@@ -83,7 +83,8 @@ impl Postgres {
     /// Creates the directory and chooses the port for a server.
     fn prepare() -> Self {
         let directory = tempfile::Builder::new().prefix("svx-pg-").tempdir_in("/tmp").expect("a directory");
-        let installed = stratavore_servers::Postgres::find().expect("`deploy/packages.sh test` installs it");
+        let installed =
+            stratavore_servers::Postgres::find().expect("`chaos/tools/packages.sh test` installs it");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("make the directory readable");
         installed.chown_to_server_user(directory.path()).expect("give the directory to postgres");

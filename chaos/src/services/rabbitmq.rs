@@ -99,7 +99,8 @@ impl Rabbitmq {
     fn configured(vhost: &str, extra_settings: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("svx-mq-").tempdir_in("/tmp").expect("a directory");
         let ports = Ports::free();
-        let installed = stratavore_servers::Rabbitmq::find().expect("`deploy/packages.sh test` installs it");
+        let installed =
+            stratavore_servers::Rabbitmq::find().expect("`chaos/tools/packages.sh test` installs it");
         let settings = format!("log.file.level = info\n{extra_settings}");
         stratavore_servers::Rabbitmq::write_config_files(directory.path(), ports.grpc, &settings)
             .expect("write the broker's files");

@@ -54,7 +54,7 @@ struct Shared {
     lessons: Mutex<Vec<(String, String)>>,
 }
 
-/// The directory with `claude`, `codex` and `opencode`, as deploy/agents.sh installs them.
+/// The directory with `claude`, `codex` and `opencode`, as chaos/tools/agents.sh installs them.
 pub fn programs() -> PathBuf {
     let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
     std::env::var_os("STRATAVORE_AGENTS_DIR")

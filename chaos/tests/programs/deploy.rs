@@ -192,7 +192,8 @@ fn prometheus_rules_and_alerts_pass_their_tests() {
 #[test]
 fn scripts_parse() {
     let root = deploy().join("..");
-    let scripts = fs::read_dir(deploy()).expect("deploy").map(|entry| entry.expect("an entry").path());
+    let folders = ["deploy", "chaos/demos", "chaos/tools"].map(|name| fs::read_dir(root.join(name)).unwrap());
+    let scripts = folders.into_iter().flatten().map(|entry| entry.expect("an entry").path());
     let scripts = scripts.filter(|path| path.extension().is_some_and(|extension| extension == "sh"));
     for script in scripts.chain([root.join(".ci/run")]) {
         succeeds(Command::new("bash").arg("-n").arg(&script));

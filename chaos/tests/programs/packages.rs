@@ -57,7 +57,7 @@ fn the_install_script_installs_a_release_and_nothing_of_a_damaged_one() {
 
 #[test]
 fn the_scripts_of_installation_pass_shellcheck() {
-    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh deploy/demo-install.sh chaos/systems.sh chaos/own-network.sh";
+    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh chaos/demos/install.sh chaos/systems.sh chaos/own-network.sh";
     run(Command::new("sh").args(["-c", check]).current_dir(project())).ok();
 }
 
@@ -88,7 +88,7 @@ mod long {
         let version = Path::new(env!("CARGO_PKG_VERSION"));
         script("deploy/package/pack.sh", &[release.path(), version, Path::new(&target), &programs]);
         let claude = stratavore_stub::programs().join("claude");
-        script("deploy/demo-install.sh", &[release.path(), &programs.join("stratavore-stub"), &claude]);
+        script("chaos/demos/install.sh", &[release.path(), &programs.join("stratavore-stub"), &claude]);
     }
 
     #[test]
@@ -107,6 +107,6 @@ mod long {
 
     #[test]
     fn actionlint_accepts_the_release_workflow() {
-        script("deploy/package/actionlint.sh", &[]);
+        script("chaos/tools/actionlint.sh", &[]);
     }
 }

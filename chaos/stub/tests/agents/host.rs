@@ -41,7 +41,7 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(mode: Mode, command: &[&str]) -> Host {
         if stratavore_adapter::CodingAgent::of_program(command[0]).is_some() {
-            assert!(stratavore_stub::programs().join(command[0]).exists(), "run deploy/agents.sh first");
+            assert!(stratavore_stub::programs().join(command[0]).exists(), "run chaos/tools/agents.sh first");
         }
         let command: Vec<_> = command.iter().map(ToString::to_string).collect();
         let start = Start {

@@ -1,4 +1,4 @@
-//! Tests of the adapters with the real coding agents, which deploy/agents.sh installs. A stub stands in for the model provider.
+//! Tests of the adapters with the real coding agents, which chaos/tools/agents.sh installs. A stub stands in for the model provider.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 

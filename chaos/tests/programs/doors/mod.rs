@@ -1,5 +1,5 @@
 //! Tests `stratavore mcp` (Model Context Protocol) and `stratavore acp` (Agent Client Protocol), both with the
-//! protocols' own SDKs (see `deploy/clients.sh`) and with hand-written JSON-RPC lines.
+//! protocols' own SDKs (see `chaos/tools/clients.sh`) and with hand-written JSON-RPC lines.
 
 mod acp;
 mod mcp;

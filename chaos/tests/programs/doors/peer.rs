@@ -20,7 +20,7 @@ pub(super) struct Peer {
 
 fn clients() -> PathBuf {
     let dir = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/stratavore/clients");
-    assert!(dir.join("installed").exists(), "the SDKs are missing: run deploy/clients.sh");
+    assert!(dir.join("installed").exists(), "the SDKs are missing: run chaos/tools/clients.sh");
     dir
 }
 

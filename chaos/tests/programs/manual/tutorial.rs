@@ -17,7 +17,7 @@ fn make_up() -> SessionFarm {
     // Asking the coding agents for their versions would cost each host a second.
     farm.environment.push(("STRATAVORE_AGENT__PROGRAMS".into(), "git".into()));
     farm.up(&["--nodes", "3", "--agents", "2"]).ok();
-    let demo = path("deploy/demo.sh").canonicalize().unwrap();
+    let demo = path("chaos/demos/shell.sh").canonicalize().unwrap();
     run(farm.command(&demo).arg(farm.binaries().cli())).ok();
     // The harness looks at the cluster with this context, and the page uses the one that `up` has saved.
     let admin = farm.path("home/.local/state/stratavore/local/node-1/admin.yaml");

@@ -19,7 +19,7 @@ fn responses_to_generated_requests_conform_to_the_openapi_description() {
     let receiver = Webhook::start();
     let python =
         PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/schemathesis/bin/python");
-    assert!(python.exists(), "schemathesis is missing: run deploy/schemathesis.sh");
+    assert!(python.exists(), "schemathesis is missing: run chaos/tools/schemathesis.sh");
     let mut command = farm.command(&python);
     command
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/rest/fuzz.py"))

@@ -9,7 +9,7 @@ use stratavore_chaos::spawned::Spawned;
 #[test]
 fn the_example_runs_with_a_generated_client() {
     let tools = PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/generator/bin");
-    assert!(tools.join("python").exists(), "the generator is missing: run deploy/venv.sh generator");
+    assert!(tools.join("python").exists(), "the generator is missing: run chaos/tools/venv.sh generator");
     let farm = LocalFarm::start();
     farm.project("web");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

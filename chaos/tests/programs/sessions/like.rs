@@ -187,7 +187,7 @@ fn a_postgres_without_pgvector_is_named_and_breaks_nothing_else() {
 #[test]
 fn a_real_model_finds_sessions_that_share_no_word_with_the_text() {
     let home = PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/embedder");
-    assert!(home.join("installed").exists(), "the model is missing: run deploy/venv.sh embedder");
+    assert!(home.join("installed").exists(), "the model is missing: run chaos/tools/venv.sh embedder");
     let (postgres, port) = (Postgres::start_with_pgvector(), Ports::free().grpc);
     postgres.sql("CREATE EXTENSION vector");
     let section =

@@ -1,4 +1,4 @@
-//! Starts the S3 servers that `deploy/archives.sh` installs, on loopback. Clients connect through a relay, which a test can
+//! Starts the S3 servers that `chaos/tools/archives.sh` installs, on loopback. Clients connect through a relay, which a test can
 //! switch off to simulate an outage.
 
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ impl Server {
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(&log).unwrap())
             .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {program}: {error}; run deploy/archives.sh"));
+            .unwrap_or_else(|error| panic!("cannot start {program}: {error}; run chaos/tools/archives.sh"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = Self {
             child,

@@ -3,7 +3,7 @@
 # one that may be up, and leaves nothing behind. Exit code 0 = everything held.
 set -euo pipefail
 stratavore=$(realpath "$1")
-clock=$(dirname "$(realpath "$0")")/../chaos/src/wall_clock.c
+clock=$(dirname "$(realpath "$0")")/../src/wall_clock.c
 
 own=$(mktemp -d /tmp/svf.XXXXXX)
 export XDG_STATE_HOME=$own/state XDG_CONFIG_HOME=$own/config

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The real Claude Code works unattended in a sandbox. Its API, an npm registry and a web site are on loopback, so this needs
 # no login and nothing leaves the machine.
-# Usage: demo-sandbox.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
+# Usage: sandbox.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   # A version manager's stand-in for node would not work with another HOME.
@@ -10,7 +10,7 @@ if [ -z "${own:-}" ]; then
   exec env -i own="$own" HOME="$own/home" PATH="$(dirname "$(realpath "$1")"):$(realpath "$3"):$node_bin:$PATH" LANG=C.UTF-8 \
     bash "$(realpath "$0")" "$(realpath "$2")" "$node_bin"
 fi
-stub=$1 node_bin=$2 machine=$(dirname "$0")/../chaos/machine.sh
+stub=$1 node_bin=$2 machine=$(dirname "$0")/../machine.sh
 key=sk-ant-made-up-for-the-demonstration
 declare -A started
 

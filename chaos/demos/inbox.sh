@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The real Claude Code asks three times, and is answered from the command line, the page and a message. Its API and
 # Telegram are stubs on loopback, so this needs no login and nothing leaves the machine.
-# Usage: demo-inbox.sh STRATAVORE STUB CHAOS DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
+# Usage: inbox.sh STRATAVORE STUB CHAOS DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   own=$(mktemp -d /tmp/svi.XXXXXX)

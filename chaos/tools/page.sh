@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # The tools of the web page. Building the programs needs none of them: node/ui/dist is in the repository.
-#   deploy/page.sh install   fetch the versions of the lock file into ~/.cache/stratavore, and link them into node/ui
-#   deploy/page.sh build     format the sources, and build node/ui/dist
-#   deploy/page.sh lint      check types and formatting
-#   deploy/page.sh compare   check types, build again, and fail if that differs from node/ui/dist
+#   chaos/tools/page.sh install   fetch the versions of the lock file into ~/.cache/stratavore, and link them into node/ui
+#   chaos/tools/page.sh build     format the sources, and build node/ui/dist
+#   chaos/tools/page.sh lint      check types and formatting
+#   chaos/tools/page.sh compare   check types, build again, and fail if that differs from node/ui/dist
 set -euo pipefail
-cd "$(dirname "$0")/../node/ui"
+cd "$(dirname "$0")/../../node/ui"
 
 fail() { printf 'error: %s\nnext: %s\n' "$1" "$2" >&2; exit 1; }
 
@@ -16,7 +16,7 @@ install() {
   exec 9>"$tools/lock"
   flock 9
   if [ ! -e "$tools/whole" ]; then
-    command -v npm >/dev/null || fail "npm is missing" "deploy/packages.sh agents"
+    command -v npm >/dev/null || fail "npm is missing" "chaos/tools/packages.sh agents"
     echo "Installing the tools of the web page into $tools" >&2
     cp .npmrc package.json package-lock.json "$tools"
     (cd "$tools" && npm ci --loglevel=error >&2)
@@ -43,5 +43,5 @@ case "${1:-}" in
     vite build --logLevel warn --emptyOutDir --outDir "$built"
     diff -rq dist "$built" >&2 || fail "node/ui/dist is not what its sources give" "make page, and commit the result"
     ;;
-  *) fail "unknown argument '${1:-}'" "deploy/page.sh install|build|lint|compare" ;;
+  *) fail "unknown argument '${1:-}'" "chaos/tools/page.sh install|build|lint|compare" ;;
 esac

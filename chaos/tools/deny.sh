@@ -13,5 +13,5 @@ if [ ! -x "$prefix/bin/cargo-deny" ]; then
     CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off CARGO_TARGET_DIR=$prefix-build \
       env -u RUSTC_WORKSPACE_WRAPPER cargo install cargo-deny --version "=$version" --locked --root "$prefix"
 fi
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 exec "$prefix/bin/cargo-deny" --locked check licenses bans sources

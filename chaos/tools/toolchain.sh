@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a command with the Rust release that formatting and lints are pinned to, since each new one finds new faults.
-#   deploy/toolchain.sh COMMAND…
+#   chaos/tools/toolchain.sh COMMAND…
 # A rust-toolchain.toml cannot do this: rustup goes by name, and would download the release even where `stable` is that release.
 set -euo pipefail
 pinned=1.95.0

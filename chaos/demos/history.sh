@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A hundred launches while Postgres and RabbitMQ are killed and started again; then the replicated log, Postgres and a
 # consumer are compared. Uses a local cluster of its own, beside one that may be up, and leaves nothing behind. Exit
-# code 0 = all three say the same. Usage: demo-history.sh STRATAVORE STRATAVORE-CHAOS
+# code 0 = all three say the same. Usage: history.sh STRATAVORE STRATAVORE-CHAOS
 set -euo pipefail
 stratavore=$(realpath "$1") consume=$(realpath "$2")
 

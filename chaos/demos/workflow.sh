@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Five tasks become one branch, on hosts that a pool creates, although the leader dies. The real Claude Code talks to a stub of its API on
 # loopback, which does what a task's `run:` and `say:` tell it. So this needs no login and costs nothing.
-# Usage: demo-workflow.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
+# Usage: workflow.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   own=$(mktemp -d /tmp/svw.XXXXXX)
   exec env -i own="$own" HOME="$own/home" PATH="$(dirname "$(realpath "$1")"):$(realpath "$3"):$PATH" LANG=C.UTF-8 \
     bash "$(realpath "$0")" "$(realpath "$2")"
 fi
-stub=$1 machines=$(dirname "$0")/pools/local.sh record=$HOME/.local/state/stratavore/local/processes.json
+stub=$1 machines=$(dirname "$0")/../../deploy/pools/local.sh record=$HOME/.local/state/stratavore/local/processes.json
 stub_pid='' supervisor=''
 
 step=0

@@ -2,7 +2,7 @@
 # Makes sure that cargo-nextest is there, in the version that .config/nextest.toml names. One on PATH is taken if it is no older.
 # Otherwise conda-forge's build goes into ~/.cache/stratavore/bin, or as the last resort one that is compiled here.
 set -euo pipefail
-pinned=$(sed -n 's/^nextest-version = "\(.*\)"/\1/p' "$(dirname "$0")/../.config/nextest.toml")
+pinned=$(sed -n 's/^nextest-version = "\(.*\)"/\1/p' "$(dirname "$0")/../../.config/nextest.toml")
 cache=$HOME/.cache/stratavore
 PATH=$cache/bin:$PATH
 

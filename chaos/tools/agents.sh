@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the coding agents that tests and demos run. npm fetches them; they run without Node.
-#   deploy/agents.sh [claude] [codex] [opencode] [--newest]
+#   chaos/tools/agents.sh [claude] [codex] [opencode] [--newest]
 # The pinned versions go to ~/.cache/stratavore/agents/bin, the newest to ~/.cache/stratavore/agents-newest/bin.
 set -euo pipefail
 
@@ -15,7 +15,7 @@ for argument; do
   case $argument in
     --newest) newest=-newest ;;
     claude | codex | opencode) programs+=("$argument") ;;
-    *) fail "unknown argument '$argument'. Usage: deploy/agents.sh [claude] [codex] [opencode] [--newest]" ;;
+    *) fail "unknown argument '$argument'. Usage: chaos/tools/agents.sh [claude] [codex] [opencode] [--newest]" ;;
   esac
 done
 ((${#programs[@]})) || programs=(claude codex opencode)

@@ -2,7 +2,7 @@
 # Prints a directory for ROCKSDB_LIB_DIR with conda-forge's build of the RocksDB version that Cargo.lock bundles, which saves tests
 # its compilation. Prints nothing where that is not at hand; the bundled one is compiled then. Releases always use the bundled one.
 set -euo pipefail
-version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' "$(dirname "$0")/../Cargo.lock")
+version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' "$(dirname "$0")/../../Cargo.lock")
 prefix=$HOME/.cache/stratavore/rocksdb-$version
 link=$prefix/link
 

@@ -9,7 +9,7 @@ if [ -z "${own:-}" ]; then
   exec env -i own="$own" HOME="$own/home" PATH="$PATH:/usr/sbin" LANG=C.UTF-8 CARGO_HOME="${CARGO_HOME:-$HOME/.cargo}" \
     RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" unshare --net bash "$(realpath "$0")" "$(realpath "$1")" "$(realpath "$2")" "$(realpath "$3")"
 fi
-release=$1 stub=$2 claude=$3 project=$(realpath "$(dirname "$0")/..")
+release=$1 stub=$2 claude=$3 project=$(realpath "$(dirname "$0")/../..")
 # shellcheck source=chaos/systems.sh
 . "$project/chaos/systems.sh"
 started=()

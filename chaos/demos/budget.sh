@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Five projects share three unequal hosts, a budget and a provider's limit. The real Claude Code talks to a stub of its API on
 # loopback, so this needs no login and costs nothing.
-# Usage: demo-budget.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
+# Usage: budget.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   own=$(mktemp -d /tmp/svb.XXXXXX)
   exec env -i own="$own" HOME="$own/home" PATH="$(dirname "$(realpath "$1")"):$(realpath "$3"):$PATH" LANG=C.UTF-8 \
     bash "$(realpath "$0")" "$(realpath "$2")"
 fi
-stub=$1 machine=$(dirname "$0")/../chaos/machine.sh
+stub=$1 machine=$(dirname "$0")/../machine.sh
 declare -A started
 declare -A slots=([small]=2 [medium]=4 [large]=6) weight=([shop]=4 [api]=3 [data]=2 [docs]=2 [ops]=1)
 projects=(shop api data docs ops)
