@@ -25,7 +25,7 @@ use crate::error::ApiError;
 use crate::identity::admission::Peer;
 
 /// A chat treats an input line that starts with this byte as a message, and never as the answer to a question.
-/// `agent/adapter/src/chat_command.rs` parses such lines.
+/// `session/adapter/src/chat_command.rs` parses such lines.
 const MESSAGE_MARK: &[u8] = b"\x10";
 /// The size limit for a page of sessions, so that it fits into one frame of the connection to the host.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
