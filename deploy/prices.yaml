@@ -1,5 +1,5 @@
 # US dollars for a million tokens. A cluster uses this list until `stratavore prices set FILE` gives it another.
-# docs/budgets.md explains the keys. A name also stands for its dated versions, such as claude-haiku-4-5-20251001.
+# docs/concepts/budgets.md explains the keys. A name also stands for its dated versions, such as claude-haiku-4-5-20251001.
 #
 # These are the providers' list prices as the package litellm 1.114.2 (MIT) records them. gpt-6.3-astra is from the package
 # genai-prices 0.4.0 (MIT), and fast mode of Opus 4.6 and 4.8 from the cost that Claude Code 2.1.353 reports.

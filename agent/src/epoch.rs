@@ -1,5 +1,5 @@
 //! Types that identify one start of a runner, which is called an *epoch*. An epoch is identified by the position of the Raft log
-//! entry that assigned the runner to the host (rule P2 in docs/protocol.md). A *position* is the entry's index together with the
+//! entry that assigned the runner to the host (rule P2 in docs/internals/protocol.md). A *position* is the entry's index together with the
 //! cluster's incarnation; see [`Epoch`]. Directories, sockets and messages all refer to a start by the pair of runner id and
 //! epoch.
 

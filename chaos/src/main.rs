@@ -49,7 +49,7 @@ enum Command {
         #[arg(long)]
         long: bool,
     },
-    /// Let scripted sessions work under seeded faults, and print what held: see docs/chaos.md.
+    /// Let scripted sessions work under seeded faults, and print what held: see docs/internals/chaos.md.
     Trial(trial::Options),
     /// `stratavore-sim`: run the cluster's decision logic in a simulation with random faults, one seed at a time.
     #[command(disable_help_flag = true)]

@@ -457,7 +457,7 @@ fn no_file_exceeds_the_line_limit() {
     assert!(long.is_empty(), "more than {LINES_MAX} lines: {long:?}");
 }
 
-/// True if `text` cites a rule of docs/protocol.md. `S3` is also a storage service, so it counts only as `(S3` or `S3:`.
+/// True if `text` cites a rule of docs/internals/protocol.md. `S3` is also a storage service, so it counts only as `(S3` or `S3:`.
 fn cites_a_rule(text: &str) -> bool {
     let is_rule = |word: &str| {
         let number = word.strip_prefix(['P', 'I', 'S', 'X']).and_then(|number| number.parse::<u8>().ok());

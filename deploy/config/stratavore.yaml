@@ -2,7 +2,7 @@
 # first file wins, and `--config FILE` replaces both. Environment variables, for example STRATAVORE_DAEMON__GRPC_PORT=50061, override the
 # files, and flags override those. `stratavored config show --source` says where each value comes from. stratavored and stratavore-agent
 # each read their own sections of this file; the command line does not read it. ${NAME}, ${NAME:-default} and ${NAME:?message} are filled in
-# from the environment. More: docs/configuration.md.
+# from the environment. More: docs/reference/configuration.md.
 
 # stratavored: where a node listens. Ports that are not set are those that `init` or `join` recorded.
 daemon:
@@ -82,13 +82,13 @@ sessions:
   archive_secret_key: ""
 
 # stratavored: lets `sessions --like` compare by meaning, the same on every node. It needs Postgres with pgvector, and sends parts of all
-# conversations to this service. See docs/similar.md.
+# conversations to this service. See docs/concepts/similar.md.
 embeddings:
   url: ""                   # for example http://127.0.0.1:8080/v1/embeddings; empty means off
   model: ""
   api_key: ""               # better: STRATAVORE_EMBEDDINGS__API_KEY in /etc/stratavore/stratavored.env
 
-# stratavored: encrypted backups that the leader takes, the same on every node. Keep a copy of the password elsewhere. See docs/backups.md.
+# stratavored: encrypted backups that the leader takes, the same on every node. Keep a copy of the password elsewhere. See docs/guides/backups.md.
 backup:
   to: ""                    # `archive` for sessions.archive, or the absolute path of a directory; empty means off
   password: ""              # better: STRATAVORE_BACKUP__PASSWORD in /etc/stratavore/stratavored.env
@@ -97,14 +97,14 @@ backup:
   alarm_after: ""           # the age of the newest backup that raises an alarm; empty means two periods
 
 # stratavored: quotas for all projects together, the same on every node. The leader applies them when this section has changed; `none`
-# removes one. For example {max_runners: 200, max_memory: 512G, max_cpu: 128, max_tokens_per_day: 50M}. See docs/quotas.md.
+# removes one. For example {max_runners: 200, max_memory: 512G, max_cpu: 128, max_tokens_per_day: 50M}. See docs/concepts/quotas.md.
 quotas:
   max_runners: null
   max_memory: null
   max_cpu: null
   max_tokens_per_day: null
 
-# stratavored: the web page for browsers without a certificate, such as a telephone's: docs/web.md.
+# stratavored: the web page for browsers without a certificate, such as a telephone's: docs/guides/web.md.
 web:
   listen: null              # for example 0.0.0.0:8443
   url: null                 # what browsers type, for example https://farm.example.com:8443; the same on every node

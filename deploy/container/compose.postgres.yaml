@@ -1,4 +1,4 @@
-# Adds Postgres to compose.yaml. See docs/containers.md.
+# Adds Postgres to compose.yaml. See docs/guides/compose-and-kubernetes.md.
 x-node: &node
   networks: [default, postgres]
   environment:

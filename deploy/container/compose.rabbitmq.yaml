@@ -1,4 +1,4 @@
-# Adds RabbitMQ to compose.yaml. See docs/containers.md.
+# Adds RabbitMQ to compose.yaml. See docs/guides/compose-and-kubernetes.md.
 x-node: &node
   networks: [default, rabbitmq]
   environment:

@@ -1,4 +1,4 @@
-# Three nodes and two hosts that form a cluster by themselves. See docs/containers.md.
+# Three nodes and two hosts that form a cluster by themselves. See docs/guides/compose-and-kubernetes.md.
 name: stratavore
 
 x-farm: &farm

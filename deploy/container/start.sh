@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts one container of a cluster, under Compose and under Kubernetes alike. docs/containers.md describes the whole.
+# Starts one container of a cluster, under Compose and under Kubernetes alike. docs/guides/compose-and-kubernetes.md describes the whole.
 #
 # Containers pass things to each other in boxes. A box is a volume below /boxes, or a Secret.
 #   admin   admin.yaml, the first admin's login

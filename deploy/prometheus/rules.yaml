@@ -17,7 +17,7 @@ groups:
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(stratavore_raft_sync_seconds_bucket[5m])))
       - record: instance:stratavore_raft_entries_behind:max
         expr: scalar(max(stratavore_raft_committed_index)) - max by (instance) (stratavore_raft_last_applied_index)
-  # docs/monitoring.md says what to do about each.
+  # docs/guides/monitoring.md says what to do about each.
   - name: stratavore-alerts
     rules:
       - alert: StratavoreNodeDown

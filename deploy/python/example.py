@@ -1,4 +1,4 @@
-"""Runs a command on the farm through a generated client: see "A client in Python" in docs/rest.md.
+"""Runs a command on the farm through a generated client: see "A client in Python" in docs/reference/rest.md.
 
 Usage: example.py URL CA_FILE PROJECT, with an API token in STRATAVORE_API_TOKEN
 """

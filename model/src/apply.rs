@@ -26,7 +26,7 @@ use crate::state::row::Row;
 use crate::time::Millis;
 
 /// Applies one committed entry, deterministically. It never unwinds: after a panic the entry is rolled back and refused with
-/// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/protocol.md). Any other refused entry is rolled back
+/// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/internals/protocol.md). Any other refused entry is rolled back
 /// too; if a person sent it, an event records the refusal.
 ///
 /// `changes` collects the changed rows, which the caller then persists.

@@ -13,7 +13,7 @@ use crate::identity::SpkiHash;
 use crate::time::Millis;
 
 /// The lengths of leases and holds in milliseconds, fixed when the cluster is created (rules P5, P7, P9 and P13 in
-/// docs/protocol.md).
+/// docs/internals/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct LeaseSettings {
     /// The length of a lease.

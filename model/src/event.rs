@@ -56,7 +56,7 @@ define_event_kinds! {
     RunnerLost = "runner.lost",
     /// The runner is no longer lost.
     RunnerRecovered = "runner.recovered",
-    /// A fence has declared that no process of this epoch is running (rule P7 in docs/protocol.md).
+    /// A fence has declared that no process of this epoch is running (rule P7 in docs/internals/protocol.md).
     RunnerFenced = "runner.fenced",
     /// An operator has declared that the runner has ended (rule P15).
     RunnerDeclaredDead = "runner.declared_dead",

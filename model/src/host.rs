@@ -33,7 +33,7 @@ pub enum HostState {
     Joined,
     Ready,
     /// The host's last renewal is older than the lease length plus a margin of 1%. Its runners are shown as lost (rule P7 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     Unreachable,
     Removed,
 }

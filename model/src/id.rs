@@ -211,7 +211,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// The cluster's incarnation (rule P1 in docs/protocol.md). Two restores of one backup get the same `n` but different nonces, and
+/// The cluster's incarnation (rule P1 in docs/internals/protocol.md). Two restores of one backup get the same `n` but different nonces, and
 /// count as different clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {

@@ -85,7 +85,7 @@ impl Role {
 }
 
 /// One registered public key. The record of a removed key is kept, with `removed` set. Each node copies such keys to a file, with
-/// which a restore from an older backup revokes them again (rule P30 in docs/protocol.md).
+/// which a restore from an older backup revokes them again (rule P30 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct KeyRecord {
     pub spki: SpkiHash,

@@ -1,7 +1,7 @@
 //! The size limits for the replicated state and for the requests that change it, and the functions that check those limits.
 //!
 //! Some limits are higher from cluster version 6 on. Until then the lower limits apply, so that old and new nodes accept the same
-//! Raft log entries (rule P22 in docs/protocol.md).
+//! Raft log entries (rule P22 in docs/internals/protocol.md).
 
 use crate::apply::reply::{Code, Rejected};
 use crate::cluster::ClusterRecord;

@@ -27,7 +27,7 @@ use crate::session::SessionSpec;
 use crate::session::parking::Parked;
 use crate::time::Millis;
 
-/// What happens to a runner when its host loses contact with the leader (rule P9 in docs/protocol.md).
+/// What happens to a runner when its host loses contact with the leader (rule P9 in docs/internals/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum OnDisconnect {
     /// The runner keeps running, and is never started on another host.

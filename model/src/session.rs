@@ -137,7 +137,7 @@ pub struct JournalPosition {
     pub offset: u64,
 }
 
-/// The position from which an epoch continues the conversation (rule S2 in docs/protocol.md). Whatever an earlier epoch writes
+/// The position from which an epoch continues the conversation (rule S2 in docs/internals/protocol.md). Whatever an earlier epoch writes
 /// after this position is kept, but is not part of the conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ResumePoint {

@@ -1,5 +1,5 @@
 //! The type for wall-clock time. This crate never reads a clock. It takes the current time from the Raft log entry that it is
-//! applying, so that all nodes compute the same state (rule P4 in docs/protocol.md).
+//! applying, so that all nodes compute the same state (rule P4 in docs/internals/protocol.md).
 
 use std::fmt;
 

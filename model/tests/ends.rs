@@ -1,5 +1,5 @@
 //! Regression tests for runner ends that were once handled wrongly. `Lab` is an in-memory cluster state to which commands are
-//! applied directly. Prefixes such as `p8_` are rule numbers in docs/protocol.md.
+//! applied directly. Prefixes such as `p8_` are rule numbers in docs/internals/protocol.md.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;

@@ -1,4 +1,4 @@
-//! Checks that the effect of a log entry never changes by accident (rule P22 in docs/protocol.md). A fixed
+//! Checks that the effect of a log entry never changes by accident (rule P22 in docs/internals/protocol.md). A fixed
 //! history gives the same digest in every release that knows its commands; a deliberate change needs a new
 //! cluster version, with a new history beside the old one.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]

@@ -161,7 +161,7 @@ impl Run {
         }
     }
 
-    /// Repeats a request: it must get the first answer or a conflict (rule P25 in docs/protocol.md).
+    /// Repeats a request: it must get the first answer or a conflict (rule P25 in docs/internals/protocol.md).
     fn retry(&mut self, request: u8, same: bool) {
         let Some(at) = pick(&self.requests, request) else { return };
         let (request, mut launch, first) = self.requests[at].clone();

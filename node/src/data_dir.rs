@@ -56,7 +56,7 @@ pub(crate) struct NodeFile {
     pub(crate) cluster_id: ClusterId,
     pub(crate) node_id: u64,
     /// A random value, in hex. If one backup is restored twice, the two clusters have the same `cluster_id`, and this value tells
-    /// them apart (rule P1 in docs/protocol.md). It is empty if this node joined an existing cluster.
+    /// them apart (rule P1 in docs/internals/protocol.md). It is empty if this node joined an existing cluster.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) nonce: String,
     /// Host name or address that others reach this node at.

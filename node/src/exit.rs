@@ -19,7 +19,7 @@ pub enum Code {
     /// The stored data is damaged; the message names the file and the remedy.
     Corrupt = 10,
     /// The Raft log has lost entries that this node once acknowledged: it ends before the *high-water mark*, a separate record of
-    /// how far the log was synced to disk (rule P19 in docs/protocol.md).
+    /// how far the log was synced to disk (rule P19 in docs/internals/protocol.md).
     BelowHighWaterMark = 11,
     /// Storage or a vital task failed while the node ran. Starting it again might help.
     Fatal = 12,

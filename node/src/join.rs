@@ -38,7 +38,7 @@ pub(crate) struct JoinHandler {
     /// Signs certificates with the key of the cluster's CA.
     pub(crate) issuer: Issuer,
     /// Says whether this node is quarantined because its replicated state differs from the majority's. If so, it refuses joins
-    /// (rule P24 in docs/protocol.md).
+    /// (rule P24 in docs/internals/protocol.md).
     pub(crate) quarantine: Quarantine,
 }
 

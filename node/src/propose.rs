@@ -14,7 +14,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 ///
 /// A retry might commit the entry twice, so the entry must be idempotent. These kinds of entry qualify:
 ///
-/// - an entry with a request id, by which the cluster recognises a repetition (rule P25 in docs/protocol.md);
+/// - an entry with a request id, by which the cluster recognises a repetition (rule P25 in docs/internals/protocol.md);
 /// - a host's report on the state of one of its runners.
 ///
 /// # Errors

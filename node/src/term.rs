@@ -1,4 +1,4 @@
-//! Proposes commands in the name of the leader, valid only while this node leads (rule P7 in docs/protocol.md).
+//! Proposes commands in the name of the leader, valid only while this node leads (rule P7 in docs/internals/protocol.md).
 
 use stratavore_model::{Actor, Command, Entry, Millis, Reply};
 use stratavore_raft::{Applied, Handle, ProposeError};

@@ -5,7 +5,7 @@ use bytes::{Buf, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The longest frame. It equals the size limit of a Raft log entry (rule P23 in docs/protocol.md), so anything replicated fits one frame.
+/// The longest frame. It equals the size limit of a Raft log entry (rule P23 in docs/internals/protocol.md), so anything replicated fits one frame.
 pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
 /// The longest length prefix that is accepted; it is enough to encode [`FRAME_BYTES_MAX`].

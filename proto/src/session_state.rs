@@ -1,6 +1,6 @@
 //! The states of a session. Messages carry them as words, which this type reads and writes.
 
-/// What a session is doing. docs/sessions.md explains each state.
+/// What a session is doing. docs/concepts/sessions.md explains each state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SessionState {
     Pending,

@@ -38,7 +38,7 @@ struct Payload<'a> {
     /// under the wrong key.
     position: u64,
     /// The checksum of the previous log entry, or 0 if there is none. It is used to detect an entry that belongs to a different
-    /// log (rule P19 in docs/protocol.md).
+    /// log (rule P19 in docs/internals/protocol.md).
     previous_checksum: u32,
     body: &'a [u8],
 }

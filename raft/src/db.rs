@@ -12,7 +12,7 @@ use rocksdb::{
 use crate::error::OpenError;
 
 /// The version of the storage format of both databases. A node refuses to open a database with a higher version (rule P22 in
-/// docs/protocol.md).
+/// docs/internals/protocol.md).
 pub(crate) const FORMAT_VERSION: u32 = 1;
 
 // The names of the column families. `LOGS` holds the Raft log entries, and `META` holds single values in either database. `ROWS`

@@ -19,7 +19,7 @@ pub enum OpenError {
     #[error("{} belongs to {found}, not to {expected}; use this node's own data directory", dir.display())]
     Foreign { dir: PathBuf, expected: String, found: String },
     /// The Raft log has lost entries that this node had acknowledged, so the node must not vote again under its current node id
-    /// (rule P19 in docs/protocol.md). The high-water mark is a file that records how far the log had been synced to disk. `have`
+    /// (rule P19 in docs/internals/protocol.md). The high-water mark is a file that records how far the log had been synced to disk. `have`
     /// describes what the directory contains, and `mark` describes what that file recorded.
     #[error(
         "{} has lost data that this node acknowledged: it has {have}, but the high-water mark says {mark}; \

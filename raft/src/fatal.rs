@@ -14,7 +14,7 @@ use crate::cluster::reserve;
 pub(crate) struct FatalFailures {
     reason: Arc<watch::Sender<Option<String>>>,
     /// A file whose only purpose is to occupy disk space. It is deleted when the disk is full, so that the node has room to open
-    /// its databases at its next start (rule P26 in docs/protocol.md).
+    /// its databases at its next start (rule P26 in docs/internals/protocol.md).
     reserve_file: PathBuf,
 }
 

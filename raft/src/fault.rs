@@ -19,7 +19,7 @@ pub enum DigestHandling {
     /// The digest is left unchanged, so the node detects the damage itself at startup. This simulates a broken disk.
     Kept,
     /// The digest is updated to match the altered rows, so only a comparison with other nodes detects the damage (rule P24 in
-    /// docs/protocol.md). This simulates a bug that makes one node apply a log entry differently from the others.
+    /// docs/internals/protocol.md). This simulates a bug that makes one node apply a log entry differently from the others.
     Recomputed,
 }
 

@@ -130,7 +130,7 @@ pub struct RaftMetrics {
     /// The number of batches in which the entries were applied.
     pub apply_batches: u64,
     /// The number of commands that panicked while being applied, and were refused with `internal_error` (rule P23 in
-    /// docs/protocol.md). Any value above 0 is reported to operators as an alarm.
+    /// docs/internals/protocol.md). Any value above 0 is reported to operators as an alarm.
     pub apply_panics: u64,
     /// How many times this node's state was replaced by a snapshot from a leader.
     pub snapshots_installed: u64,

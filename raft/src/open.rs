@@ -2,7 +2,7 @@
 //!
 //! The main check uses the high-water mark, or "mark": a separate file that records the node's vote and how far the log has been
 //! synced. A node whose log ends below its mark has lost entries that it acknowledged, and must not start (rule P19 in
-//! docs/protocol.md). The mark is compared with the [`Tail`], a summary of the log database: the stored vote, and the ids of the
+//! docs/internals/protocol.md). The mark is compared with the [`Tail`], a summary of the log database: the stored vote, and the ids of the
 //! last entry, the last purged entry and the last committed entry.
 
 use std::io;

@@ -11,7 +11,7 @@ use stratavore_model as model;
 openraft::declare_raft_types!(
     /// `leader_id_std` allows only one leader per term, as in standard Raft. Some log entries record a leader's decision, and are
     /// refused in any term but the one in which they were made. That is only safe if a term identifies one leader (rule P7 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub(crate) TypeConfig:
         D = Command,
         R = Response,

@@ -271,7 +271,7 @@ fn host_name(view: &View<'_>, runner: &RunnerRecord) -> String {
 const NAMED_HOSTS_MAX: usize = 5;
 
 /// Names the hosts that have not reported their runners since a restore or recovery, and says what to do about them. Older
-/// runners may still be running there, so they cannot be placed yet (rule P30 in docs/protocol.md). Returns `None` if all hosts
+/// runners may still be running there, so they cannot be placed yet (rule P30 in docs/internals/protocol.md). Returns `None` if all hosts
 /// have reported.
 #[must_use]
 pub fn describe_awaited_hosts(state: &State) -> Option<String> {

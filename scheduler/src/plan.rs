@@ -38,7 +38,7 @@ pub struct Plan {
     /// Whether more runners may be placeable. If so, the leader should plan again as soon as this plan is applied.
     pub more: bool,
     /// Whether the rest of the queue was skipped, because no slot is left or the event log is too full for more starts (rule P26 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub full: bool,
 }
 

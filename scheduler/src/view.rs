@@ -17,7 +17,7 @@ pub struct View<'a> {
     /// The ids of `hosts`, in a compact list for fast binary search.
     ids: Vec<HostId>,
     pub(crate) policy: Policy,
-    /// Whether the event log is too full for the events that a start would produce (rule P26 in docs/protocol.md).
+    /// Whether the event log is too full for the events that a start would produce (rule P26 in docs/internals/protocol.md).
     pub(crate) history_is_full: bool,
     /// Whether hosts that joined after a restored backup may still connect. They may be running runners from before the restore, so those
     /// runners must not be placed yet (rule P30).

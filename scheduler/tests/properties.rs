@@ -457,7 +457,7 @@ fn explanations_name_the_reason() {
 }
 
 /// After a restore, a runner may still be running on a host that has not reported yet, so its placement is refused (rule P30 in
-/// docs/protocol.md). The plan must leave out the same runners, or the leader would propose them forever.
+/// docs/internals/protocol.md). The plan must leave out the same runners, or the leader would propose them forever.
 #[test]
 fn p30_a_plan_places_nothing_that_may_run_on_a_host_that_has_not_reported() {
     let mut lab = farm(&[4, 4], &[0]);

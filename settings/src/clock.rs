@@ -1,4 +1,4 @@
-//! The wall clock. It can jump, so no lease or deadline depends on it (rule P4 in docs/protocol.md).
+//! The wall clock. It can jump, so no lease or deadline depends on it (rule P4 in docs/internals/protocol.md).
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

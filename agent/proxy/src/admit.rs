@@ -106,7 +106,7 @@ impl PendingRequest {
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
         let RunnerContext { name, route, path, dir, has_ended, clocks, accounting, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
-        // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/protocol.md).
+        // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/internals/protocol.md).
         if has_ended(dir, name) {
             return Ok(AdmitDecision::Refused(RUNNER_ENDED_MESSAGE.into()));
         }

@@ -1,4 +1,4 @@
-//! Keeps a sandbox from using the model's provider as a way out (rule X3 in docs/protocol.md). With another person's key a request
+//! Keeps a sandbox from using the model's provider as a way out (rule X3 in docs/internals/protocol.md). With another person's key a request
 //! leaves its data in that person's account, and with a web tool the provider fetches any URL for it.
 
 use http::HeaderMap;

@@ -97,7 +97,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Whether every grant is still valid and has room for `needed` on top of `used` (rule S10 in docs/protocol.md). `used` is
+    /// Whether every grant is still valid and has room for `needed` on top of `used` (rule S10 in docs/internals/protocol.md). `used` is
     /// what has been spent, plus the most that the requests in flight can cost. `now_ms` is in milliseconds since boot.
     pub(crate) fn covers(&self, used: Cost, needed: Cost, now_ms: u64) -> bool {
         self.from_cluster.allowances.iter().all(|allowance| {

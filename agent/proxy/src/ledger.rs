@@ -4,7 +4,7 @@
 //!
 //! Each request has a slot of one disk sector. The slot is written with the estimated usage before the request is sent, and is
 //! later overwritten with the real usage. Recording the real usage therefore needs no new disk space, and a crash leaves either
-//! the estimate or the real usage (rule S9 in docs/protocol.md).
+//! the estimate or the real usage (rule S9 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! The model proxy, a process on each host. Runners send their requests for language models through it. The proxy holds the API
 //! keys and counts what each runner spends. It delays a request while a budget is used up or the model provider's rate limit is
-//! reached. See docs/budgets.md.
+//! reached. See docs/concepts/budgets.md.
 //!
 //! The proxy and the host agent communicate only through the files below, so each survives a crash of the other.
 //!
@@ -46,7 +46,7 @@ pub use route::{
 };
 
 /// A function that tells whether the named runner has ended. [`Dir`] is the directory with the files listed above. The proxy
-/// forwards no requests for an ended runner (rule S8 in docs/protocol.md).
+/// forwards no requests for an ended runner (rule S8 in docs/internals/protocol.md).
 ///
 /// Some runners must stop when their host has been out of contact with the cluster for too long. Such a runner counts as ended
 /// from that moment on.

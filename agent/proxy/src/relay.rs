@@ -228,7 +228,7 @@ impl Exchange {
         if self.pending.is_fast { Arc::default() } else { self.proxy.gate(&self.pending.item) }
     }
 
-    /// Sends the request, but holds back its last byte until the ledger entry is on disk (rule S9 in docs/protocol.md). No
+    /// Sends the request, but holds back its last byte until the ledger entry is on disk (rule S9 in docs/internals/protocol.md). No
     /// provider acts on an incomplete request, so connecting and sending can overlap with the sync. Returns `None`, and leaves
     /// the request incomplete, if the gate has closed in the meantime.
     async fn send(

@@ -25,7 +25,7 @@ const TRANSCRIPT_LEDGER: &str = "transcript";
 /// A grant's expiry time differs a little with each reply. A smaller change than this is ignored, to avoid rewriting the terms
 /// file.
 const JITTER_MS: u64 = 1000;
-/// A host's clock might run slow by up to 1% (rule P5 in docs/protocol.md), so each grant's duration is shortened by one
+/// A host's clock might run slow by up to 1% (rule P5 in docs/internals/protocol.md), so each grant's duration is shortened by one
 /// hundredth.
 const CLOCK_DRIFT_DIVISOR: u64 = 100;
 

@@ -49,7 +49,7 @@ pub(crate) enum Op {
     /// Remove the directory of a cancelled start.
     Discard { key: RunnerKey },
     /// Choose the number of the agent's next connection to the cluster, and sync that number to disk (rule P14 in
-    /// docs/protocol.md). The new number exceeds both the previous number and `above`, which is the highest number that the
+    /// docs/internals/protocol.md). The new number exceeds both the previous number and `above`, which is the highest number that the
     /// cluster is known to have seen.
     NextConnection { above: u64 },
     /// Check whether the disk is full.

@@ -38,7 +38,7 @@ pub(crate) struct Gateway {
     pub(crate) quic: String,
 }
 
-/// The trust bundle: the latest list of nodes and their public keys that a gateway has sent (rule P18 in docs/protocol.md).
+/// The trust bundle: the latest list of nodes and their public keys that a gateway has sent (rule P18 in docs/internals/protocol.md).
 /// Without `trust.json` the host agent accepts any node that the cluster's CA has certified.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

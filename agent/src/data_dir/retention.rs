@@ -31,7 +31,7 @@ const DISK_CHECK_PERIOD: Duration = Duration::from_secs(5);
 const CLOCK_ERROR_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// A directory is too old if its marker dates from before the *age cutoff*. If the clock jumps ahead, all directories could become
-/// too old at once (rule P4 in docs/protocol.md). So one pass advances the cutoff by at most this step. At six passes per hour,
+/// too old at once (rule P4 in docs/internals/protocol.md). So one pass advances the cutoff by at most this step. At six passes per hour,
 /// that makes one day per hour.
 const CUTOFF_STEP_MAX: Duration = Duration::from_secs(4 * 3600);
 

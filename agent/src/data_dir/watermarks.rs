@@ -1,5 +1,5 @@
 //! Stores the two *watermarks*, counters that must survive a crash of the host agent: how far it has applied the cluster's
-//! requests to start runners, and how many connections it has attempted (rule P14 in docs/protocol.md).
+//! requests to start runners, and how many connections it has attempted (rule P14 in docs/internals/protocol.md).
 //!
 //! The watermarks are stored in a file with two *slots*. Each slot is a line of fixed size that holds both watermarks and a
 //! checksum. Writes alternate between the slots, so a torn write leaves the other slot intact. Since the file never grows, one

@@ -1,4 +1,4 @@
-//! Lets git in a sandbox reach the session's remotes without having the token (rule X5 in docs/protocol.md).
+//! Lets git in a sandbox reach the session's remotes without having the token (rule X5 in docs/internals/protocol.md).
 //!
 //! Git is configured to send its requests for remote N to `/git/N` of the egress proxy. The proxy passes on the three requests of
 //! git's HTTP protocol and adds the token, so the token opens nothing else on that server.

@@ -1,4 +1,4 @@
-//! The egress proxy: a sandbox's one way to the network (rules X3 to X5 in docs/protocol.md). Each sandbox has its own, in its warden.
+//! The egress proxy: a sandbox's one way to the network (rules X3 to X5 in docs/internals/protocol.md). Each sandbox has its own, in its warden.
 //!
 //! It is an HTTP proxy with `CONNECT`. A request that names no host is for [`git`]. The proxy shares two files with the host agent:
 //! it reads the [`Rules`], and writes a [`Report`] with the hosts to ask about and what was reached.

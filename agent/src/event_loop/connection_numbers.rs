@@ -1,7 +1,7 @@
 //! Lets the host agent recover after it has reused a connection number.
 //!
 //! The agent numbers its connections to the cluster in ascending order. The cluster refuses a connection if it has already seen a
-//! higher number from this host (rule P14 in docs/protocol.md). That happens after the agent's data directory is restored from a
+//! higher number from this host (rule P14 in docs/internals/protocol.md). That happens after the agent's data directory is restored from a
 //! backup, because the agent's counter goes back too. The agent must then continue counting from the highest number that the
 //! cluster has seen.
 

@@ -8,7 +8,7 @@
 //! was lost or removed. The command might have run already, so the agent refuses the start.
 //!
 //! The watermark must therefore stay below every start that is tracked here. Otherwise a tracked start would be refused although
-//! it never ran (rules P2, P14 in docs/protocol.md).
+//! it never ran (rules P2, P14 in docs/internals/protocol.md).
 
 use std::collections::BTreeSet;
 

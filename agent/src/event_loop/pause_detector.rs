@@ -3,7 +3,7 @@
 //!
 //! The host regularly renews a lease with a node. If the renewals stop, the host kills its runners at a deadline, so that the
 //! cluster can start replacements on other hosts. But the clock that measures the deadline stops during a pause. After a pause,
-//! a runner can therefore still be alive although it has been replaced (rule P12 in docs/protocol.md).
+//! a runner can therefore still be alive although it has been replaced (rule P12 in docs/internals/protocol.md).
 //!
 //! When the wall clock jumps forward, this module freezes the runners that might have been replaced. They stay frozen until a
 //! node answers a new lease renewal, or until they are killed at their deadline. They are not killed at once, because the jump

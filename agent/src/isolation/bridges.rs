@@ -1,5 +1,5 @@
 //! Serves the sockets that listen inside a sandbox: the egress proxy, and bridges to the model proxy and to the host agent (rule X3 in
-//! docs/protocol.md). The warden holds the listening sockets themselves, so a connection is copied only once.
+//! docs/internals/protocol.md). The warden holds the listening sockets themselves, so a connection is copied only once.
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Composes the command lines of bubblewrap (rule X1 in docs/protocol.md).
+//! Composes the command lines of bubblewrap (rule X1 in docs/internals/protocol.md).
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Reads a repository's `devcontainer.json` (<https://containers.dev>). The file can choose an image and what runs inside, and nothing
-//! of the host (rule X6 in docs/protocol.md).
+//! of the host (rule X6 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -68,7 +68,7 @@ pub(super) fn accept_renewal(
 
 /// Trusts the CA that a node announced when it accepted this host. Returns the changed credentials, or `None` if the CA is not
 /// new or cannot be stored. The cluster changes its CA when a node is removed, because that node still has the old CA's key (rule
-/// P18 in docs/protocol.md).
+/// P18 in docs/internals/protocol.md).
 ///
 /// The host needs the CA to verify nodes only while it has no list of the nodes' public keys. Once it has that list, it verifies
 /// nodes against the list instead.

@@ -165,7 +165,7 @@ struct Handshaken {
 
 impl Dialer {
     /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation are tried
-    /// last, and only when the followed incarnation no longer answers (rule P1 in docs/protocol.md).
+    /// last, and only when the followed incarnation no longer answers (rule P1 in docs/internals/protocol.md).
     ///
     /// `hello_sent` is set just before a hello is sent. From then on the cluster might refuse this host's older link, so a
     /// caller that still has such a link must replace it (rule P14).

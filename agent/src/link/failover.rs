@@ -1,4 +1,4 @@
-//! Moves the host agent to another node while its current *link* (connection to a node) stays up (rule P17 in docs/protocol.md).
+//! Moves the host agent to another node while its current *link* (connection to a node) stays up (rule P17 in docs/internals/protocol.md).
 //!
 //! On every link, the agent periodically sends a *renewal*, a request to extend the host's lease. The node answers with a
 //! *grant*.

@@ -1,7 +1,7 @@
 //! Decides when a host is allowed to switch to a later incarnation of its cluster.
 //!
 //! A host *follows* one incarnation, and stays with it for as long as any node of that incarnation answers (rule P1 in
-//! docs/protocol.md). The mere existence of a later incarnation is no reason to switch. The later one could have been created
+//! docs/internals/protocol.md). The mere existence of a later incarnation is no reason to switch. The later one could have been created
 //! from a backup, or from a node that was cut off, while a quorum of the old nodes is still serving.
 
 use std::sync::Arc;

@@ -43,7 +43,7 @@ const CLOSE_BAD_FRAME: u32 = 1;
 /// Why a link ended.
 #[derive(Debug)]
 pub(super) enum LinkEnd {
-    /// The node says that this host's public key was removed from the cluster (rule P18 in docs/protocol.md).
+    /// The node says that this host's public key was removed from the cluster (rule P18 in docs/internals/protocol.md).
     Revoked,
     Broken(String),
 }

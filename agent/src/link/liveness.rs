@@ -3,7 +3,7 @@
 //! notices that long before QUIC's own idle timeout.
 //!
 //! QUIC acknowledges writes even while the cluster has no leader, so an election does not make a node look unresponsive (rule P17
-//! in docs/protocol.md).
+//! in docs/internals/protocol.md).
 
 use std::time::Duration;
 

@@ -49,7 +49,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest time between two attempts of a disconnected agent to reach a node: the longest backoff plus one failed handshake.
 /// After a restore, the cluster waits longer than this before it starts queued runners, so that hosts that are missing from the
-/// backup have time to connect (rule P30 in docs/protocol.md).
+/// backup have time to connect (rule P30 in docs/internals/protocol.md).
 pub const REDIAL_INTERVAL_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAKE_TIMEOUT);
 
 /// The arguments of [`Link::new`].

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns `CLOCK_BOOTTIME` in nanoseconds. This clock keeps counting during suspend and never jumps, so leases are measured on
-/// it (rule P5 in docs/protocol.md).
+/// it (rule P5 in docs/internals/protocol.md).
 #[must_use]
 pub(crate) fn boottime_ns() -> u64 {
     let now = clock_gettime(ClockId::Boottime);

@@ -8,7 +8,7 @@ use stratavore_proto::v1;
 
 use crate::machine::disk::Disk;
 
-/// Identifies this boot; a new id proves that nothing from the previous boot still runs (rule P8 in docs/protocol.md).
+/// Identifies this boot; a new id proves that nothing from the previous boot still runs (rule P8 in docs/internals/protocol.md).
 #[must_use]
 pub(crate) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")

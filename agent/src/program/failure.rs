@@ -18,7 +18,7 @@ pub(crate) enum Code {
     /// The operation did not finish in time.
     Timeout = 8,
     /// The cluster has removed this host. The host agent has stopped every command that it ran for the cluster, and restarting
-    /// the host agent is pointless (rule P18 in docs/protocol.md).
+    /// the host agent is pointless (rule P18 in docs/internals/protocol.md).
     Removed = 20,
 }
 

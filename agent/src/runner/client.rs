@@ -104,7 +104,7 @@ impl Client {
         self.lease
     }
 
-    /// Sends the shim a deadline, and returns the shim's resulting lease (rules P5, P11 in docs/protocol.md). `deadline_ns` is a
+    /// Sends the shim a deadline, and returns the shim's resulting lease (rules P5, P11 in docs/internals/protocol.md). `deadline_ns` is a
     /// time on CLOCK_BOOTTIME, or 0 for no deadline. The shim ignores a deadline that is earlier than its current one unless
     /// `allow_earlier` is set (rule P13).
     ///

@@ -15,7 +15,7 @@ pub struct DeadShim {
     /// Whether the machine has rebooted since the shim started.
     pub rebooted: bool,
     /// Whether the shim's deadline had passed. The deadline limits how long a runner is allowed to run without contact with the
-    /// cluster, and the kernel kills the shim at that time (rule P11 in docs/protocol.md).
+    /// cluster, and the kernel kills the shim at that time (rule P11 in docs/internals/protocol.md).
     pub deadline_passed: bool,
     /// The runner's remaining processes that cannot be killed (rule P15).
     pub leftovers: Vec<String>,

@@ -44,7 +44,7 @@ pub struct StartSpec {
     /// Which fence to use.
     pub fence: FencePreference,
     /// The runner's permission to run until a deadline, which the agent can extend. When the deadline passes, the shim kills the
-    /// runner. The deadline is in force before the command is forked (rule P10 in docs/protocol.md).
+    /// runner. The deadline is in force before the command is forked (rule P10 in docs/internals/protocol.md).
     pub lease: Lease,
     /// The uid to run the command under; `None` for the agent's own user.
     pub uid: Option<u32>,

@@ -6,7 +6,7 @@
 //!
 //! A *run* is one start of a session, and is identified by its epoch. Each run has a journal, in which a [`CheckpointRecord`]
 //! records a checkpoint. The order of writes ensures that nothing refers to missing data: first the packs, then the record that
-//! names them, then the session's summary in the cluster's replicated state (rule S6 in docs/protocol.md).
+//! names them, then the session's summary in the cluster's replicated state (rule S6 in docs/internals/protocol.md).
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,5 +1,5 @@
 //! Keeps a sandbox's egress proxy supplied with the cluster's rules, and puts its questions into the inbox (rule X4 in
-//! docs/protocol.md). The cluster carries out an answer that allows a host, so the rules bring that here too.
+//! docs/internals/protocol.md). The cluster carries out an answer that allows a host, so the rules bring that here too.
 //!
 //! Everything is in the proxy's two files and in the cluster, so a restarted host agent simply asks again.
 

@@ -313,7 +313,7 @@ pub(super) fn has_late_lines(session_dir: &SessionDir, part: Point) -> io::Resul
     Ok(file.split(b'\n').map_while(Result::ok).any(|line| line.starts_with(b"{\"said\"")))
 }
 
-/// Rewrites the coding agent's transcripts from the journals (rule S2 in docs/protocol.md). The existing transcripts cannot be
+/// Rewrites the coding agent's transcripts from the journals (rule S2 in docs/internals/protocol.md). The existing transcripts cannot be
 /// trusted. They might be incomplete. They might also hold extra lines, if an earlier run on this host kept going after the
 /// session had moved to another host. Replacing the transcripts loses nothing, because their lines were also recorded in the
 /// journal of the run that wrote them.

@@ -5,7 +5,7 @@
 //! runner's *route*. If the route is *metered*, the proxy counts the runner's usage there.
 //!
 //! This module sends those counts to a node. The node answers with prices and grants, which this module writes to files that the
-//! proxy reads. See rules S9 and S10 in docs/protocol.md.
+//! proxy reads. See rules S9 and S10 in docs/internals/protocol.md.
 
 use std::collections::BTreeMap;
 use std::io;

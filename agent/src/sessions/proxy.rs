@@ -54,7 +54,7 @@ pub fn main() -> ExitCode {
 
 /// Whether the proxy must refuse the requests of a runner. A runner's *deadline*, if it has one, limits how long it may run
 /// without contact with the cluster. The proxy refuses a runner that has ended or is past its deadline (rule S8 in
-/// docs/protocol.md). This function reads the files of the runner's shim, so it works while the host agent is down.
+/// docs/internals/protocol.md). This function reads the files of the runner's shim, so it works while the host agent is down.
 fn must_refuse(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC_ROUTE_PREFIX) {
         return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());

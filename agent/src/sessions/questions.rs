@@ -1,7 +1,7 @@
 //! Connects the questions of coding agents, such as Claude Code, with the cluster's inbox. For each running session, this module
 //! sends new questions to the cluster and brings the answers back. When a question has ended, the module sends the cluster a
 //! *receipt*. The receipt says whether the inbox's answer took effect, a person answered at the terminal, or the question was
-//! withdrawn (rule S7 in docs/protocol.md).
+//! withdrawn (rule S7 in docs/internals/protocol.md).
 //!
 //! This module runs in the host agent. It exchanges questions, answers and receipts with a coding agent through files in the
 //! coding agent's home directory. A *wakeup* is a datagram that announces a change to those files. All essential state is in the

@@ -93,7 +93,7 @@ pub(super) struct RunPlan {
     #[serde(default)]
     pub(super) start_log: StartLog,
     /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
-    /// the conversation (rule S2 in docs/protocol.md).
+    /// the conversation (rule S2 in docs/internals/protocol.md).
     pub(super) parts: Vec<Point>,
     /// A shell command to run before the coding agent starts. It is set if the work tree was just created, or its last
     /// setup was interrupted.

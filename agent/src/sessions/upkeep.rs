@@ -88,7 +88,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             }
         }
         // The cluster might have been restored from a backup while the host was disconnected, and the store might then lack data.
-        // So each new connection causes all sessions to be compared with the store (rule S6 in docs/protocol.md).
+        // So each new connection causes all sessions to be compared with the store (rule S6 in docs/internals/protocol.md).
         // `upload_unless_busy` does the comparing. A running session stays in `sessions_to_compare` until it has ended.
         if is_new_connection {
             sessions_to_compare.clone_from(&session_dirs);

@@ -1,4 +1,4 @@
-//! The logic of a runner's deadline (rules P5, P10, P11 in docs/protocol.md). This module reads no clock and sets no timer; the
+//! The logic of a runner's deadline (rules P5, P10, P11 in docs/internals/protocol.md). This module reads no clock and sets no timer; the
 //! caller does both.
 //!
 //! A runner must be dead by its deadline, because after that the cluster might start it on another host. The host agent keeps

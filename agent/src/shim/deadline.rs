@@ -1,5 +1,5 @@
 //! Enforces the deadline of a runner. The runner must be dead by its deadline, because the cluster is then free to start it
-//! elsewhere (rules P5, P10, P11 in docs/protocol.md). The deadline is part of the runner's *lease*, its permission to run,
+//! elsewhere (rules P5, P10, P11 in docs/internals/protocol.md). The deadline is part of the runner's *lease*, its permission to run,
 //! which the host agent keeps extending.
 //!
 //! This code runs in the shim. The shim outlives the agent, so the deadline is enforced even if the agent dies.

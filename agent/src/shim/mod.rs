@@ -176,7 +176,7 @@ fn read_order() -> io::Result<Order> {
 }
 
 /// Locks the directory. Returns `None` if another shim holds the lock, or if a command has already been started in this
-/// directory. A command must never be started twice (rule P2 in docs/protocol.md).
+/// directory. A command must never be started twice (rule P2 in docs/internals/protocol.md).
 fn lock_unused_dir(dir: &Path) -> io::Result<Option<File>> {
     let lock = open_lock(dir)?;
     match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {

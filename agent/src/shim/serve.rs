@@ -297,7 +297,7 @@ impl Shim {
 
     /// Executes one step of the stop sequence.
     pub(super) fn run_stop_step(&mut self, step: StopAction) {
-        // The processes of a paused runner react only to SIGKILL (rule P11 in docs/protocol.md).
+        // The processes of a paused runner react only to SIGKILL (rule P11 in docs/internals/protocol.md).
         self.continue_processes();
         match step {
             StopAction::Interrupt => self.program.interrupt(),

@@ -2,7 +2,7 @@
 //! revision number, `rev`, that rises with each change of state.
 //!
 //! This file is part of the shim. The shim keeps running when the host agent restarts. Revisions are counted in the shim so
-//! that they survive such a restart (rule P15 in docs/protocol.md). This module reads no clock: times are passed in.
+//! that they survive such a restart (rule P15 in docs/internals/protocol.md). This module reads no clock: times are passed in.
 
 use stratavore_proto::v1;
 

@@ -74,7 +74,7 @@ impl StopSequence {
     }
 
     /// Call this when the runner's main process has exited. Stops the remaining processes, beginning with SIGTERM (rule P15 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub const fn stop_leftover_processes(&mut self, now: u64) -> Option<StopAction> {
         match self.stage {
             StopStage::NotStarted | StopStage::Interrupted { .. } => Some(self.terminate(now)),

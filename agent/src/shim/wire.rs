@@ -22,7 +22,7 @@ pub const REQUEST_BYTES_MAX: usize = 64 * 1024 + 64;
 /// The longest frame that a shim sends. It has room for a snapshot of the largest screen with every cell styled.
 pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The longest encoded [`Order`]. Its argv and environment are limited to 512 KiB (rule P23 in docs/protocol.md), and the rest is
+/// The longest encoded [`Order`]. Its argv and environment are limited to 512 KiB (rule P23 in docs/internals/protocol.md), and the rest is
 /// small.
 pub const ORDER_BYTES_MAX: usize = 1024 * 1024;
 

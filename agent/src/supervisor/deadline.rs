@@ -26,7 +26,7 @@ use crate::epoch::RunnerKey;
 const NS_PER_MS: u64 = 1_000_000;
 
 /// A runner must be dead once this percentage of its hold has passed. The leader waits for 101 % of the hold before it declares the
-/// runner dead, so the scheme tolerates a drift of 1 % in both the host's clock and the leader's (rule P5 in docs/protocol.md).
+/// runner dead, so the scheme tolerates a drift of 1 % in both the host's clock and the leader's (rule P5 in docs/internals/protocol.md).
 const USABLE_HOLD_PERCENT: u64 = 99;
 
 /// A shim's deadline is raised only in steps of at least `hold / STEP_DIVISOR`, which saves messages. With a hold of 120 s the

@@ -154,7 +154,7 @@ fn on_order(
 }
 
 /// Ends the epoch as failed if it has not started yet. This is for starts that an earlier incarnation ordered. Such a start will
-/// never get a lease. Reporting the failure lets the cluster assign the runner to a host again (rule P30 in docs/protocol.md).
+/// never get a lease. Reporting the failure lets the cluster assign the runner to a host again (rule P30 in docs/internals/protocol.md).
 fn fail_if_unstarted(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     let is_waiting = |entry: &&mut RunnerEntry| {
         matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded)

@@ -22,7 +22,7 @@ pub enum Effect {
     /// Start the shim, with a first `deadline` (see [`Effect::SetDeadline`]). Answered by [`RunnerEvent::Observed`],
     /// [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::ShimStartFailed`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
-    /// Send the shim a deadline: the time by which it must have killed its runner (rules P5, P11 in docs/protocol.md). The shim
+    /// Send the shim a deadline: the time by which it must have killed its runner (rules P5, P11 in docs/internals/protocol.md). The shim
     /// always accepts a deadline that is later than its current one, but accepts an earlier deadline only if `lower` is set (rule
     /// P13). Answered by [`RunnerEvent::DeadlineReported`].
     SetDeadline { key: RunnerKey, deadline: Deadline, lower: bool },

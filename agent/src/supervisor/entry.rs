@@ -29,7 +29,7 @@ pub(crate) enum Phase {
     Ended,
 }
 
-/// The desired state of one epoch. It only moves forward, from `Run` to `Stop` to `Gone` (rule P15 in docs/protocol.md).
+/// The desired state of one epoch. It only moves forward, from `Run` to `Stop` to `Gone` (rule P15 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DesiredState {
     Run,

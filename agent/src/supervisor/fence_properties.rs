@@ -1,4 +1,4 @@
-//! Tests of how the supervisor handles a fence (rule P3 in docs/protocol.md) and a failover to another node (rule P17). The
+//! Tests of how the supervisor handles a fence (rule P3 in docs/internals/protocol.md) and a failover to another node (rule P17). The
 //! *supervisor* is the part of the host agent that starts and stops runners.
 //!
 //! After a long silence of the host, the leader ends the host epoch with a fence. A *hello* is the host agent's first message on

@@ -1,6 +1,6 @@
 //! Stops one runner, or *halts* the host. In a halt, all runners are stopped and then the host agent exits. A halt is caused by
 //! `stratavore-agent stop --runners`, a shutdown of the machine, or the host's removal from the cluster (rule P18 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! [`Core`] is the state of the supervisor, the part of the agent that manages the runners. The functions here do no I/O: they push
 //! effects to `out`, and the caller executes them.

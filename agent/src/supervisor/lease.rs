@@ -1,5 +1,5 @@
 //! Renews the host's *lease*, by which the host agent shows the cluster that the host is alive (rules P5, P13 in
-//! docs/protocol.md). Also schedules the other periodic messages on the *link*, the agent's connection to a node.
+//! docs/internals/protocol.md). Also schedules the other periodic messages on the *link*, the agent's connection to a node.
 //!
 //! If the renewals stop, the Raft leader eventually declares the host's runners dead, and might start them elsewhere. A runner
 //! therefore has a *deadline*, at which it is killed unless the lease is renewed. The leader's answer to a renewal is a *grant*,

@@ -69,7 +69,7 @@ impl Leader {
         }
     }
 
-    /// Whether the leader is allowed to fence this runner now (rules P7, P9, P13 in docs/protocol.md).
+    /// Whether the leader is allowed to fence this runner now (rules P7, P9, P13 in docs/internals/protocol.md).
     pub(super) fn may_fence(&self, key: &RunnerKey, policy: DisconnectPolicy) -> bool {
         let is_known_running = self.running.contains_key(key);
         let Some(received_ms) = self.received_ms.filter(|_| !self.unbounded && self.bounding_phase.is_none())

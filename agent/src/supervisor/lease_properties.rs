@@ -1,4 +1,4 @@
-//! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). The tests check that a runner is really dead whenever the
+//! Property tests of leases (rules P5, P10, P13 in docs/internals/protocol.md). The tests check that a runner is really dead whenever the
 //! leader is allowed to fence it. The tests delay, reorder, repeat and lose messages, crash the host agent, and let the host's
 //! clock run up to 1 % faster or slower than the leader's.
 //!

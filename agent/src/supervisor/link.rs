@@ -19,7 +19,7 @@ use super::halt::{exit_if_halt_is_done, on_halt, stop_if_requested};
 use super::{Core, Effects, LIST_BYTES_MAX, lease, runner};
 use crate::epoch::RunnerKey;
 
-/// Reason recorded for runners that a fence covers (rule P7 in docs/protocol.md).
+/// Reason recorded for runners that a fence covers (rule P7 in docs/internals/protocol.md).
 const REASON_FENCED: &str = "host_fenced";
 
 /// The protobuf tag and length prefix of one report in a list.

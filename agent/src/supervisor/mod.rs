@@ -12,7 +12,7 @@
 //! stop a runner, and every report, carries a [`RunnerKey`] and is safe to repeat.
 //!
 //! Before the agent spawns a shim, it writes a *start intent* to disk, a record that it is about to start that epoch. An epoch
-//! that has ended is never started again (rule P2 in docs/protocol.md). The agent reports the end until the cluster acknowledges
+//! that has ended is never started again (rule P2 in docs/internals/protocol.md). The agent reports the end until the cluster acknowledges
 //! it; from then on the epoch is *settled*.
 //!
 //! Nodes send lists of the runners that should run here, the *desired* runners. Each list states the position at which it was

@@ -152,7 +152,7 @@ fn apply_action(world: &mut World, action: Action) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 768, ..ProptestConfig::default() })]
 
-    /// No start is executed twice (rule P2 in docs/protocol.md) or forgotten, and the cluster and the host agree once the faults
+    /// No start is executed twice (rule P2 in docs/internals/protocol.md) or forgotten, and the cluster and the host agree once the faults
     /// are over.
     #[test]
     fn p2_every_order_is_carried_out_once(actions in proptest::collection::vec(any_action(), 1..120)) {

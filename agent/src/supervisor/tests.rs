@@ -1,6 +1,6 @@
 //! Tests of the supervisor, the agent's decision logic. Each has one fixed sequence of events. `World` simulates the host and the
 //! cluster: `step` carries out one of the supervisor's effects, and `exchange_reports` has the cluster receive and acknowledge
-//! its reports. A prefix such as `p8` in a test's name is a rule in docs/protocol.md.
+//! its reports. A prefix such as `p8` in a test's name is a rule in docs/internals/protocol.md.
 //!
 //! A *set* (`Desired`) is a node's list of the runners that should run or stop on this host, and each item is an *order*. A *full*
 //! set lists all of the host's runners. A *hello* is the agent's first message on a connection, and a *grant* is the answer to a

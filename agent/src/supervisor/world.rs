@@ -50,7 +50,7 @@ pub(super) struct Placement {
     /// The first report of the epoch's end.
     pub(super) ended: Option<v1::Observation>,
     /// True if the host has lost the epoch. The cluster concludes this when the epoch is missing from the list in the host's
-    /// hello, although the seen index shows that the host has received the epoch's order (rule P14 in docs/protocol.md).
+    /// hello, although the seen index shows that the host has received the epoch's order (rule P14 in docs/internals/protocol.md).
     pub(super) absent: bool,
 }
 

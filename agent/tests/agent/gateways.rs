@@ -1,5 +1,5 @@
 //! Tests when an agent changes its gateway. The agent renews its lease periodically, and a healthy gateway answers each renewal
-//! with a grant. The agent keeps its old connection (link) until a new one has answered a renewal (rule P17 in docs/protocol.md),
+//! with a grant. The agent keeps its old connection (link) until a new one has answered a renewal (rule P17 in docs/internals/protocol.md),
 //! and stores the list of nodes on disk (rule P18).
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Tests which runners the real agent ends when it loses contact with the cluster, and by when. The agent renews a lease, and each
 //! answer (a grant) extends the deadline that a `stop` runner's shim enforces. A `keep` runner has no deadline. The only host of a
 //! cluster gets "unbounded" grants without a deadline, and a "bounding" grant brings deadlines back. Prefixes such as `p11_` name
-//! rules in docs/protocol.md.
+//! rules in docs/internals/protocol.md.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Tests the agent's connection (link) to a node, here a fake one called the gateway: which nodes the agent accepts, when it
-//! reconnects, and whether its runners survive. The prefix `p1_` names a rule in docs/protocol.md.
+//! reconnects, and whether its runners survive. The prefix `p1_` names a rule in docs/internals/protocol.md.
 
 use stratavore_certs::tls::KeyStatus;
 use stratavore_certs::{Identity, PublicKey, Validity};

@@ -1,6 +1,6 @@
 //! Tests lease deadlines with real processes and the kernel's clock. The shim must end the runner's whole process tree by its
 //! deadline, even without an agent. A grant from the cluster can only extend a deadline, unless it is a "bounding" grant; a
-//! deadline of 0 means none. Prefixes such as `p11_` name rules in docs/protocol.md.
+//! deadline of 0 means none. Prefixes such as `p11_` name rules in docs/internals/protocol.md.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Tests that no process of a runner survives its end. The shim kills the whole process tree by means of a fence: a cgroup, a
-//! PID namespace, or, as the weak fallback, a search for descendants. The prefix `p11_` names a rule in docs/protocol.md.
+//! PID namespace, or, as the weak fallback, a search for descendants. The prefix `p11_` names a rule in docs/internals/protocol.md.
 
 use stratavore_agent::runner::FencePreference;
 use stratavore_agent::shim::fence::descendants;

@@ -23,7 +23,7 @@ pub enum KeyStatus {
     /// This key is registered for this identity.
     Admit,
     /// The key was registered and has been removed. The client receives TLS alert 44, because a removed agent must stop its runners (rule
-    /// P18 in docs/protocol.md).
+    /// P18 in docs/internals/protocol.md).
     Revoked,
     /// The key is unknown here, perhaps only because this node's state is behind. The client receives TLS alert 49.
     Unknown,

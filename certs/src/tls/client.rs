@@ -29,7 +29,7 @@ pub fn raft_client(own: &Credentials, node_id: u64) -> Result<Arc<ClientConfig>,
     mutual(own, NodeServer::of_cluster(own)?.with_id(node_id), ALPN_HTTP2)
 }
 
-/// For agents. `trusted` holds the node keys that the cluster last sent to the agent (rule P18 in docs/protocol.md); exactly those are
+/// For agents. `trusted` holds the node keys that the cluster last sent to the agent (rule P18 in docs/internals/protocol.md); exactly those are
 /// accepted, whoever issued their certificates. With `None`, before the agent has such a list, any node that the CA certified is accepted.
 ///
 /// # Errors

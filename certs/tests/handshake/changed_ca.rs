@@ -1,7 +1,7 @@
 //! Handshakes after a cluster changes its CA because a removed node kept the old key: which peers can still connect, and which are no
 //! longer trusted.
 //!
-//! A token's "pin" is the hash of the CA's key. Prefixes such as `p18_` name rules in docs/protocol.md.
+//! A token's "pin" is the hash of the CA's key. Prefixes such as `p18_` name rules in docs/internals/protocol.md.
 
 use std::sync::Arc;
 

@@ -235,7 +235,7 @@ impl World {
     }
 
     /// Declares dead the runners whose exit no host can report any more. A restored backup may show a runner
-    /// as alive although its host has already deleted its exit record (rule P14 in docs/protocol.md).
+    /// as alive although its host has already deleted its exit record (rule P14 in docs/internals/protocol.md).
     fn declare_unreported_dead(&mut self) {
         let state = &self.log.mirror;
         let forgotten = self.machines.iter().flat_map(|machine| &machine.disk.forgotten);

@@ -47,7 +47,7 @@ pub(super) struct Agent {
     /// The failed attempts since a node of its own incarnation last answered, if only with a refusal.
     pub(super) unanswered: usize,
     /// When a node of the host's own cluster last answered, plus any pause in renewals that the node allowed.
-    /// The agent tries a restored cluster only after a long silence (rule P1 in docs/protocol.md).
+    /// The agent tries a restored cluster only after a long silence (rule P1 in docs/internals/protocol.md).
     pub(super) answered_at: Ns,
     /// The highest connection number that a node has reported as already used.
     pub(super) used: u64,

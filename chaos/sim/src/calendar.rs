@@ -30,7 +30,7 @@ const FARM_OFF: Ns = 3 * SECOND;
 const ALONE_OFF: Ns = 200 * SECOND;
 const ALONE_BEFORE: Ns = 190 * SECOND;
 
-/// How long a node remembers its samples of the other nodes' clocks (rule P4 in docs/protocol.md).
+/// How long a node remembers its samples of the other nodes' clocks (rule P4 in docs/internals/protocol.md).
 const REMEMBERED: Ns = 600 * SECOND;
 
 /// Derives from `random` how far ahead a wrong clock is (negative: behind) when the correct time is `now_ms`.

@@ -32,7 +32,7 @@ const PEOPLE: usize = 4;
 #[derive(Debug, Clone)]
 pub(super) enum Question {
     /// A user's command with its request id, which makes a retry take effect only once (rule P25 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     User(Command, Uuid),
     /// A request to join the cluster. The node recognises a retry by the joiner's key.
     Join(RedeemToken),

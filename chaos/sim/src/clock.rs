@@ -16,7 +16,7 @@ pub(super) struct Clock {
     shown: Ns,
     since: Ns,
     /// The rate error in parts per million. The protocol allows one percent either way (rules P5, P7 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     ppm: i64,
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Slot {
     /// `None` for the empty entry that a leader commits at the start of its term.
     pub(super) entry: Option<Rc<Entry>>,
     pub(super) reply: Option<Reply>,
-    /// The digest that every node's state must have after this entry (rule I12 in docs/protocol.md). Only
+    /// The digest that every node's state must have after this entry (rule I12 in docs/internals/protocol.md). Only
     /// some indexes have one.
     pub(super) digest: Option<[u8; 32]>,
 }

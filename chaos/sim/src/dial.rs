@@ -1,5 +1,5 @@
 //! Simulates how an agent connects to a node, and to a second node while it keeps the first connection (rule
-//! P17 in docs/protocol.md). The agent sends a hello and the node answers with a welcome; until the agent
+//! P17 in docs/internals/protocol.md). The agent sends a hello and the node answers with a welcome; until the agent
 //! switches to a new connection (a link), that link is on trial. Dial order and timing do not affect safety,
 //! so they are simulated here instead of using the agent's socket code.
 

@@ -86,7 +86,7 @@ impl World {
         self.at_agent(machine, MS, SimEvent::FromShim(key.clone(), event));
     }
 
-    /// Boots a copy of the machine beside the original (rule P8 in docs/protocol.md). The copy is switched
+    /// Boots a copy of the machine beside the original (rule P8 in docs/internals/protocol.md). The copy is switched
     /// off permanently when the fault ends.
     pub(super) fn copy_machine(&mut self, machine: usize, on: bool) {
         if !on {

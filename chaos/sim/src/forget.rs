@@ -1,5 +1,5 @@
 //! Simulates how the leader deletes (trims) old request ids, ended runners and events (rules P25, P26 in
-//! docs/protocol.md), with the same decisions as the node's own loop.
+//! docs/internals/protocol.md), with the same decisions as the node's own loop.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Simulates forgotten hosts (rule P30 in docs/protocol.md). No node admits them. They keep dialling and keep
+//! Simulates forgotten hosts (rule P30 in docs/internals/protocol.md). No node admits them. They keep dialling and keep
 //! their runners, the cluster waits for them before it restarts runners, and eventually an operator lets them
 //! join again.
 

@@ -174,7 +174,7 @@ impl World {
     }
 
     /// Restarts every node from the same backup, under the next incarnation (rules P1, P30 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub(super) fn restore_backup(&mut self, random: u64) {
         let (index, state) = self.backup(random);
         self.rival = None;

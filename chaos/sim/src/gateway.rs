@@ -1,6 +1,6 @@
 //! Simulates a node as the gateway of its agents. It receives their hellos, runner reports and lease
 //! renewals, and sends them answers and the set of runners that they should run (rules P6, P14, P16 in
-//! docs/protocol.md). An agent renews its host's lease regularly, and the leader answers with a grant. A
+//! docs/internals/protocol.md). An agent renews its host's lease regularly, and the leader answers with a grant. A
 //! mutant is a bug that the simulation injects on purpose.
 
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Keeps one host broken (ill) when everything else recovers: it stays off, or reboots repeatedly. Its
 //! restartable runners must resume elsewhere at most 1.01 holds after its last message (rules P7, P8 in
-//! docs/protocol.md). This file also finds runners that wait although a host has free slots.
+//! docs/internals/protocol.md). This file also finds runners that wait although a host has free slots.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Checks that the cluster recovers when all faults have ended (rule I16 in docs/protocol.md). It has a
+//! Checks that the cluster recovers when all faults have ended (rule I16 in docs/internals/protocol.md). It has a
 //! leader within 5 s and ready hosts within 25 s (after many failed attempts, an agent waits up to 8 s before
 //! it reconnects). Once every wait that the protocol requires is over, exactly the wanted runners are
 //! running.

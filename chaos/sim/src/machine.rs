@@ -46,7 +46,7 @@ pub(super) struct Disk {
     pub(super) seen: Epoch,
     pub(super) connection: u64,
     /// The incarnation of the cluster that the host follows, which each restore raises; 0 before the first
-    /// connection (rule P1 in docs/protocol.md).
+    /// connection (rule P1 in docs/internals/protocol.md).
     pub(super) followed: u64,
     pub(super) full: u32,
     /// Ended epochs whose directories retention has removed.

@@ -1,4 +1,4 @@
-//! Voter membership (rule P21 in docs/protocol.md). The product decides which change is due. A change is a
+//! Voter membership (rule P21 in docs/internals/protocol.md). The product decides which change is due. A change is a
 //! raft entry that a majority of both the old and the new voters must have; the simulation checks that, then
 //! makes the change immediately.
 

@@ -29,7 +29,7 @@ const UP_BEFORE: Ns = 3_600 * SECOND;
 /// Why a leader asks its followers to confirm that it leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ask {
-    /// To commit the first entry of its term (rule P7 in docs/protocol.md).
+    /// To commit the first entry of its term (rule P7 in docs/internals/protocol.md).
     Begin,
     /// To answer the waiting lease renewals (rule P5).
     Renewals,

@@ -21,7 +21,7 @@ const KINDS_PER_MILLE: u64 = 350;
 pub(super) struct HostPlan {
     pub(super) slots: u32,
     /// The host cannot make a runner's processes die with the process that supervises them (rule P11 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub(super) weak: bool,
     /// The clock's rate error, in parts per million.
     pub(super) ppm: i64,

@@ -1,6 +1,6 @@
 //! Simulates a second cluster (the rival) next to the serving one. An operator has tried out a backup, or let a node that
 //! was only cut off continue alone, so one node's address answers with another history and a higher incarnation. Hosts must
-//! stay with their own nodes for as long as those serve (rule P1 in docs/protocol.md).
+//! stay with their own nodes for as long as those serve (rule P1 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -21,7 +21,7 @@ const LEASE_EXPIRED: &str = "lease_expired";
 pub(super) enum Stage {
     /// The process exists.
     Forked,
-    /// Its deadline is armed (rule P10 in docs/protocol.md).
+    /// Its deadline is armed (rule P10 in docs/internals/protocol.md).
     Armed,
     /// The command was executed.
     Running,

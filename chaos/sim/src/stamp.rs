@@ -1,5 +1,5 @@
 //! Simulates the timestamps that a leader puts on entries, and its handover when its clock is far from the
-//! voters' median (rule P4 in docs/protocol.md).
+//! voters' median (rule P4 in docs/internals/protocol.md).
 
 use std::time::Duration;
 

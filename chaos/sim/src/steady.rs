@@ -1,5 +1,5 @@
 //! `stratavore-sim steady`: runs days of steady load in virtual time, and checks that every table of the
-//! state stays within its size limit (rules P25, P26 in docs/protocol.md).
+//! state stays within its size limit (rules P25, P26 in docs/internals/protocol.md).
 //!
 //! Covers only what a leader applies, places and deletes (trims), using the product's own decisions. There
 //! are no connections, no processes and no faults except a wrong clock that an operator resets, so two days

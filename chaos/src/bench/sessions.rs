@@ -34,7 +34,7 @@ fn answer(session: &str, n: u64, words: &str) -> Value {
 }
 
 /// Measures moves between hosts, memory per session, and the time until `sessions show` has a new transcript line. A
-/// line is shown only after it is durably stored (rule S6 in docs/protocol.md).
+/// line is shown only after it is durably stored (rule S6 in docs/internals/protocol.md).
 #[must_use]
 pub fn conversation() -> Vec<Figure> {
     let farm = SessionFarm::with_real_agents(Plan::default().nodes(3), 2);

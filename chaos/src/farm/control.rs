@@ -82,7 +82,7 @@ impl LocalFarm {
     }
 
     /// Waits until these nodes report the same applied index and the same digest of their state (rule P24 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     ///
     /// # Panics
     /// When they do not within two minutes.

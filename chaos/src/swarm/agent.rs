@@ -48,7 +48,7 @@ pub(super) struct Agent {
 struct HostState {
     /// Whether the host has ever been granted a lease.
     granted: bool,
-    /// The highest state index that any node has sent (rule P14 in docs/protocol.md).
+    /// The highest state index that any node has sent (rule P14 in docs/internals/protocol.md).
     seen: Option<v1::Epoch>,
     runners: BTreeMap<(String, u64), v1::Observation>,
 }

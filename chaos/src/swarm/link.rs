@@ -51,7 +51,7 @@ impl Host {
             cluster_id: self.cluster.clone(),
             boot_id: BOOT_ID.to_owned(),
             instance: vec![7; 16].into(),
-            // The counter lets nodes recognise the newest connection (rule P14 in docs/protocol.md).
+            // The counter lets nodes recognise the newest connection (rule P14 in docs/internals/protocol.md).
             connection: self.connections.fetch_add(1, Ordering::AcqRel) + 1,
             protocol_min: AGENT_PROTOCOL_MIN,
             protocol_max: AGENT_PROTOCOL_MAX,

@@ -1,4 +1,4 @@
-//! `make chaos`: scripted sessions on the real programs under seeded faults, judged from outside. See docs/chaos.md.
+//! `make chaos`: scripted sessions on the real programs under seeded faults, judged from outside. See docs/internals/chaos.md.
 //!
 //! `schedule` plans the faults and `faults` plays them on the `machines`, while each `person` sends messages. What they see
 //! becomes `evidence`, which the `judge` reads and the `page` sums up.

@@ -37,7 +37,7 @@ impl Random {
     }
 }
 
-/// A kind of fault. docs/chaos.md says what each does.
+/// A kind of fault. docs/internals/chaos.md says what each does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Kind {
     KillNode,

@@ -1,7 +1,7 @@
 //! A stand-in for a model provider's API on loopback, for tests and demos with real coding agents. It serves Anthropic's Messages
 //! API and OpenAI's Responses and chat completions APIs, records every request, and counts tokens.
 //!
-//! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/agents.md
+//! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/concepts/agents.md
 //! lists the steps.
 
 mod conversation;

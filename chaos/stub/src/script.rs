@@ -1,5 +1,5 @@
 //! Interprets the scripts that tell the stub how to respond. A script is the user's newest message, with steps such as `run:
-//! ls ;; say: Done` (see docs/agents.md). The number of tool calls since that message gives the position in the script, so
+//! ls ;; say: Done` (see docs/concepts/agents.md). The number of tool calls since that message gives the position in the script, so
 //! the stub needs no state.
 
 use std::time::Duration;

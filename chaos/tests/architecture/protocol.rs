@@ -1,11 +1,11 @@
-//! Checks that `docs/protocol.md` defines every rule that is cited anywhere, and that the files and tests it names
+//! Checks that `docs/internals/protocol.md` defines every rule that is cited anywhere, and that the files and tests it names
 //! exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::root;
 
-const PAGE: &str = "docs/protocol.md";
+const PAGE: &str = "docs/internals/protocol.md";
 
 /// The contents of the repository's source and documentation files, keyed by path from the root.
 fn texts() -> BTreeMap<String, String> {

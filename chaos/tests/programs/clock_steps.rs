@@ -1,4 +1,4 @@
-//! Tests wall clocks that are stepped while their nodes run (rule P4 in docs/protocol.md).
+//! Tests wall clocks that are stepped while their nodes run (rule P4 in docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};

@@ -1,4 +1,4 @@
-//! Tests nodes whose clocks differ by an hour (rule P4 in docs/protocol.md). The cluster's time follows the voters'
+//! Tests nodes whose clocks differ by an hour (rule P4 in docs/internals/protocol.md). The cluster's time follows the voters'
 //! median, whichever node leads. If a wrong clock has driven that time ahead, an administrator can lower it again.
 
 use std::time::{SystemTime, UNIX_EPOCH};

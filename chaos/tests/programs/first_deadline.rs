@@ -1,4 +1,4 @@
-//! Tests a runner whose start coincides with an outage of all nodes (rule P10 in docs/protocol.md).
+//! Tests a runner whose start coincides with an outage of all nodes (rule P10 in docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};

@@ -1,4 +1,4 @@
-//! Tests that hosts without runners renew their leases less often (rule P5 in docs/protocol.md), yet still accept work
+//! Tests that hosts without runners renew their leases less often (rule P5 in docs/internals/protocol.md), yet still accept work
 //! and are noticed when they die.
 
 use serde_json::Value;

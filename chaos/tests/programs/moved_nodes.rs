@@ -1,5 +1,5 @@
 //! Tests that nodes which restart at new addresses, several at once, find each other again and record the new addresses
-//! (rule P21 in docs/protocol.md).
+//! (rule P21 in docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};

@@ -1,4 +1,4 @@
-//! Tests a planned stop of the last nodes (rule P13 in docs/protocol.md). The stop switches on maintenance mode, which
+//! Tests a planned stop of the last nodes (rule P13 in docs/internals/protocol.md). The stop switches on maintenance mode, which
 //! extends the runners' holds, and the first stable quorum switches it off. If no runner would end, the stop does not
 //! wait.
 

@@ -1,5 +1,5 @@
 //! Tests a node whose state rows were altered on disk. Comparing digests with the other nodes detects this (rule P24 in
-//! docs/protocol.md). The node is then quarantined: it still replicates the log and votes, but serves nothing until it
+//! docs/internals/protocol.md). The node is then quarantined: it still replicates the log and votes, but serves nothing until it
 //! has copied another node's state.
 
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! Tests a gateway that is cut off from the other nodes but not from its agents. The agents move to another node
-//! (rule P17 in docs/protocol.md), and no runner dies, is lost or starts twice.
+//! (rule P17 in docs/internals/protocol.md), and no runner dies, is lost or starts twice.
 
 use std::time::{Duration, Instant};
 

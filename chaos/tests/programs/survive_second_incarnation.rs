@@ -1,5 +1,5 @@
 //! Tests a restore or forced recovery, which creates a new incarnation of the cluster, while the original is still
-//! serving (rule P1 in docs/protocol.md). The original keeps its quorum, hosts and runners, and an unnecessary recovery
+//! serving (rule P1 in docs/internals/protocol.md). The original keeps its quorum, hosts and runners, and an unnecessary recovery
 //! is refused.
 
 use std::fs;

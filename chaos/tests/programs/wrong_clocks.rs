@@ -1,5 +1,5 @@
 //! Tests that a wrong clock on any one machine causes no refusals, and that a cluster whose time is days ahead can be
-//! repaired (rule P4 in docs/protocol.md).
+//! repaired (rule P4 in docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};

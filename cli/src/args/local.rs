@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// A cluster has at most five voting nodes, because more would only slow down every Raft commit (rule P21 in docs/protocol.md).
+/// A cluster has at most five voting nodes, because more would only slow down every Raft commit (rule P21 in docs/internals/protocol.md).
 const NODES_MAX: i64 = 5;
 
 /// The most simulated hosts that `up` starts. Each has a host agent, which is a separate process with its own connection. More

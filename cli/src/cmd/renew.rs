@@ -1,7 +1,7 @@
 //! Keeps the user's context up to date after each command.
 //!
 //! The certificate is renewed after two thirds of its lifetime. The CA can change too: a removed node still has the CA's key,
-//! so the cluster switches to a new CA. The context is then updated to trust the new CA (rule P18 in docs/protocol.md).
+//! so the cluster switches to a new CA. The context is then updated to trust the new CA (rule P18 in docs/internals/protocol.md).
 //! A failed update does not affect the command, and is reported only with `--debug`.
 
 use std::time::Duration;

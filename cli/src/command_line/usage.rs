@@ -36,7 +36,7 @@ const FORMER_COMMANDS: [(&str, [&str; 3]); 3] = [
         [
             "there is no command or project \"chaos\"",
             "faults are injected into a cluster that the trial starts for itself, never into yours",
-            "run `make chaos` in Stratavore's source tree; docs/chaos.md there describes it",
+            "run `make chaos` in Stratavore's source tree; docs/internals/chaos.md there describes it",
         ],
     ),
 ];

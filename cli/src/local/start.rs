@@ -235,7 +235,7 @@ pub(crate) async fn wait_until_ready(app: &App, layout: &Layout, programs: &Prog
 }
 
 /// Whether `wanted` nodes have joined and all expected voters are reachable. The number of voters is kept odd, so with an even
-/// number of nodes, one node has no vote (rule P21 in docs/protocol.md).
+/// number of nodes, one node has no vote (rule P21 in docs/internals/protocol.md).
 fn all_nodes_ready(nodes: &[Node], wanted: usize) -> bool {
     let voters = nodes.iter().filter(|node| node.voter && node.reachable).count();
     nodes.len() >= wanted

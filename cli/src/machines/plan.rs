@@ -83,12 +83,12 @@ pub(super) fn check_machine(facts: &Facts, role: Role) -> Result<()> {
     if !["x86_64", "aarch64"].contains(&facts.architecture.as_str()) {
         return Err(Failure::new(Exit::Conflict, format!("its architecture is {}", facts.architecture))
             .cause("releases are built for x86_64 and aarch64")
-            .advise("build the programs there, and install them by hand as docs/tasks/install.md says"));
+            .advise("build the programs there, and install them by hand as docs/guides/install.md says"));
     }
     if !facts.has_systemd {
         return Err(Failure::new(Exit::Conflict, "it does not run systemd")
             .cause("the programs are installed as services of systemd")
-            .advise("join it by hand as docs/tasks/install.md says, and start the program with the machine's own tools"));
+            .advise("join it by hand as docs/guides/install.md says, and start the program with the machine's own tools"));
     }
     if facts.member(role).is_none() && facts.system.service(role).is_locked {
         return Err(needs_root(facts, &format!("root has installed a {} there", role.word())));
@@ -144,7 +144,7 @@ pub(super) fn check_replaceable(facts: &Facts, role: Role) -> Result<()> {
     if facts.package_of(role).is_some() && facts.scope(role) == Scope::User {
         return Err(Failure::new(Exit::Conflict, "cannot replace its programs")
             .cause("a user's service runs those of the system's package")
-            .advise("install the package and restart the service by hand, as docs/tasks/upgrade.md says"));
+            .advise("install the package and restart the service by hand, as docs/guides/upgrade.md says"));
     }
     Ok(())
 }

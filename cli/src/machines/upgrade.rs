@@ -281,7 +281,7 @@ impl Sought {
             .collect();
         Failure::new(Exit::NotFound, "cannot reach its machine")
             .cause(reasons.join("; "))
-            .advise("name the machine as an argument, [USER@]HOST, or upgrade it by hand as docs/tasks/upgrade.md says")
+            .advise("name the machine as an argument, [USER@]HOST, or upgrade it by hand as docs/guides/upgrade.md says")
     }
 }
 

@@ -89,7 +89,7 @@ pub(crate) async fn checkpoint_and_read(
     Ok(content)
 }
 
-/// Reads the late content. Its records are kept, but are not part of the conversation (rule S2 in docs/protocol.md). The result
+/// Reads the late content. Its records are kept, but are not part of the conversation (rule S2 in docs/internals/protocol.md). The result
 /// has one item for each epoch with late content.
 pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let store = Store::new(app, "read the session");

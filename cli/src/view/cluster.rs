@@ -26,7 +26,7 @@ pub(crate) struct NodeJson {
     reachable: bool,
     voter: bool,
     /// Why the node is quarantined, or null if it is not. A node whose state differs from the majority's is quarantined and
-    /// serves no requests (rule P24 in docs/protocol.md).
+    /// serves no requests (rule P24 in docs/internals/protocol.md).
     quarantined: Option<String>,
     /// How far the node's clock is ahead of the median of the voters' clocks, or null while that is unknown.
     clock_ahead_ms: Option<i64>,

@@ -30,7 +30,7 @@ pub(crate) struct HostJson {
     runners: u32,
     /// The capabilities that the host agent has detected on the machine, such as `cgroup2`.
     features: Vec<String>,
-    /// The kind of lease (rule P13 in docs/protocol.md). A "bounded" lease can expire. An "unbounded" lease never expires, and is
+    /// The kind of lease (rule P13 in docs/internals/protocol.md). A "bounded" lease can expire. An "unbounded" lease never expires, and is
     /// used when the cluster has just one host. "bounding" is the transition from unbounded to bounded.
     lease: Option<String>,
     draining: bool,

@@ -1,4 +1,4 @@
-# docs/containers.md explains the chart.
+# docs/guides/compose-and-kubernetes.md explains the chart.
 
 # Required: the image that deploy/container/build.sh made, in a registry of yours, with its tag.
 image: ""

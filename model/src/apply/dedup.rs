@@ -1,4 +1,4 @@
-//! Makes a retried request take effect only once (rule P25 in docs/protocol.md). The replicated state has one row, a
+//! Makes a retried request take effect only once (rule P25 in docs/internals/protocol.md). The replicated state has one row, a
 //! [`DedupRecord`], for each recent request. The row holds the request id and the reply, and a retry gets that reply again.
 //!
 //! These rows together are called the *window*. The `Trim` command removes the oldest ones. A retry of a removed request would

@@ -12,7 +12,7 @@ pub struct Entry {
     /// Who sent the command: a user, a host, a node, or the cluster itself.
     pub actor: Actor,
     /// Set whenever a user asks for a change. A retry carries the same id, so that it takes effect only once (rule P25 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub request_id: Option<Uuid>,
     /// The wall-clock time at which the command was proposed. Applying the entry advances the replicated state's clock to this
     /// time, unless that clock is already later (rule P4).

@@ -208,7 +208,7 @@ impl Rejected {
         Self::new(Code::BadName, error.to_string(), next).with_field(field)
     }
 
-    /// Creates the rejection for a command that panicked (rule P23 in docs/protocol.md).
+    /// Creates the rejection for a command that panicked (rule P23 in docs/internals/protocol.md).
     #[must_use]
     pub fn internal_error() -> Self {
         Self::new(

@@ -1,5 +1,5 @@
 //! Tests of the checks and guarantees that all entries share. `Lab` is an in-memory cluster to which a test applies commands.
-//! A test name that starts with `p4_` refers to rule P4 in docs/protocol.md, and so on.
+//! A test name that starts with `p4_` refers to rule P4 in docs/internals/protocol.md, and so on.
 //! `lab.request_id_with_age(ago_ms)` makes a request id (a UUID v7) that was created that long ago.
 
 use super::*;

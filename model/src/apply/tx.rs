@@ -1,5 +1,5 @@
 //! The transaction in which one Raft log entry is applied to the replicated state. Commands change the state's rows and emit
-//! events through the transaction, which either commits completely or leaves no trace (rule P23 in docs/protocol.md).
+//! events through the transaction, which either commits completely or leaves no trace (rule P23 in docs/internals/protocol.md).
 
 use std::collections::btree_map::{self, BTreeMap};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The replicated command `AdoptRunner`, which implements `stratavore runners adopt`. It gives a project and a name to an orphan.
 //!
 //! An *orphan* is a runner that a host reported but the cluster did not know, for example after a restore from a backup (rule P14
-//! in docs/protocol.md). Orphans are kept in the placeholder project [`ORPHANED`].
+//! in docs/internals/protocol.md). Orphans are kept in the placeholder project [`ORPHANED`].
 
 use serde::Serialize;
 

@@ -1,5 +1,5 @@
 //! The replicated command `AdoptSession` copies a session's record from the session store into the replicated state (rule S3 in
-//! docs/protocol.md). The store is separate from the replicated state, which holds only one small row for each session.
+//! docs/internals/protocol.md). The store is separate from the replicated state, which holds only one small row for each session.
 //!
 //! A session has no row if it was imported, if it has not been used for a long time, or if the cluster was restored from a backup
 //! that is older than the session.

@@ -1,5 +1,5 @@
 //! The replicated command `AdvancePull`: one step that the leader has decided for a pull. What the step has read on the forge and what it
-//! causes in the cluster happen together or not at all (rule G1 in docs/protocol.md).
+//! causes in the cluster happen together or not at all (rule G1 in docs/internals/protocol.md).
 
 use uuid::Uuid;
 

@@ -17,7 +17,7 @@ use crate::state::canonical::Format;
 
 const ANSWER_SOURCES: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"];
 
-/// Answers a question. Only the first answer counts (rule S7 in docs/protocol.md).
+/// Answers a question. Only the first answer counts (rule S7 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AnswerQuestion {
     /// The question's id.

@@ -35,7 +35,7 @@ pub struct Placement {
     pub host: HostId,
 }
 
-/// Places runners. They all get the same epoch: the position of the log entry that holds this command (rule P2 in docs/protocol.md).
+/// Places runners. They all get the same epoch: the position of the log entry that holds this command (rule P2 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
     pub placements: Vec<Placement>,

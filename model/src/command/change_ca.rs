@@ -1,4 +1,4 @@
-//! The replicated command `ChangeCa` replaces the cluster's certificate authority, or CA (rule P18 in docs/protocol.md). That is
+//! The replicated command `ChangeCa` replaces the cluster's certificate authority, or CA (rule P18 in docs/internals/protocol.md). That is
 //! needed after a node is removed, because the node still knows the CA's private key and could issue any certificate.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The replicated command `ChargeUsage` carries a host's usage reports (rules S9, S10 in docs/protocol.md). A report says what
+//! The replicated command `ChargeUsage` carries a host's usage reports (rules S9, S10 in docs/internals/protocol.md). A report says what
 //! one coding-agent session has spent at AI model providers. It can also ask for permission to spend more.
 //!
 //! If a session has exceeded a budget, the command stops or parks the session's runner.

@@ -1,5 +1,5 @@
 //! The replicated command `ConfirmReboot` records that a host's reboot has ended the runners that were running there (rule P8 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! A host reports a reboot by connecting with a new kernel boot id. That alone does not prove that the runners have ended: the
 //! connection might come from a clone, while the original machine still runs. The Raft leader therefore proposes this command

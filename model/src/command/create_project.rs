@@ -106,7 +106,7 @@ impl CommandHandler for CreateProject {
             // The content of the project's `.stratavore.yaml`, which is stored when a runner is launched.
             file: None,
             // Nodes that run an older release would drop this field, and all nodes must store the same record. It is therefore
-            // stored only from cluster version 6 on (rule P22 in docs/protocol.md).
+            // stored only from cluster version 6 on (rule P22 in docs/internals/protocol.md).
             agent: if tx.state().is_version_at_least(VERSION_6) {
                 truncate_text(&self.agent)
             } else {

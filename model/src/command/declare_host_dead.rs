@@ -1,5 +1,5 @@
 //! The replicated command `DeclareHostDead`, which implements `stratavore hosts declare-dead`. With it, an operator declares that
-//! nothing is running on an unresponsive host any more (rule P30 in docs/protocol.md).
+//! nothing is running on an unresponsive host any more (rule P30 in docs/internals/protocol.md).
 //!
 //! To *cover* an epoch is to record it as dead: the cluster refuses the host's connections for as long as the host reports that
 //! epoch as running.

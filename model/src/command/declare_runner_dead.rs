@@ -1,5 +1,5 @@
 //! The replicated command `DeclareRunnerDead`, behind `stratavore runners declare-dead`: an operator declares that no process
-//! of a runner is left (rule P15 in docs/protocol.md).
+//! of a runner is left (rule P15 in docs/internals/protocol.md).
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! The Raft command `DeleteSession` (rule S3 in docs/protocol.md). The command is proposed when a user runs
+//! The Raft command `DeleteSession` (rule S3 in docs/internals/protocol.md). The command is proposed when a user runs
 //! `stratavore sessions delete`, and when a session has been kept for as long as the setting `sessions.keep` allows.
 
 use serde::Serialize;

@@ -1,5 +1,5 @@
 //! The replicated command `DropHistory`, which implements `stratavore history drop`. Only this command can discard events that
-//! have not been exported yet (rule P26 in docs/protocol.md).
+//! have not been exported yet (rule P26 in docs/internals/protocol.md).
 
 use serde::Serialize;
 

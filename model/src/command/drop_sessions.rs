@@ -1,5 +1,5 @@
 //! The replicated command `DropSessions` removes the rows of deleted and long-unused sessions from the replicated state, to
-//! keep that state small (rule P26 in docs/protocol.md). The command does not change the session store (rule S3).
+//! keep that state small (rule P26 in docs/internals/protocol.md). The command does not change the session store (rule S3).
 
 use uuid::Uuid;
 

@@ -1,5 +1,5 @@
 //! The replicated command `FenceHost` declares the runners on a silent host dead, so that they can be started elsewhere (rule P7
-//! in docs/protocol.md). The declaration is called a *fence*, and it *covers* the runners that it declares dead.
+//! in docs/internals/protocol.md). The declaration is called a *fence*, and it *covers* the runners that it declares dead.
 //!
 //! When its host loses contact with the leader, a `keep` runner continues to run, and is never covered. A `stop` runner is killed
 //! by its host after its hold. The leader proposes a fence once the host has been silent for longer than the hold.

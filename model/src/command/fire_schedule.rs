@@ -86,7 +86,7 @@ impl FireSchedule {
     /// Launches the runners on behalf of the schedule's creator, unless a runner from the previous launch has not ended yet.
     ///
     /// If the launch is refused, this returns the error code. The returned text is stored in the replicated state, so it must be
-    /// the same on every node (rule P22 in docs/protocol.md). The error message would not do, because nodes that run different
+    /// the same on every node (rule P22 in docs/internals/protocol.md). The error message would not do, because nodes that run different
     /// releases can word it differently.
     fn launch_runners(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
         let state = tx.state();

@@ -41,7 +41,7 @@ pub struct HostConnect {
     pub gateway: NodeId,
     /// The sequence number of this connection. The agent keeps the counter on its disk, and increments it for each connection.
     pub connection: u64,
-    /// The agent has received every request to start a runner up to this log position (rule P14 in docs/protocol.md).
+    /// The agent has received every request to start a runner up to this log position (rule P14 in docs/internals/protocol.md).
     pub seen: Option<StatePosition>,
     /// All runners on the host: live ones, and ended ones whose end the cluster has not acknowledged yet.
     pub observations: Vec<Observation>,

@@ -1,5 +1,5 @@
 //! The replicated command `HostReachable`, which the leader proposes when an unreachable host renews its lease again (rule P7 in
-//! docs/protocol.md). While a host is unreachable, its runners are marked as lost. `HostReachable` clears that mark.
+//! docs/internals/protocol.md). While a host is unreachable, its runners are marked as lost. `HostReachable` clears that mark.
 //!
 //! A host that merely reconnects keeps its host epoch (rule P3).
 

@@ -1,5 +1,5 @@
 //! The replicated command `HostUnreachable`, which the leader proposes when the renewal of a host's lease is overdue (rule P7 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use super::report::require_member_host;
 use crate::apply::reply::{Code, Rejected, Reply};

@@ -31,7 +31,7 @@ pub struct InitCluster {
     pub node_spki: SpkiHash,
     /// The release of `stratavored` that the first node runs.
     pub node_version: String,
-    /// The initial cluster version, which selects the features that are in force (rule P22 in docs/protocol.md).
+    /// The initial cluster version, which selects the features that are in force (rule P22 in docs/internals/protocol.md).
     pub version: u32,
     /// The newest cluster version that the first node supports.
     pub node_max_version: u32,

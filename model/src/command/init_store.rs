@@ -6,7 +6,7 @@ use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 
-/// A copy of the store can be empty because the store is new, or because the node has lost its data (rule S4 in docs/protocol.md).
+/// A copy of the store can be empty because the store is new, or because the node has lost its data (rule S4 in docs/internals/protocol.md).
 /// This command succeeds only once in a cluster, so the node whose proposal succeeds knows that the store is new.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitStore {}

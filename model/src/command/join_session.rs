@@ -1,7 +1,7 @@
 //! The replicated command `JoinSession` connects a new epoch of a session to the conversation so far.
 //!
 //! The command sets the resume point, which is the position in the stored conversation from which the epoch continues (rule S2 in
-//! docs/protocol.md). A node proposes the command before the coding agent starts.
+//! docs/internals/protocol.md). A node proposes the command before the coding agent starts.
 
 use uuid::Uuid;
 

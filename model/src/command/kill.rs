@@ -1,5 +1,5 @@
 //! The replicated command `Kill`, which implements `stratavore kill`. For a running runner, `Kill` only requests the stop; the
-//! runner is recorded as ended when its host reports the end (rule P15 in docs/protocol.md).
+//! runner is recorded as ended when its host reports the end (rule P15 in docs/internals/protocol.md).
 //!
 //! Cluster version 6 fixed bugs in this command. At a lower version the old behaviour stays, so that old and new nodes apply log
 //! entries identically.

@@ -200,7 +200,7 @@ impl Launch {
         crate::repository::complete(tx.state(), &mut spec, project)?;
         spec.slots = spec.slots.max(1);
         spec.isolation = spec.isolation.max(project.isolation);
-        // Before cluster version 6, reset the newer fields, because older nodes would drop them (rule P22 in docs/protocol.md).
+        // Before cluster version 6, reset the newer fields, because older nodes would drop them (rule P22 in docs/internals/protocol.md).
         if !tx.state().is_version_at_least(VERSION_6) {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
             spec.isolation = crate::Isolation::Process;

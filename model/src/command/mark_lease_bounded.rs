@@ -1,5 +1,5 @@
 //! The replicated command `MarkLeaseBounded` records that the deadlines of a host's runners are *normal*: none is missing and
-//! none is extended (rule P13 in docs/protocol.md). A runner's *deadline* is the time at which it is stopped if its host has lost
+//! none is extended (rule P13 in docs/internals/protocol.md). A runner's *deadline* is the time at which it is stopped if its host has lost
 //! contact with the cluster.
 //!
 //! The leader proposes the command when a renewal confirms that the deadlines are normal again. That is needed in two cases:

@@ -115,7 +115,7 @@ use crate::identity::Actor;
 use crate::state::canonical::Format;
 
 /// What every command implements. The behaviour of a released command must never change, since nodes replay old entries (rule
-/// P22 in docs/protocol.md).
+/// P22 in docs/internals/protocol.md).
 pub(crate) trait CommandHandler {
     /// The command's name in logs, metrics and the audit chain.
     const NAME: &'static str;

@@ -15,7 +15,7 @@ use crate::inbox::{
 };
 use crate::session::require_session;
 
-/// Records a new question. Repeating the command for the same question changes nothing (rule S7 in docs/protocol.md).
+/// Records a new question. Repeating the command for the same question changes nothing (rule S7 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenQuestion {
     pub host: HostId,

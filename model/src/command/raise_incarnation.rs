@@ -1,4 +1,4 @@
-//! The replicated command `RaiseIncarnation`, which is the first log entry after a recovery (rule P1 in docs/protocol.md). A
+//! The replicated command `RaiseIncarnation`, which is the first log entry after a recovery (rule P1 in docs/internals/protocol.md). A
 //! recovery can lose the newest log entries. The incarnation is part of every id that is made from a log index, so an id stays
 //! unique even if the index of a lost entry is used again.
 //!

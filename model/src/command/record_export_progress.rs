@@ -1,5 +1,5 @@
 //! The replicated command `RecordExportProgress` records how far the leader has exported the event log to Postgres or RabbitMQ
-//! (rules P26, P28 in docs/protocol.md). This command emits an alert event when the backlog reaches half of its limit.
+//! (rules P26, P28 in docs/internals/protocol.md). This command emits an alert event when the backlog reaches half of its limit.
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;

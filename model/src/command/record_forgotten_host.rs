@@ -1,4 +1,4 @@
-//! The replicated command `RecordForgottenHost` records a forgotten host (rule P30 in docs/protocol.md). A node proposes the
+//! The replicated command `RecordForgottenHost` records a forgotten host (rule P30 in docs/internals/protocol.md). A node proposes the
 //! command when an unknown host presents a certificate of this cluster.
 
 use crate::apply::reply::{Rejected, Reply};

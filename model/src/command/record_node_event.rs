@@ -1,5 +1,5 @@
 //! The replicated command `RecordNodeEvent` lets a node record an event about itself. The event says that the node's copy of the
-//! replicated state is wrong or has been replaced (rule P24 in docs/protocol.md), or that the node's clock is wrong (rule P4).
+//! replicated state is wrong or has been replaced (rule P24 in docs/internals/protocol.md), or that the node's clock is wrong (rule P4).
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;

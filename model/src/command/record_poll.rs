@@ -1,5 +1,5 @@
 //! The replicated command `RecordPoll`, which says how far a forge has been read, or that it should be read now (rule G7 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;

@@ -23,7 +23,7 @@ pub struct SessionNote {
     pub summary: Summary,
 }
 
-/// A host sends this command only after it has saved the data that the summaries refer to (rule S6 in docs/protocol.md).
+/// A host sends this command only after it has saved the data that the summaries refer to (rule S6 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSessionSummaries {
     pub host: HostId,

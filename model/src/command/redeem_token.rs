@@ -48,7 +48,7 @@ pub enum Joiner {
         addresses: NodeAddresses,
         /// The release of the node's program.
         version: String,
-        /// The newest cluster version that the node's program supports. See rule P22 in docs/protocol.md.
+        /// The newest cluster version that the node's program supports. See rule P22 in docs/internals/protocol.md.
         max_version: u32,
     },
     User {

@@ -1,4 +1,4 @@
-//! The replicated command `RemoveHost`, which implements `stratavore hosts remove` (rule P18 in docs/protocol.md).
+//! The replicated command `RemoveHost`, which implements `stratavore hosts remove` (rule P18 in docs/internals/protocol.md).
 //!
 //! When a forgotten host tries to connect, the cluster creates a record for it, but does not register its key.
 

@@ -1,5 +1,5 @@
 //! The replicated command `RemoveNode`, behind `stratavore cluster remove`. It marks a node as removed and revokes its TLS keys,
-//! after the node has been taken out of the Raft voters (rule P21 in docs/protocol.md).
+//! after the node has been taken out of the Raft voters (rule P21 in docs/internals/protocol.md).
 
 use serde::Serialize;
 

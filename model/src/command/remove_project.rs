@@ -86,7 +86,7 @@ fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
     // After a restore from a backup, the cluster does not know what is running until each host has sent the list of its runners.
     // A runner that a user kills in the meantime might therefore turn out to be running on one of those hosts. The cluster needs
     // the runner's row to tell that host to stop it, so the row must be kept until all lists have arrived (rule P30 in
-    // docs/protocol.md). For such a runner, `run_details.killed_in_incarnation` holds the cluster's incarnation at the time of
+    // docs/internals/protocol.md). For such a runner, `run_details.killed_in_incarnation` holds the cluster's incarnation at the time of
     // the kill.
     let lists_are_missing = state.hosts_without_runner_list().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);

@@ -21,7 +21,7 @@ impl CommandHandler for RemoveSchedule {
     // Schedules exist only from cluster version 6 on. The cluster version selects the features that are enabled.
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    // The cluster compares this hash to tell a retry from a different request with the same request id (rule P25 in docs/protocol.md).
+    // The cluster compares this hash to tell a retry from a different request with the same request id (rule P25 in docs/internals/protocol.md).
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, &self.id)
     }

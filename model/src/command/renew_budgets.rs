@@ -1,4 +1,4 @@
-//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). A *window* is the start
+//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/internals/protocol.md). A *window* is the start
 //! and end time of one period. The command carries the new window, because nodes with different time zone data might compute
 //! different windows.
 

@@ -118,7 +118,7 @@ pub(super) fn require_member_host(tx: &Tx<'_>, id: HostId) -> Result<HostRecord,
 pub(super) enum ObserveResult {
     /// The observation was applied, or is stale and no longer needed.
     Acknowledge,
-    /// Do not acknowledge: the cluster does not know the runner, and the runner has not ended (rule P14 in docs/protocol.md).
+    /// Do not acknowledge: the cluster does not know the runner, and the runner has not ended (rule P14 in docs/internals/protocol.md).
     UnknownRunner,
 }
 

@@ -1,6 +1,6 @@
 //! The replicated command `ReserveNode`, which `stratavore cluster snapshot` sends when it makes a backup. It reserves a node id
 //! and a public key for a future node: the *restored node*, which is created when someone restores that backup (rules P18 and P30
-//! in docs/protocol.md). A key is identified by the hash of its SubjectPublicKeyInfo (`spki`).
+//! in docs/internals/protocol.md). A key is identified by the hash of its SubjectPublicKeyInfo (`spki`).
 
 use std::sync::Arc;
 

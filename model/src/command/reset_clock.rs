@@ -1,4 +1,4 @@
-//! The replicated command `ResetClock`, which implements `stratavore cluster clock reset` (rule P4 in docs/protocol.md).
+//! The replicated command `ResetClock`, which implements `stratavore cluster clock reset` (rule P4 in docs/internals/protocol.md).
 //!
 //! Cluster time follows the timestamps that the leader puts on Raft entries, and only this command can set it back. Its
 //! `ClockRecord` holds three times:

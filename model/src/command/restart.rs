@@ -96,7 +96,7 @@ pub(super) fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
 }
 
 /// Refuses a runner whose command line is unknown. That is the case if the cluster has no record of the launch, and learned of
-/// the runner only from its host's report (rule P14 in docs/protocol.md).
+/// the runner only from its host's report (rule P14 in docs/internals/protocol.md).
 ///
 /// All nodes must get the same result, but older releases lack this check. It is therefore skipped below cluster version 6,
 /// where some nodes might still run such a release.

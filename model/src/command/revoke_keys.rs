@@ -1,6 +1,6 @@
 //! The replicated command `RevokeKeys`, which implements `stratavored restore --removed-keys FILE`. Nodes, hosts and users
 //! authenticate with public keys. If a key was revoked after a backup was taken, restoring that backup would make the key valid
-//! again. This command prevents that by revoking such keys in the restored state (rule P30 in docs/protocol.md).
+//! again. This command prevents that by revoking such keys in the restored state (rule P30 in docs/internals/protocol.md).
 //!
 //! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). The row of a revoked key stays in the replicated state,
 //! marked as `removed`.

@@ -1,4 +1,4 @@
-//! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md).
+//! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/internals/protocol.md).
 //!
 //! During maintenance, leases and holds are extended.
 //!

@@ -20,7 +20,7 @@ pub struct SetNodeAddress {
     pub addresses: NodeAddresses,
     /// The release of the node's program, such as "0.1.0".
     pub version: String,
-    /// The newest cluster version that the node's program supports (rule P22 in docs/protocol.md).
+    /// The newest cluster version that the node's program supports (rule P22 in docs/internals/protocol.md).
     pub max_version: u32,
 }
 

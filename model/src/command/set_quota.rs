@@ -86,7 +86,7 @@ impl SetQuota {
 mod tests {
     //! `Lab` is an in-memory cluster. The number that its methods take is the quota for `create_project`, the number of runners
     //! for `launch`, and the host's capacity in runners for `add_connected_host`. `assign` places a runner on a host. The prefix
-    //! `p22_` refers to rule P22 in docs/protocol.md.
+    //! `p22_` refers to rule P22 in docs/internals/protocol.md.
 
     use crate::Code;
     use crate::command::VERSION_6;

@@ -2,7 +2,7 @@
 //!
 //! A question can be answered in two ways: through the cluster, which passes the answer on to the host, or directly at the coding
 //! agent's terminal. The coding agent accepts the first answer that reaches it, so only the coding agent's host can report which
-//! answer was accepted (rule S7 in docs/protocol.md).
+//! answer was accepted (rule S7 in docs/internals/protocol.md).
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;

@@ -1,5 +1,5 @@
 //! The replicated command `StopWaitingForHost` ends the cluster's wait for a host's list of runners after a recovery (rule P30 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! A recovery can lose the newest Raft log entries, so a runner that seems to be waiting for a host might already be running on
 //! one. To avoid starting it twice, the cluster starts no runner from before the recovery until every host has listed its

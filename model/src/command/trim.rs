@@ -1,5 +1,5 @@
 //! The replicated command `Trim` deletes old data, so that the replicated state does not grow without limit (rules P25, P26 in
-//! docs/protocol.md). It deletes:
+//! docs/internals/protocol.md). It deletes:
 //!
 //! - Settled runners.
 //! - Join tokens that are used, revoked or expired.

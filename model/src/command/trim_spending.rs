@@ -1,5 +1,5 @@
 //! The replicated command `TrimSpending` limits the size of the table that records what coding agents spend on language models
-//! (rule P26 in docs/protocol.md). The command treats the rows as follows:
+//! (rule P26 in docs/internals/protocol.md). The command treats the rows as follows:
 //!
 //! - A `Charge` is one line of the bill, for one day. The oldest lines are merged.
 //! - A session's `Budget` is removed once that session no longer exists.

@@ -11,7 +11,7 @@
 //! - The link of the segment's last event. Snapshots and backups of the state therefore always contain the newest link.
 //!
 //! The texts in an [`AuditRecord`] are hashed into links, and nodes of different releases must compute the same links. Their
-//! wording can therefore change only with a new cluster version (rule P22 in docs/protocol.md).
+//! wording can therefore change only with a new cluster version (rule P22 in docs/internals/protocol.md).
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -174,7 +174,7 @@ impl Arguments {
 
 #[cfg(test)]
 mod tests {
-    //! `Lab` is an in-memory cluster. A test name that begins with `i15` refers to invariant I15 in docs/protocol.md.
+    //! `Lab` is an in-memory cluster. A test name that begins with `i15` refers to invariant I15 in docs/internals/protocol.md.
 
     use super::*;
     use crate::command::{CreateProject, EventRetention, SetQuota, Trim};

@@ -1,7 +1,7 @@
 //! Tracks the export of the *event log*, the record of changes that is kept in the replicated state. The Raft leader exports the
 //! events to Postgres or, in a cluster without Postgres, directly to the RabbitMQ broker. The events that are not exported yet
 //! are the *backlog*. These events must not be deleted. So when the backlog nears its size limit, the cluster refuses commands
-//! that would add more events (rules P26, P28 in docs/protocol.md).
+//! that would add more events (rules P26, P28 in docs/internals/protocol.md).
 //!
 //! Each event has an ordering *key*, which names what the event is about, such as a host or a project. Events with the same key
 //! reach the broker in order. A key is *held* while the broker does not accept its events.

@@ -1,5 +1,5 @@
 //! A project's connection to its *forge*, a git server with issues and pull requests, and the work that is on its way there (rules G1
-//! to G7 in docs/protocol.md). The leader decides what happens next, in `stratavore_pulls`.
+//! to G7 in docs/internals/protocol.md). The leader decides what happens next, in `stratavore_pulls`.
 
 pub(crate) mod publishing;
 mod pull;

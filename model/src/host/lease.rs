@@ -1,5 +1,5 @@
 //! Computes which runners of a silent host the leader is allowed to declare dead, how long it must wait first, and on what terms
-//! it grants a host's lease (rules P5, P7, P9-P11, P13 in docs/protocol.md). The leader makes its decisions with these functions.
+//! it grants a host's lease (rules P5, P7, P9-P11, P13 in docs/internals/protocol.md). The leader makes its decisions with these functions.
 //! The Raft commands that record those decisions call the same functions to check them.
 //!
 //! - A host counts as present while it has a *lease*, which it must keep renewing with the leader. A lease lasts `ttl_ms`.

@@ -1,4 +1,4 @@
-//! Tells which runners must wait to be started after a recovery (rule P30 in docs/protocol.md). A recovery is a restore from a
+//! Tells which runners must wait to be started after a recovery (rule P30 in docs/internals/protocol.md). A recovery is a restore from a
 //! backup, or a forced restart of a cluster that has lost its quorum. Both can lose the newest Raft log entries. If the entry
 //! that placed a runner on a host is lost, the state shows the runner as pending, although it is running. If the entry that
 //! added a host is lost, the host is forgotten. A forgotten host might have runners too. So when such a host tries to connect,

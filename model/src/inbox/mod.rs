@@ -1,5 +1,5 @@
 //! The inbox: the questions that coding agents ask people, and the policies that answer some of them automatically (rule S7 in
-//! docs/protocol.md). A question's row in the replicated state holds at most the beginning of a long text; the full text stays on
+//! docs/internals/protocol.md). A question's row in the replicated state holds at most the beginning of a long text; the full text stays on
 //! the host where the coding agent runs.
 //!
 //! A question belongs to one epoch. It is closed when the coding agent confirms the answer or withdraws the question, or when the

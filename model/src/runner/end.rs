@@ -25,7 +25,7 @@
 //!   host failure or a deadline the first restart is immediate, and from cluster version 7 on the back-off grows to 8 s only.
 //! - `at once`: it restarts without a back-off.
 //! - `-`: a drain does not stop a `keep` runner.
-//! - (*): a runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/protocol.md).
+//! - (*): a runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/internals/protocol.md).
 //! - (**): a `keep` runner has a deadline only until its host hears that its start is recorded. Before cluster version 7 this
 //!   counts as a failure of the host.
 //!

@@ -31,7 +31,7 @@ pub(crate) const HOST_FENCED: &str = "host_fenced";
 /// End reason of a runner that an operator declared dead.
 pub(crate) const DECLARED_DEAD: &str = "declared_dead";
 
-/// End reason of a runner whose host an operator removed by force (rule P18 in docs/protocol.md).
+/// End reason of a runner whose host an operator removed by force (rule P18 in docs/internals/protocol.md).
 pub(crate) const LOST_WITH_HOST: &str = "lost_with_host";
 
 /// End reason of a runner that was killed before it was placed.

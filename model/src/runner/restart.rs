@@ -127,7 +127,7 @@ impl Exit {
 
 impl RunnerRecord {
     /// Returns when the runner's back-off ends, or `None` if the runner can be placed at `now`. If the end is more than
-    /// `BACKOFF_MAX_MS` away, the clock must have been set back (rule P4 in docs/protocol.md), and the back-off is ignored.
+    /// `BACKOFF_MAX_MS` away, the clock must have been set back (rule P4 in docs/internals/protocol.md), and the back-off is ignored.
     #[must_use]
     pub fn backoff_until(&self, now: Millis) -> Option<Millis> {
         let until = self.retry.as_ref()?.not_before;
@@ -161,7 +161,7 @@ pub(crate) const START_FAILURES: [&str; 3] = ["start_failed", "workdir_missing",
 
 #[cfg(test)]
 mod tests {
-    //! A prefix such as `p8` in a test's name is the rule in docs/protocol.md that the test checks. An *observation* is a host's
+    //! A prefix such as `p8` in a test's name is the rule in docs/internals/protocol.md that the test checks. An *observation* is a host's
     //! report of a runner's state. The number passed to `build_observation` is its revision, which is higher in later reports.
 
     use super::*;

@@ -1,4 +1,4 @@
-//! What the sandboxes of a project may reach, and what a launch needs to run in one (rules X2 to X4 in docs/protocol.md). Here
+//! What the sandboxes of a project may reach, and what a launch needs to run in one (rules X2 to X4 in docs/internals/protocol.md). Here
 //! "sandbox" includes containers.
 
 use std::net::IpAddr;

@@ -45,7 +45,7 @@ impl RunnerState {
     }
 
     /// How far the runner has progressed. Within an epoch the rank never falls, so a host's report of a state with a lower rank
-    /// is outdated (rule P15 in docs/protocol.md).
+    /// is outdated (rule P15 in docs/internals/protocol.md).
     #[must_use]
     pub const fn rank(self) -> u8 {
         match self {

@@ -1,4 +1,4 @@
-//! The messages that wait for a chat or a task (rule S11 in docs/protocol.md).
+//! The messages that wait for a chat or a task (rule S11 in docs/internals/protocol.md).
 //!
 //! A message stays in its session's *mailbox* from the moment it is acknowledged until the stored transcript has it. Meanwhile a
 //! host *takes* it, which only stops it from being withdrawn: if that host dies, the next one is given the message again.

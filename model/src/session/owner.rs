@@ -1,7 +1,7 @@
 //! How a runner becomes the owner of a session, and what the runner's end means for the session. The launch, restart and move
 //! commands use this module.
 //!
-//! A session has at most one owner (rule S1 in docs/protocol.md).
+//! A session has at most one owner (rule S1 in docs/internals/protocol.md).
 
 use std::sync::Arc;
 

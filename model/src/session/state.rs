@@ -1,6 +1,6 @@
 //! The states of a session. Rows and messages hold them as words.
 
-/// What a session is doing. docs/sessions.md explains each state. Programs that cannot know this crate use the type of the same name
+/// What a session is doing. docs/concepts/sessions.md explains each state. Programs that cannot know this crate use the type of the same name
 /// in `stratavore_proto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionState {

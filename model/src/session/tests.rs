@@ -1,5 +1,5 @@
 //! Tests of sessions and secrets. `Lab` is an in-memory cluster. A resume point is the place in the conversation from which an
-//! epoch continues. A test's prefix, such as `s1`, names a rule in docs/protocol.md.
+//! epoch continues. A test's prefix, such as `s1`, names a rule in docs/internals/protocol.md.
 
 use super::*;
 use crate::SecretBytes;

@@ -1,4 +1,4 @@
-//! The one rule for work that only a session's host has (rule S12 in docs/protocol.md): while that host answers, the session
+//! The one rule for work that only a session's host has (rule S12 in docs/internals/protocol.md): while that host answers, the session
 //! does not go on elsewhere until the work is stored, or a person has accepted the loss.
 
 use super::SessionRecord;

@@ -1,5 +1,5 @@
 //! The rows of the replicated state that record budgets and the sessions' spending at model providers (rules S9, S10 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! Amounts are whole model tokens and millionths of a dollar. This crate does no price or calendar calculations: each host
 //! computes the cost of its model requests, and the cluster's nodes compute when a budget's period ends.

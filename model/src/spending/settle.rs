@@ -214,7 +214,7 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
 
 impl Settlement<'_> {
     /// Records a reported total. Returns its item, and the amount by which it exceeds the largest total recorded so far for
-    /// that ledger and item. A repeated report therefore costs nothing (rule S9 in docs/protocol.md).
+    /// that ledger and item. A repeated report therefore costs nothing (rule S9 in docs/internals/protocol.md).
     fn record_total(&mut self, reported: &Reading) -> (Item, Usage) {
         let item = Item {
             model: sanitize_name(&reported.item.model),

@@ -1,5 +1,5 @@
 //! Tests of usage reports, budgets and grants. `Lab` is an in-memory cluster. Prefixes such as `s9` in test names refer to rules
-//! in docs/protocol.md.
+//! in docs/internals/protocol.md.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,5 @@
 //! Canonical bytes: a serde format with exactly one serialisation for each value, so that all nodes compute the same hashes and
-//! sizes. It is used to hash the replicated state (rule P24 in docs/protocol.md), to recognise a retried request (rule P25) and
+//! sizes. It is used to hash the replicated state (rule P24 in docs/internals/protocol.md), to recognise a retried request (rule P25) and
 //! to measure the size of the stored events (rule P26).
 //!
 //! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length. An `Option` begins with one

@@ -1,5 +1,5 @@
 //! The digest: a hash over all rows (records) of the replicated state. Nodes compare digests to check that their states are equal
-//! (rule P24 in docs/protocol.md).
+//! (rule P24 in docs/internals/protocol.md).
 //!
 //! The digest is the sum of the rows' SHA-256 hashes modulo 2^256. Because it is a sum, the order of the rows does not matter,
 //! and a changed row is handled by subtracting its old hash and adding the new one. The cluster version selects the

@@ -5,7 +5,7 @@ use super::State;
 use crate::event::SegmentRecord;
 use crate::event::history::ExportRecord;
 
-/// The size of the event log (rule P26 in docs/protocol.md).
+/// The size of the event log (rule P26 in docs/internals/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EventTotals {
     pub count: u64,

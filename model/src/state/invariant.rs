@@ -1,5 +1,5 @@
 //! Checks the invariants that must hold in the replicated state, whatever Raft entries led to it. These checks read the whole
-//! state and are slow, so they are meant for tests and the simulation. Rule numbers such as P7 refer to docs/protocol.md.
+//! state and are slow, so they are meant for tests and the simulation. Rule numbers such as P7 refer to docs/internals/protocol.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

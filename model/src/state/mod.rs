@@ -143,7 +143,7 @@ impl State {
             .chain(self.profiles.values().map(|row| Row::Profile(row.clone())))
     }
 
-    /// The digest of all rows (rule P24 in docs/protocol.md). Equal states have equal digests.
+    /// The digest of all rows (rule P24 in docs/internals/protocol.md). Equal states have equal digests.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         self.lazy_digest.value(|key| self.get(key))

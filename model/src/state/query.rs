@@ -152,7 +152,7 @@ pub struct DesiredRunner {
     pub is_paused: bool,
 }
 
-/// Returns a host's desired set according to `state` (rules P14, P16 in docs/protocol.md). The set is empty for an unknown or
+/// Returns a host's desired set according to `state` (rules P14, P16 in docs/internals/protocol.md). The set is empty for an unknown or
 /// removed host, which must run nothing.
 #[must_use]
 pub fn desired_set(state: &State, host: HostId) -> Vec<DesiredRunner> {

@@ -1,4 +1,4 @@
-//! Several sessions on one job (rules W1 to W4 in docs/protocol.md).
+//! Several sessions on one job (rules W1 to W4 in docs/internals/protocol.md).
 //!
 //! A *task* is a session that ends by itself, or several *attempts* at the same work, of which one is chosen. A *successor* waits
 //! until its *predecessors* have succeeded, and starts from their files.

@@ -1,4 +1,4 @@
-//! From cluster version 7 on, different rows and requests have different hashes (rules P24, P25 in docs/protocol.md).
+//! From cluster version 7 on, different rows and requests have different hashes (rules P24, P25 in docs/internals/protocol.md).
 
 use std::sync::Arc;
 

@@ -38,7 +38,7 @@ impl Reference {
         self.end(at, state, true);
     }
 
-    /// Ends a runner that might still be running. It does not restart unless a person asks (rule P11 in docs/protocol.md).
+    /// Ends a runner that might still be running. It does not restart unless a person asks (rule P11 in docs/internals/protocol.md).
     pub(super) fn end_unsure(&mut self, at: usize) {
         let has_ended = ended(self.runners[at].state);
         let runner = &mut self.runners[at];

@@ -1,5 +1,5 @@
 //! A fixed history in which every command succeeds at least once, some are refused, and time passes. Its digest and its
-//! stored bytes are recorded, so that tests detect any change in what old entries do (rule P22 in docs/protocol.md).
+//! stored bytes are recorded, so that tests detect any change in what old entries do (rule P22 in docs/internals/protocol.md).
 //! Never change it: a new cluster version continues it in a new function.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]

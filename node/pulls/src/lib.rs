@@ -1,4 +1,4 @@
-//! The way from an issue to a merged pull request (rules G1 to G7 in docs/protocol.md).
+//! The way from an issue to a merged pull request (rules G1 to G7 in docs/internals/protocol.md).
 //!
 //! The decisions are methods of [`Pull`], which take observations and return effects. The [`lanes`] make the observations and carry the
 //! effects out, through the traits `Forge` and [`lanes::Cluster`]. Nothing here has a clock, a socket or a runtime, so the simulator

@@ -1,5 +1,5 @@
 //! Announces this node's current addresses and version to the cluster if they differ from those in the replicated state (rules
-//! P21, P22 in docs/protocol.md). The node normally proposes the change itself. But the leader might know only the node's old
+//! P21, P22 in docs/internals/protocol.md). The node normally proposes the change itself. But the leader might know only the node's old
 //! address, and so fail to reach it. A node that hears from no leader therefore asks the other nodes to propose the change.
 //!
 //! Those nodes reply with the *node keys* that they know: the public keys by which nodes identify themselves in TLS. A node that

@@ -1,6 +1,6 @@
 //! Guards against loopback addresses in a cluster of several machines. A node *advertises* the address at which other nodes
 //! should connect to it. Other machines cannot reach a loopback address, so either all nodes of a cluster advertise loopback
-//! addresses or none does (rule P21 in docs/protocol.md).
+//! addresses or none does (rule P21 in docs/internals/protocol.md).
 
 use std::net::{IpAddr, ToSocketAddrs};
 

@@ -214,7 +214,8 @@ impl Api {
         let hash = bearer::lookup_hash(&id::parse_sha256("secret_sha256", &request.secret_sha256)?);
         self.require_certificate(caller.credential_hash())?;
         let Some(url) = self.web_origin.clone() else {
-            let advice = "set web.listen and web.url in a node's configuration and restart it (docs/web.md)";
+            let advice =
+                "set web.listen and web.url in a node's configuration and restart it (docs/guides/web.md)";
             return Err(
                 Rejected::new(Code::WebOff, "this node has no web address for devices", advice).into()
             );

@@ -50,7 +50,7 @@ enum RoleScope {
 
 impl Permission {
     /// Returns the lowest role that has the permission and where that role is needed, or `None` if no role is needed.
-    /// `docs/roles.md` lists the required role of each request, and a test checks that list.
+    /// `docs/reference/roles.md` lists the required role of each request, and a test checks that list.
     const fn required_role(self) -> Option<(UserRole, RoleScope)> {
         match self {
             Self::Probe | Self::AnyUser | Self::Peer => None,

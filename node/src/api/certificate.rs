@@ -32,7 +32,7 @@ impl Api {
             return Err(Rejected::bad_argument("csr_der", message, "log in with a new token instead").into());
         };
         // The TLS handshake checked the key against this node's state, which might be out of date. `linearize` waits until this
-        // node has caught up with the leader, so that a removed user gets no certificate (rule P17 in docs/protocol.md).
+        // node has caught up with the leader, so that a removed user gets no certificate (rule P17 in docs/internals/protocol.md).
         self.raft.linearize().await?;
         let issued = self.issuer.reissue(actor, &key)?;
         tracing::info!(%actor, "certificate renewed");

@@ -1,6 +1,6 @@
 //! The logic of `stratavore cluster clock reset`, without I/O. The cluster's time is part of the replicated state and normally
 //! never goes back. If a node's clock was once set to the future, the cluster's time therefore stays too far ahead, even after
-//! that clock is corrected. The reset lowers the cluster's time again (rule P4 in docs/protocol.md).
+//! that clock is corrected. The reset lowers the cluster's time again (rule P4 in docs/internals/protocol.md).
 //!
 //! One request can make several *attempts*, each with its own Raft command. A *retry* is the client sending the same request
 //! again.

@@ -145,7 +145,7 @@ impl Subscription {
     }
 
     /// Tells the subscriber that old events were deleted before it read them. Moves the cursor so that reading continues with the
-    /// oldest remaining event (rule P16 in docs/protocol.md).
+    /// oldest remaining event (rule P16 in docs/internals/protocol.md).
     async fn report_gap(&mut self, gap_end: EventId) {
         let gap = EventGap {
             from: self.cursor.map(id::event_id_to_proto),

@@ -29,7 +29,7 @@ impl Api {
         state: &State,
         leader_lease_ms_left: Option<i64>,
     ) -> Host {
-        // A lease is `Unbounded`, and never expires, if the host is the only one in the cluster (rule P13 in docs/protocol.md).
+        // A lease is `Unbounded`, and never expires, if the host is the only one in the cluster (rule P13 in docs/internals/protocol.md).
         let can_expire = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
         // `silent_for` is the time since the host last renewed its lease, which only the leader knows. `host_epoch` identifies
         // the host's current period in the cluster by the Raft log position at which it began. The period ends when the host is

@@ -1,4 +1,4 @@
-//! Decides how isolated a launch is, as far as that depends on more than its project (rule X2 in docs/protocol.md).
+//! Decides how isolated a launch is, as far as that depends on more than its project (rule X2 in docs/internals/protocol.md).
 
 use stratavore_model::{Code, HostId, Isolation, Rejected, RunnerRecord, RunnerSpec, State, VERSION_7};
 use stratavore_proto::v1;

@@ -74,7 +74,7 @@ fn check_voter(voters: &[NodeId], node: NodeId) -> Result<(), Rejected> {
         .with_field("node"))
 }
 
-/// Refuses a removal that would leave an even number of voters (rule P21 in docs/protocol.md). Four voters, for example, tolerate
+/// Refuses a removal that would leave an even number of voters (rule P21 in docs/internals/protocol.md). Four voters, for example, tolerate
 /// no more failures than three. The removal is allowed if there is a learner, because the cluster then promotes the learner in
 /// place of the removed voter.
 fn check_odd_voters_remain(

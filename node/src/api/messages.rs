@@ -1,5 +1,5 @@
 //! Decides whether input for a runner is stored as messages or typed into its terminal, for every door. Also lists and withdraws
-//! the messages that wait (rule S11 in docs/protocol.md).
+//! the messages that wait (rule S11 in docs/internals/protocol.md).
 
 use std::time::Duration;
 

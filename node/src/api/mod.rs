@@ -2,7 +2,7 @@
 //! request, proposes a command to Raft or reads the replicated state, and builds the response. The transports (`grpc` and `web`)
 //! authenticate the caller and carry the messages.
 //!
-//! A quarantined node refuses calls until it has copied the majority's state (rule P24 in docs/protocol.md).
+//! A quarantined node refuses calls until it has copied the majority's state (rule P24 in docs/internals/protocol.md).
 
 mod audit;
 mod backup;

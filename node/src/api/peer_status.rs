@@ -19,7 +19,7 @@ use crate::api::Api;
 /// A node on the same site answers in a few milliseconds. The limit is short so that a hung node does not make `status` slow.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A host stops a runner after this percentage of the runner's hold, to allow for clock drift (rule P5 in docs/protocol.md).
+/// A host stops a runner after this percentage of the runner's hold, to allow for clock drift (rule P5 in docs/internals/protocol.md).
 const HOLD_PERCENT: i64 = 99;
 
 /// The replies of the other nodes.

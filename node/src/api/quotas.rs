@@ -36,7 +36,7 @@ impl Api {
             self.confirm_state_is_current().await.ok();
         }
         // Leave the file out if the launch is not allowed, or if the upgrade is not finalized. Until it is finalized, some nodes
-        // might still run an older release, which would drop the spec's `file` (rule P22 in docs/protocol.md).
+        // might still run an older release, which would drop the spec's `file` (rule P22 in docs/internals/protocol.md).
         if !self.raft.read(|state| is_launch_allowed(state) && state.is_version_at_least(VERSION_6)) {
             requested_spec.file = None;
             return Ok(Vec::new());

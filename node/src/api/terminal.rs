@@ -43,7 +43,7 @@ struct Target {
     runner: String,
     epoch: v1::Epoch,
     host: HostId,
-    /// The sequence number of the host's connection to the cluster. Each reconnect raises it (rule P14 in docs/protocol.md).
+    /// The sequence number of the host's connection to the cluster. Each reconnect raises it (rule P14 in docs/internals/protocol.md).
     connection: u64,
     route: HostRoute,
 }

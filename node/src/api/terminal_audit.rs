@@ -20,7 +20,7 @@ pub(super) struct TerminalAudit {
     actor: Actor,
     /// The runner whose terminal is used, or `None` to record nothing. It is always `None` until an operator has raised the
     /// cluster's version to `VERSION_6`. Until then, some nodes might be too old to read `UseTerminal`, the Raft command that
-    /// records a use (rule P22 in docs/protocol.md).
+    /// records a use (rule P22 in docs/internals/protocol.md).
     runner: Option<RunnerId>,
     /// Whether the client is the driver, according to the messages seen so far.
     is_driver: AtomicBool,

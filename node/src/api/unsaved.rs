@@ -1,5 +1,5 @@
 //! Finds out before a move or drain whether the sessions' work can be stored, so that apply decides on fresh reports (rule S12 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use std::time::Duration;
 

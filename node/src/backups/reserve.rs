@@ -15,7 +15,7 @@ use crate::error::ApiError;
 pub(crate) const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 /// Restoring this backup will create a new node. This function prepares that node's identity: it generates a key pair and
-/// registers the public key now, so that host agents will already trust the new node (rule P18 in docs/protocol.md).
+/// registers the public key now, so that host agents will already trust the new node (rule P18 in docs/internals/protocol.md).
 ///
 /// Returns `None` if the cluster has not enabled this feature yet, because its upgrade from an older release is not finalized
 /// (rule P22). A backup without such a key can still be restored, but an operator must then configure each host for the new node

@@ -28,7 +28,7 @@ pub struct History {
     /// The maximum number of days for which an event is kept.
     pub keep_days: u64,
     /// Postgres can lose recent transactions in a failover, and the lost events must then be exported again (rule P27 in
-    /// docs/protocol.md). So the event log keeps the exported events that are at most this many seconds older than the last
+    /// docs/internals/protocol.md). So the event log keeps the exported events that are at most this many seconds older than the last
     /// exported event.
     pub recovery_window_seconds: u64,
     /// The maximum size of the events that wait for export to Postgres or, if Postgres is not configured, to RabbitMQ. At half of

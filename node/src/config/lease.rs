@@ -1,4 +1,4 @@
-//! The `lease` section of the configuration (rules P5, P7, P9 in docs/protocol.md). Only runners that were launched with
+//! The `lease` section of the configuration (rules P5, P7, P9 in docs/internals/protocol.md). Only runners that were launched with
 //! `--on-disconnect stop` have a hold; other runners keep running.
 //!
 //! `stratavored init` copies these values into the replicated state. Changing them in the configuration afterwards has no effect.

@@ -1,5 +1,5 @@
 //! The `raft` section of the configuration: how soon an unresponsive leader is replaced, and how much of the
-//! Raft log a node keeps (rule P19 in docs/protocol.md).
+//! Raft log a node keeps (rule P19 in docs/internals/protocol.md).
 
 use std::ops::RangeInclusive;
 

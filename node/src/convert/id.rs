@@ -8,7 +8,7 @@ use stratavore_proto::v1;
 use uuid::Uuid;
 
 /// Returns the wall-clock time, which goes into the entries that are proposed to Raft. The wall clock can jump back, but the
-/// state machine keeps the cluster's time monotonic (rule P4 in docs/protocol.md).
+/// state machine keeps the cluster's time monotonic (rule P4 in docs/internals/protocol.md).
 pub(crate) fn now() -> Millis {
     Millis(stratavore_settings::clock::unix_ms())
 }

@@ -133,7 +133,7 @@ fn shown_hold_ms(record: &RunnerRecord, state: &State) -> u64 {
 }
 
 /// Returns the requested disconnect policy before placement, and afterwards the policy that the runner's host can enforce (rule
-/// P11 in docs/protocol.md).
+/// P11 in docs/internals/protocol.md).
 ///
 /// There are two temporary exceptions, which users are not shown. Until the runner is known to have started, the host applies
 /// `stop` (rule P10). While the cluster has only one host, that host applies `keep` to every runner (rule P13).

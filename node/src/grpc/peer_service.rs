@@ -167,7 +167,7 @@ impl PeerServiceImpl {
     /// Opens the requested stream to a host agent that is connected to this node.
     async fn open_host_stream(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
         // A quarantined node's state might be wrong, and the state of a node that is not *fresh* might be outdated. Such a node
-        // cannot tell which users still have access, so it must not open terminals (rule P17 in docs/protocol.md).
+        // cannot tell which users still have access, so it must not open terminals (rule P17 in docs/internals/protocol.md).
         self.quarantine.check_can_serve().map_err(Status::unavailable)?;
         if !self.raft.is_fresh() {
             return Err(Status::unavailable("the host's gateway has lost touch with the cluster"));

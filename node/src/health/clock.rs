@@ -1,4 +1,4 @@
-//! Chooses the timestamps of Raft entries while this node is the leader (rule P4 in docs/protocol.md). A wall clock is *off* if
+//! Chooses the timestamps of Raft entries while this node is the leader (rule P4 in docs/internals/protocol.md). A wall clock is *off* if
 //! it is far from the median of the Raft voters' clocks. Every node polls the voters' clocks, so that a new leader already
 //! knows whether its clock is off.
 //!

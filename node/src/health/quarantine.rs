@@ -1,4 +1,4 @@
-//! Detects that this node's replicated state is wrong, and repairs it (rule P24 in docs/protocol.md). The nodes regularly compare
+//! Detects that this node's replicated state is wrong, and repairs it (rule P24 in docs/internals/protocol.md). The nodes regularly compare
 //! digests of their state.
 //!
 //! A node whose digest differs from the majority's is quarantined until it has copied a peer's state. Meanwhile it does not lead,

@@ -201,7 +201,7 @@ impl Broker {
     }
 
     /// Collects the confirms that have arrived. An ack alone does not prove that a message was routed: the broker sends an
-    /// unroutable message back, and then acks it too (rule P28 in docs/protocol.md).
+    /// unroutable message back, and then acks it too (rule P28 in docs/internals/protocol.md).
     ///
     /// One AMQP frame can confirm several messages, and lapin may attach a returned message to any of those confirms. Returned
     /// messages are therefore matched by id. The loop polls until it finds no new confirm, so that it has seen the whole frame

@@ -211,7 +211,7 @@ mod tests {
             .unwrap();
     }
 
-    /// Checks invariant I15 in docs/protocol.md.
+    /// Checks invariant I15 in docs/internals/protocol.md.
     #[test]
     fn i15_altering_deleting_swapping_or_cutting_off_events_is_detected() {
         let events = sample_events();

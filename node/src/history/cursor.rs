@@ -1,6 +1,6 @@
 //! The projector copies the cluster's events to tables in Postgres. The *cursor* is the row in Postgres that names the last
 //! copied event. This file decides where the projector starts after connecting, by comparing the cursor with this node's event
-//! log. When in doubt, the projector stops rather than skipping events (rule P27 in docs/protocol.md). There is no I/O here.
+//! log. When in doubt, the projector stops rather than skipping events (rule P27 in docs/internals/protocol.md). There is no I/O here.
 //!
 //! Each incarnation has its own cursor. If the cursor's link differs from this node's link for the same event id, another copy of
 //! the cluster has written the cursor.

@@ -11,7 +11,7 @@ const ALERT_SEVERITY: &str = "warning";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) routing_key: String,
-    /// Messages with the same order key are delivered in order, one at a time (rule P28 in docs/protocol.md).
+    /// Messages with the same order key are delivered in order, one at a time (rule P28 in docs/internals/protocol.md).
     pub(crate) order_key: String,
     /// CloudEvents `type`.
     pub(crate) kind: String,

@@ -1,4 +1,4 @@
-//! Lets this cluster take over a Postgres database that holds a different history of events (rule P27 in docs/protocol.md). That
+//! Lets this cluster take over a Postgres database that holds a different history of events (rule P27 in docs/internals/protocol.md). That
 //! happens after a restore from a backup: the original cluster has written events to Postgres that the restored cluster never
 //! had. A takeover finds the *fork*, the last event that both histories share, and marks the other history's later rows as
 //! *abandoned*.

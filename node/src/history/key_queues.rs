@@ -1,4 +1,4 @@
-//! Decides which message the relay sends next (rule P28 in docs/protocol.md). There is no I/O and no clock here.
+//! Decides which message the relay sends next (rule P28 in docs/internals/protocol.md). There is no I/O and no clock here.
 //!
 //! Each message has an ordering *key*, such as its host or project. Messages with the same key are delivered in order, so each
 //! key has a queue. Only the head of that queue is sent, and the next message waits until the broker has confirmed the head. Many

@@ -5,7 +5,7 @@
 //! Two guarantees hold even if two nodes both believe that they are the leader:
 //!
 //! - Each event reaches Postgres exactly once. A *cursor* row there names the last copied event, and is updated in the same
-//!   transaction that inserts the events (rule P27 in docs/protocol.md).
+//!   transaction that inserts the events (rule P27 in docs/internals/protocol.md).
 //! - Each event reaches RabbitMQ at least once. The event stays in an *outbox* of unsent messages until RabbitMQ confirms that it has
 //!   received the event (rule P28).
 

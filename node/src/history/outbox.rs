@@ -1,5 +1,5 @@
 //! The cluster publishes one message to RabbitMQ for each event. The message has the event's id. The *outbox* holds the messages
-//! that RabbitMQ has not confirmed yet, for the relay to publish (rule P28 in docs/protocol.md). If the cluster also exports its
+//! that RabbitMQ has not confirmed yet, for the relay to publish (rule P28 in docs/internals/protocol.md). If the cluster also exports its
 //! events to Postgres, the outbox is a table there, whose rows are written together with the events. Otherwise the outbox is the
 //! part of the cluster's event log after a *cursor*, which is stored in the replicated state.
 //!

@@ -76,7 +76,7 @@ impl Progress {
     }
 
     /// Returns the texts of the current alarms. There is an alarm for each problem that needs an operator (rule P27 in
-    /// docs/protocol.md), and one for parked messages (rule P28).
+    /// docs/internals/protocol.md), and one for parked messages (rule P28).
     pub(crate) fn alarms(&self) -> Vec<String> {
         let stopped_alarm = |task_label: &str, problem: &Option<HistoryError>| {
             problem

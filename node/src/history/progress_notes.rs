@@ -1,5 +1,5 @@
 //! Records in the replicated state how far the cluster's events have been exported to Postgres or RabbitMQ (rules P26, P28 in
-//! docs/protocol.md). Such a record is a *note*. It is proposed as a [`RecordExportProgress`] command and stored as an
+//! docs/internals/protocol.md). Such a record is a *note*. It is proposed as a [`RecordExportProgress`] command and stored as an
 //! [`ExportRecord`]. Each note costs a Raft entry, so the leader notes ordinary progress only at intervals. It notes urgent
 //! changes at once.
 //!

@@ -1,5 +1,5 @@
 //! The *projector* is the Raft leader's task that copies the cluster's event log to Postgres, one batch of events per transaction
-//! (rule P27 in docs/protocol.md). Each transaction also moves the *cursor*, the row that names the last copied event, by
+//! (rule P27 in docs/internals/protocol.md). Each transaction also moves the *cursor*, the row that names the last copied event, by
 //! compare-and-swap. Every event is therefore written exactly once, even if another node believes that it is the leader.
 //!
 //! A *seed* is a set of rows for the whole replicated state, with which the tables are filled or refilled.

@@ -1,4 +1,4 @@
-//! The *relay*: the leader's task that publishes events to the *broker*, RabbitMQ (rule P28 in docs/protocol.md). It reads
+//! The *relay*: the leader's task that publishes events to the *broker*, RabbitMQ (rule P28 in docs/internals/protocol.md). It reads
 //! undelivered messages from the *outbox* and sends them. Once the broker has confirmed a message, the relay *marks* it as
 //! delivered in the outbox. A crash or a second relay can cause a message to be sent twice, but never to be lost.
 //!

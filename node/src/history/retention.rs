@@ -1,5 +1,5 @@
 //! Computes how many old events can be trimmed (deleted) from the cluster's event log while the events are being copied to
-//! Postgres (rule P27 in docs/protocol.md). The *cursor* is the last event that Postgres has. Events after the cursor must not
+//! Postgres (rule P27 in docs/internals/protocol.md). The *cursor* is the last event that Postgres has. Events after the cursor must not
 //! be trimmed. Some events before the cursor stay too, in case Postgres loses recent transactions. They form the *keep window*.
 
 use stratavore_model::command::EventRetention;

@@ -64,7 +64,7 @@ SELECT cluster, incarnation, at_incarnation, at_index, at_ordinal,
        (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint AS silent_ms
 FROM projection_cursor ORDER BY incarnation DESC";
 
-/// Moves the cursor by compare-and-swap (rule P27 in docs/protocol.md). Updates no row if another writer has moved it. The cursor
+/// Moves the cursor by compare-and-swap (rule P27 in docs/internals/protocol.md). Updates no row if another writer has moved it. The cursor
 /// moves from the event id ($6, $7, $8) with the link $11 to the id ($3, $4, $5) with the link $10. $9 is true if the tables have
 /// just been seeded, which fulfils a [`REQUEST_REBUILD`].
 pub(crate) const MOVE_CURSOR: &str = "\

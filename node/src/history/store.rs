@@ -2,7 +2,7 @@
 //! converts between Rust values and columns.
 //!
 //! Each write also moves the *cursor*, the row that names the last copied event, so that every event is written exactly once
-//! (rule P27 in docs/protocol.md). The cursor rows of earlier incarnations stay in the table, but only one cursor is *active*.
+//! (rule P27 in docs/internals/protocol.md). The cursor rows of earlier incarnations stay in the table, but only one cursor is *active*.
 
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};

@@ -1,5 +1,5 @@
 //! The *dispatcher* tells host agents which runners to run. It serves the agents that are connected to this node, and reads
-//! this node's applied Raft state (rule P16 in docs/protocol.md).
+//! this node's applied Raft state (rule P16 in docs/internals/protocol.md).
 //!
 //! A new connection, or *link*, first gets the host's *full set* of runners. After that it gets only changes,
 //! and the full set again periodically. Both are sent as one or more messages called *frames*.

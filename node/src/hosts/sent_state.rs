@@ -1,5 +1,5 @@
 //! Remembers what this node has sent to each connected host agent, and computes the messages to send next (rules P14 and P16 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! A host's *full set* lists every runner that the host should run, stop or remove, with one *line* per runner. A *delta* has
 //! only the lines that changed. Both are sent as one or more messages, called *frames*. A frame carries the Raft index up to

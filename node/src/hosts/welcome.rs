@@ -162,7 +162,7 @@ fn rendezvous_hash(host: HostId, node: u64) -> [u8; 32] {
 }
 
 /// The hashes of all public keys that are registered for nodes. Agents trust only nodes with one of these keys (rule P18 in
-/// docs/protocol.md). The list includes one reserved key per backup. A restore from that backup gives the key to the first node
+/// docs/internals/protocol.md). The list includes one reserved key per backup. A restore from that backup gives the key to the first node
 /// of the restored cluster.
 pub(crate) fn trusted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
     let keys = state.node_keys().filter(|key| !key.removed);

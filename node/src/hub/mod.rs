@@ -2,7 +2,7 @@
 //! its `LinkHandle` to send messages to the agent or to close the connection.
 //!
 //! A host has at most one link. Each agent numbers its connections in increasing order, and a connection with a higher number
-//! replaces one with a lower number (rule P14 in docs/protocol.md).
+//! replaces one with a lower number (rule P14 in docs/internals/protocol.md).
 
 pub(crate) mod relay;
 

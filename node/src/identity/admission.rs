@@ -1,5 +1,5 @@
 //! Decides which peers may connect to this node. A valid certificate is not enough: the peer's public key
-//! must be in the *registry*, which is the set of keys in the replicated state (rule P18 in docs/protocol.md). Every
+//! must be in the *registry*, which is the set of keys in the replicated state (rule P18 in docs/internals/protocol.md). Every
 //! TLS handshake checks the registry, and a background task closes the open connections whose key has since
 //! been removed.
 //!

@@ -1,6 +1,6 @@
 //! Handles forgotten hosts. Such a host has a valid certificate, and runners might still be running on it. This node refuses the
 //! host's connection, but records the host in the replicated state, so that the leader does not start those runners a second time
-//! elsewhere (rule P30 in docs/protocol.md).
+//! elsewhere (rule P30 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

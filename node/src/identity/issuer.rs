@@ -34,7 +34,7 @@ pub(crate) enum IssueError {
     #[error("this node has no cluster state yet")]
     NoCluster,
     /// This node is out of contact with the leader, so its list of registered keys might be outdated (rule P17
-    /// in docs/protocol.md).
+    /// in docs/internals/protocol.md).
     #[error("this node has lost touch with the rest of the cluster")]
     Stale,
 }

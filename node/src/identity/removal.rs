@@ -3,7 +3,7 @@
 //!
 //! Such a refusal is called a *report* here, and it can be wrong. Suppose that node B was cut off, and an operator forced it to
 //! continue alone with `stratavored recover --lost-quorum`. B has then removed all other nodes from its own copy of the
-//! replicated state, and refuses their keys. But those nodes are still a working cluster (rule P1 in docs/protocol.md). A node
+//! replicated state, and refuses their keys. But those nodes are still a working cluster (rule P1 in docs/internals/protocol.md). A node
 //! therefore ignores reports for as long as it is part of a quorum.
 
 use crate::data_dir::{DataDir, node_was_removed_failure};

@@ -2,7 +2,7 @@
 //! removed from the cluster. The owner of a removed key (a user, host or node) can no longer authenticate with it.
 //!
 //! A key that is removed after a backup was taken is still valid in that backup. The operator therefore passes this file to
-//! `stratavored restore`, so that such keys stay removed (rule P30 in docs/protocol.md).
+//! `stratavored restore`, so that such keys stay removed (rule P30 in docs/internals/protocol.md).
 //!
 //! A line holds the hash of the public key in hex, a space, and the key's former owner. The code calls the hash `spki`, after the
 //! key's encoding (SubjectPublicKeyInfo).

@@ -1,5 +1,5 @@
 //! Replaces the cluster's certificate authority (CA) after a node was removed. The removed node still has the CA's private key
-//! and could issue any certificate (rule P18 in docs/protocol.md). This loop runs on the leader. It waits until the removed node
+//! and could issue any certificate (rule P18 in docs/internals/protocol.md). This loop runs on the leader. It waits until the removed node
 //! has left the Raft membership, because otherwise Raft would replicate the new key to that node.
 
 use std::time::Duration;

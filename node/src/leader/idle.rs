@@ -1,5 +1,5 @@
 //! Computes how often an *idle* host, one on which the cluster runs no runners, must renew its lease (rule P5 in
-//! docs/protocol.md). In a large cluster idle hosts renew less often, which lowers the leader's load. Only the interval between
+//! docs/internals/protocol.md). In a large cluster idle hosts renew less often, which lowers the leader's load. Only the interval between
 //! renewals changes; the lease itself is as long as for any other host.
 
 use stratavore_model::{HostId, LeaseSettings, State};

@@ -5,7 +5,7 @@
 //! A host that loses contact with the leader stops each runner at that runner's *deadline*, so that the runner can start
 //! elsewhere. A *grant* is the answer that extends the lease and postpones the deadlines.
 //!
-//! A lease can be renewed only within the host's current host epoch (rule P3 in docs/protocol.md).
+//! A lease can be renewed only within the host's current host epoch (rule P3 in docs/internals/protocol.md).
 
 use stratavore_model::command::HostReachable;
 use stratavore_model::state::query::{self, Coverable, GrantTerms};

@@ -1,6 +1,6 @@
 //! The Raft leader's lease timers, which measure how long each host has been silent. This module does no I/O and reads no clock.
 //! The caller passes in each event with its time, and gets back the answer for the host and the commands to propose to Raft. Rule
-//! numbers such as P7 refer to docs/protocol.md.
+//! numbers such as P7 refer to docs/internals/protocol.md.
 //!
 //! A host renews its lease regularly, and a *grant* is the leader's positive answer to a renewal.
 //! A shim stops its runner at its *deadline*, about one hold after the last renewal that was granted. A runner with the policy

@@ -3,7 +3,7 @@
 //!
 //! The leader grants a renewal only after a *quorum round*, in which a majority of the nodes confirms that this node is still the
 //! leader. The round must begin after the renewal arrived, and one round serves a whole batch of renewals (rule P5 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! When a host stays silent, the leader proposes a fence (rule P7). Each host epoch has its own silence timer.
 

@@ -3,7 +3,7 @@
 //! A node turns maintenance on if its own shutdown would leave the cluster without a quorum. Such maintenance is *automatic*.
 //!
 //! The leader turns automatic maintenance off once there is a quorum again, counting only nodes that respond and are not shutting
-//! down (rule P13 in docs/protocol.md). This loop cannot end maintenance that a person turned on, because the state machine does
+//! down (rule P13 in docs/internals/protocol.md). This loop cannot end maintenance that a person turned on, because the state machine does
 //! not allow it.
 
 use std::time::Duration;

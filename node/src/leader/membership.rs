@@ -1,5 +1,5 @@
 //! The leader's loop that makes the Raft membership match the list of registered nodes in the replicated state (rule P21 in
-//! docs/protocol.md). The loop compares the two, makes the first change that is needed, and compares again.
+//! docs/internals/protocol.md). The loop compares the two, makes the first change that is needed, and compares again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

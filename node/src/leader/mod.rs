@@ -2,7 +2,7 @@
 //! trims (deletes) old data from the replicated state, and manages the Raft membership.
 //!
 //! Each job is a loop. The loops start when this node becomes leader and stop when its Raft term ends. Every command that they
-//! propose carries the term number, so that a deposed leader's decisions are refused (rule P7 in docs/protocol.md).
+//! propose carries the term number, so that a deposed leader's decisions are refused (rule P7 in docs/internals/protocol.md).
 
 mod absence;
 mod budgets; // Starts the next period of each budget for AI model spending.

@@ -9,7 +9,7 @@ use stratavore_scheduler::{ENTRIES_MAX, Plan, View, plan_entries};
 
 use crate::leader::lease::Moment;
 
-/// Estimates the cluster time between Raft entries (rule P4 in docs/protocol.md). The estimate is the later of two times: this
+/// Estimates the cluster time between Raft entries (rule P4 in docs/internals/protocol.md). The estimate is the later of two times: this
 /// node's wall clock, and the newest entry's timestamp plus the time elapsed since.
 ///
 /// The wall clock alone is not enough. If it were set back, every back-off (the pause before a runner restarts) would last until

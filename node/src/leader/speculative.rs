@@ -56,7 +56,7 @@ impl SpeculativePlacer {
         let Command::Launch(launch) = &entry.command else { return None };
         let _permit = self.permits.try_acquire().ok()?;
         // The launch and its placements become two Raft entries with the same timestamp, which comes from the leader's clock
-        // (rule P4 in docs/protocol.md). Plan with that timestamp.
+        // (rule P4 in docs/internals/protocol.md). Plan with that timestamp.
         let entry = &Entry { at: self.raft.leader_time_or(entry.at), ..entry.clone() };
         let assign_entry = self.build_assign_entry(launch, entry)?;
         let outcome = self.raft.propose_speculative(entry.clone(), assign_entry).await;

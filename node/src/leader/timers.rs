@@ -1,5 +1,5 @@
 //! The Raft leader's loop that *trims* the replicated state. A trim deletes old events, old records of ended runners, and old
-//! request ids, which are kept to recognize retries (rules P25, P26 in docs/protocol.md).
+//! request ids, which are kept to recognize retries (rules P25, P26 in docs/internals/protocol.md).
 //!
 //! The loop also records how far events have been exported to Postgres and RabbitMQ. Such a record is a *progress note*. A trim
 //! keeps the events that are not exported yet according to the latest note. The loop proposes a Raft entry only when there is

@@ -1,4 +1,4 @@
-//! Decides when the leader trims the replicated state (rule P26 in docs/protocol.md). A trim deletes old events, the records of
+//! Decides when the leader trims the replicated state (rule P26 in docs/internals/protocol.md). A trim deletes old events, the records of
 //! ended runners, and the ids of old requests, which were kept to recognise retries.
 //!
 //! This file does no I/O and reads no clock, so that the simulation tests can run the same code. Time is passed in as a

@@ -1,6 +1,6 @@
 //! Sends trust bundles to the host agents that are connected to this node. A trust bundle lists the addresses and public keys of
 //! the cluster's nodes, and is sent as a `TrustUpdate` message. A host agent accepts only the nodes in its latest bundle (rule
-//! P18 in docs/protocol.md).
+//! P18 in docs/internals/protocol.md).
 //!
 //! This node sends a new bundle whenever a node joins, changes its address or leaves. While this node is out of contact with the
 //! leader, it withholds the bundle, because its copy of the cluster's state might be outdated (rule P17).

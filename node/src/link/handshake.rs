@@ -154,7 +154,7 @@ impl Handshaker {
     }
 
     /// Commits the hello, which describes the host and reports the state of all its runners. Returns the host epoch (rule P3 in
-    /// docs/protocol.md) and the ids of the runner reports that are now committed.
+    /// docs/internals/protocol.md) and the ids of the runner reports that are now committed.
     async fn commit_hello(
         &self,
         host: HostId,

@@ -18,7 +18,7 @@ pub enum Refusal {
     #[error("{code}: {message}")]
     WithCode { code: &'static str, message: String },
     /// Runners that a fence declared dead are still running on the host, and the agent must kill them before it is accepted (rule
-    /// P3 in docs/protocol.md). Holds the error message and the list of covered runners.
+    /// P3 in docs/internals/protocol.md). Holds the error message and the list of covered runners.
     #[error("fenced: {0}")]
     Fenced(String, Vec<v1::RunnerEpoch>),
     /// The host was removed from the cluster. Sent to the agent as `Removed` (rule P18).

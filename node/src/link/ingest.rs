@@ -27,7 +27,7 @@ const QUEUE_CAPACITY: usize = 4096;
 const BATCH_MAX: usize = 512;
 
 /// The maximum size of the encoded observations in one proposal. This leaves room for the surrounding fields within the size
-/// limit of a Raft entry (rule P23 in docs/protocol.md).
+/// limit of a Raft entry (rule P23 in docs/internals/protocol.md).
 const BATCH_BYTES_MAX: usize = 384 * 1024;
 
 /// A warning is logged if a proposal has waited this long for a quorum. A normal election takes less time.

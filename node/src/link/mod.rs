@@ -34,7 +34,7 @@ use std::time::Duration;
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the node waits for an agent to read the message that says why its connection is being closed. This is short because a
-/// host that is removed from the cluster must be disconnected within two seconds (rule P18 in docs/protocol.md).
+/// host that is removed from the cluster must be disconnected within two seconds (rule P18 in docs/internals/protocol.md).
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The codes with which the node closes a QUIC connection. They help a person who reads a packet trace.

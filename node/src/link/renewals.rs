@@ -1,5 +1,5 @@
 //! Forwards lease renewals from host agents to the Raft leader, and the leader's answers back to the agents, both unchanged (rule
-//! P6 in docs/protocol.md). A *link* is an agent's connection to this node.
+//! P6 in docs/internals/protocol.md). A *link* is an agent's connection to this node.
 //!
 //! If this node is the leader, renewals go straight to a local queue. Otherwise a task called the *relay* sends them to the
 //! leader over a gRPC stream. The relay gives each renewal a number, the *ticket*. The leader's answer repeats the ticket, so

@@ -157,7 +157,7 @@ impl HealthSources {
         CheckResult { ok: has_leader, detail }
     }
 
-    /// Fails while the node is quarantined (rule P24 in docs/protocol.md).
+    /// Fails while the node is quarantined (rule P24 in docs/internals/protocol.md).
     fn check_replicated_state(&self) -> CheckResult {
         match self.quarantine.reason() {
             None => {

@@ -1,5 +1,5 @@
 //! When this node has been out of contact with the Raft leader for a while, it advises the host agents that are connected to it
-//! to use another node (rule P17 in docs/protocol.md). This node keeps the connections open, and a host agent switches only
+//! to use another node (rule P17 in docs/internals/protocol.md). This node keeps the connections open, and a host agent switches only
 //! after another node has answered it.
 
 use std::convert::Infallible;

@@ -305,7 +305,7 @@ impl AsyncWrite for PeerStream {
 mod tests {
     use super::*;
 
-    /// The prefix `p21` refers to rule P21 (cluster membership) in docs/protocol.md.
+    /// The prefix `p21` refers to rule P21 (cluster membership) in docs/internals/protocol.md.
     #[test]
     fn p21_a_node_is_dialled_at_its_newer_addresses_before_the_one_raft_has() {
         let some = |candidate: &str| Some(candidate.to_owned());

@@ -1,4 +1,4 @@
-//! Finds nodes that have moved to a new address and have not been able to announce it (rule P21 in docs/protocol.md).
+//! Finds nodes that have moved to a new address and have not been able to announce it (rule P21 in docs/internals/protocol.md).
 //!
 //! Each node's address is registered in the replicated state. If nodes swap addresses, or all get new addresses, they cannot
 //! reach each other at the registered addresses, and so cannot commit the new addresses either. Therefore, while a peer is

@@ -1,6 +1,6 @@
 //! The safety check of `stratavored recover --lost-quorum`, the command that makes one node continue alone. The check asks the
 //! other nodes whether the quorum is really lost. The cluster might still work, while this node is merely cut off or has a
-//! damaged data directory. Continuing alone would then create a second cluster, which rule P1 in docs/protocol.md forbids.
+//! damaged data directory. Continuing alone would then create a second cluster, which rule P1 in docs/internals/protocol.md forbids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

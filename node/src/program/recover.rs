@@ -2,7 +2,7 @@
 //! part of its damaged Raft log. If `--lost-quorum` is added, one voter of a larger cluster continues alone.
 //!
 //! Both forms raise the incarnation, which is part of the id of each event, and of the id of each start of a runner. New ids
-//! therefore cannot collide with the ids in lost log entries (rule P1 in docs/protocol.md).
+//! therefore cannot collide with the ids in lost log entries (rule P1 in docs/internals/protocol.md).
 
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 //! Host agents accept only nodes whose keys they know. So the cluster announces a *reserved* node id and key to them in advance.
 //! A backup normally contains that id and key, and the restore gives them to the new node.
 //! A restore raises the incarnation, so that new ids cannot collide with those issued after the backup (rules P1, P30 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use std::fmt;
 use std::path::{Path, PathBuf};

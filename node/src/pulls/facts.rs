@@ -5,7 +5,7 @@ use stratavore_model::spending::{self, Usage};
 use stratavore_model::{Actor, ProjectName, SessionRecord, State, Want};
 use stratavore_pulls::{Activity, Answer, Cost, Facts, Pull, Session};
 
-/// See docs/checks.md.
+/// See docs/concepts/checks.md.
 const NOT_COMMITTED_EXIT_CODE: i32 = 11;
 
 pub(super) fn session_of<'a>(

@@ -113,7 +113,7 @@ impl Server {
         registry.attach(raft.clone());
         let own_certificate = CertificateRenewer::new(&node_file, data_dir.path(), raft.clone(), tls.clone());
         // While this node is the leader, this clock supplies the timestamp of every Raft entry, including the entries that other
-        // nodes forward to it (rule P4 in docs/protocol.md).
+        // nodes forward to it (rule P4 in docs/internals/protocol.md).
         let clock = Clock::new(NodeId(node_file.node_id));
         raft.set_leader_clock(Arc::new({
             let clock = clock.clone();

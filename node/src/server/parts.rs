@@ -149,7 +149,7 @@ impl NodeParts {
             EventMetrics::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
         let me = NodeId(node.node_id);
         // A node that found its stored state damaged starts in quarantine and serves nothing, unless it is
-        // the only voter (rule P24 in docs/protocol.md).
+        // the only voter (rule P24 in docs/internals/protocol.md).
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
         let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
         let sessions =

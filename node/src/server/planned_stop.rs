@@ -1,5 +1,5 @@
 //! A planned stop of this node can leave the cluster without a quorum. This module keeps the runners alive in that case
-//! (rule P13 in docs/protocol.md).
+//! (rule P13 in docs/internals/protocol.md).
 //!
 //! Renewing a host's lease needs a quorum, and a runner with a finite hold stops itself when the hold expires.
 //!

@@ -268,7 +268,7 @@ impl Sessions {
             .find(|end| end.epoch == session_run.journal_number());
         let Some(end) = end else {
             // A restored cluster might have lost the journal, and with it the record of which host wrote it.
-            // Let the host upload the journal again (rule S6 in docs/protocol.md).
+            // Let the host upload the journal again (rule S6 in docs/internals/protocol.md).
             let is_lost = session_run.epoch.incarnation < self.raft.read(State::incarnation);
             return Ok(is_lost.then(|| StoreAccess {
                 ownership: Ownership::Past,

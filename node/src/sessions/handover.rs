@@ -1,4 +1,4 @@
-//! Gives a successor what its predecessors have left (rule W2 in docs/protocol.md): journal 0 gets the files of the first, and a
+//! Gives a successor what its predecessors have left (rule W2 in docs/internals/protocol.md): journal 0 gets the files of the first, and a
 //! [`Handover`] with everybody's last answer and with what its host needs to merge the others.
 
 use std::collections::{BTreeMap, BTreeSet};

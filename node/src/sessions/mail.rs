@@ -1,4 +1,4 @@
-//! Gives hosts the messages that wait for their sessions (rule S11 in docs/protocol.md).
+//! Gives hosts the messages that wait for their sessions (rule S11 in docs/internals/protocol.md).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

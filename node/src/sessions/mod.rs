@@ -126,7 +126,7 @@ impl Sessions {
     pub(crate) async fn initialized_store(&self) -> Result<&Store, ApiError> {
         if !self.raft.read(was_store_used) {
             // Check the cluster's version before proposing, because a leader that runs Stratavore's first release could not
-            // even decode the proposal (rule P22 in docs/protocol.md).
+            // even decode the proposal (rule P22 in docs/internals/protocol.md).
             self.raft.read(check_version)?;
             match self.propose(Actor::Node(self.node), Command::InitStore(InitStore {})).await {
                 // This node's proposal was the first, so this node initializes the empty store.

@@ -3,7 +3,7 @@
 //! `epoch` of `Point` and `JournalPosition` holds a journal number.
 //!
 //! Before a run starts, a majority of the nodes determines where the previous journal ends. That end is the run's *resume point*,
-//! and is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the previous host writes later is not part of
+//! and is committed to the Raft log (rule S2 in docs/internals/protocol.md). Anything that the previous host writes later is not part of
 //! the conversation.
 
 use bytes::Bytes;

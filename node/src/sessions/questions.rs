@@ -1,4 +1,4 @@
-//! Handles the questions that coding agents ask people, such as requests for permission (rule S7 in docs/protocol.md). The
+//! Handles the questions that coding agents ask people, such as requests for permission (rule S7 in docs/internals/protocol.md). The
 //! coding agent's host makes three calls to a node: it reports the question, waits for the answer with a long poll, and finally
 //! reports how the question ended.
 

@@ -1,4 +1,4 @@
-//! Before a session's first run after a recovery, makes the hosts send what they have of it (rule S6 in docs/protocol.md).
+//! Before a session's first run after a recovery, makes the hosts send what they have of it (rule S6 in docs/internals/protocol.md).
 //!
 //! The row cannot say where the session has worked since the backup. Hosts send their journals again by themselves, but a start that
 //! came first would fix its resume point before them, and so drop those turns from the conversation.

@@ -3,7 +3,7 @@
 //! A shared object is named after its content, so a deleted one can be needed again, but a tombstone is final. The store's `epoch` therefore
 //! counts the *generations* of such a name, and the live one is the first without a tombstone. Clients only ever see epoch 0.
 //!
-//! A missing row never deletes anything, since a restore can lose a project's row (rule S3 in docs/protocol.md). A removal is therefore
+//! A missing row never deletes anything, since a restore can lose a project's row (rule S3 in docs/internals/protocol.md). A removal is therefore
 //! announced in the share before it is proposed. Whoever finds the announcement of a project that is gone empties the share.
 
 use futures::{StreamExt, TryStreamExt, stream};

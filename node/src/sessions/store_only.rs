@@ -1,5 +1,5 @@
 //! Reads coding-agent sessions that exist only in the session store. Such a session has no row (`SessionRecord`) in the state
-//! that Raft replicates, for example because that state was restored from an older backup (rule S3 in docs/protocol.md). The user
+//! that Raft replicates, for example because that state was restored from an older backup (rule S3 in docs/internals/protocol.md). The user
 //! documentation calls it a *found* session.
 //!
 //! The row is rebuilt from a journal. Each journal has a number, its epoch, which is higher for later runs. The store keeps all

@@ -8,7 +8,7 @@
 //! Every node runs the store's own background tasks. The leader also does the following:
 //!
 //! - It queues recently active sessions for archiving in object storage.
-//! - It deletes the data of deleted and expired sessions (rule S3 in docs/protocol.md). A session expires only if the setting
+//! - It deletes the data of deleted and expired sessions (rule S3 in docs/internals/protocol.md). A session expires only if the setting
 //!   `sessions.keep` limits how long inactive sessions are kept.
 //! - It drops the rows of sessions that have been inactive for thirty days. This is separate from expiry: their data stays in the
 //!   store.

@@ -1,5 +1,5 @@
 //! Commits a host's report of the model tokens that its coding-agent sessions have used, and answers with the sessions' grants
-//! (rules S9, S10 in docs/protocol.md).
+//! (rules S9, S10 in docs/internals/protocol.md).
 
 use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};

@@ -1,6 +1,6 @@
 //! Handles a host's reports of how many language-model tokens its coding-agent sessions have used. This module turns the reports
 //! into Raft commands, and builds the answer that tells the host how much each session is still allowed to spend (rules S9, S10
-//! in docs/protocol.md). It does no I/O, so that the cluster simulator in the tests can run the same code.
+//! in docs/internals/protocol.md). It does no I/O, so that the cluster simulator in the tests can run the same code.
 
 use stratavore_model::command::ChargeUsage;
 use stratavore_model::spending::{UsageReport, find_meter};

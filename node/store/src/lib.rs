@@ -1,6 +1,6 @@
 //! The session store, in which the nodes keep the transcripts and checkpoints of coding-agent sessions. It holds streams: byte
 //! sequences that only grow, each with one writer. Every node holds a prefix of each stream, and an append is acknowledged once a
-//! majority of the nodes has it. An optional archive keeps a copy in object storage. `docs/store.md` has the rules and formats.
+//! majority of the nodes has it. An optional archive keeps a copy in object storage. `docs/concepts/store.md` has the rules and formats.
 
 mod answer;
 mod archive;
@@ -168,7 +168,7 @@ pub struct SearchHit {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Status {
     /// Whether this node has caught up with all acknowledged data, and so counts towards majorities (rule S4 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub is_caught_up: bool,
     /// The bytes that the streams occupy on this node's disk.
     pub bytes: u64,

@@ -1,7 +1,7 @@
 //! Sends a request of the session store to one node, or to all Raft voters until a majority has answered.
 //!
 //! Only nodes that are *caught up* count towards a majority. A node that is new or has lost its files is caught up once it has
-//! fetched all data that was acknowledged to writers (rule S4 in docs/protocol.md).
+//! fetched all data that was acknowledged to writers (rule S4 in docs/internals/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Makes sure that the removal of a voter takes no data away, or says that it might (rule S4 in docs/protocol.md).
+//! Makes sure that the removal of a voter takes no data away, or says that it might (rule S4 in docs/internals/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

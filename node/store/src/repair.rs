@@ -2,7 +2,7 @@
 //! node lacks.
 //!
 //! The loop also decides when a node that is new or has lost its files has *caught up*, which means that it has all data that was
-//! acknowledged to writers. Only then does the node count toward majorities (rule S4 in docs/protocol.md).
+//! acknowledged to writers. Only then does the node count toward majorities (rule S4 in docs/internals/protocol.md).
 //!
 //! A [`StreamState`] describes one node's copy of a stream. The copy runs from `base` to `end`; the bytes before `base` are in
 //! the archive. `archived` is the number of the stream's bytes that the archive has.

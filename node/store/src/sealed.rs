@@ -1,5 +1,5 @@
 //! Encrypts a file of any size with a password. The archive's own sealing does not fit: its key is in the cluster, and it takes
-//! one small object at a time. docs/formats.md describes the format.
+//! one small object at a time. docs/internals/formats.md describes the format.
 
 use std::io::{self, Read, Write};
 use std::num::NonZeroU32;

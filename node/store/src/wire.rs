@@ -11,7 +11,7 @@ const VERSION: u8 = 1;
 pub(crate) const PAGE_ENTRIES_MAX: usize = 1000;
 
 /// An offset in a stream, with the CRC-32 (`sum`) of all bytes before that offset. Nodes compare their copies of a stream by
-/// comparing points, since the CRC does not depend on how the bytes were split into chunks (rule S5 in docs/protocol.md).
+/// comparing points, since the CRC does not depend on how the bytes were split into chunks (rule S5 in docs/internals/protocol.md).
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub(crate) struct Point {
     #[prost(uint64, tag = "1")]

@@ -1,6 +1,6 @@
 //! Tests a node's side of the agent protocol with a fake agent. The agent sends a hello and gets a welcome; then it receives
 //! orders to start and stop runners, reports their state, and renews its lease, which the node answers with grants. Numbers such
-//! as P3 name rules in docs/protocol.md.
+//! as P3 name rules in docs/internals/protocol.md.
 
 use stratavore_certs::{KeyPair, PublicKey};
 use stratavore_proto::v1::{self, agent_message, node_message};

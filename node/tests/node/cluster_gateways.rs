@@ -1,6 +1,6 @@
 //! Tests that orders, reports, lease renewals and terminal streams are routed correctly whichever node an agent is connected to.
 //! The gateway relays each renewal to the leader, which answers with a grant. A renewal's `b0_ns` is the agent's clock when it
-//! was sent. Prefixes such as `p6_` name rules in docs/protocol.md.
+//! was sent. Prefixes such as `p6_` name rules in docs/internals/protocol.md.
 
 use stratavore_proto::v1::{self, agent_message, attach_response, host_stream_reply, node_message};
 use tokio::sync::mpsc;

@@ -1,5 +1,5 @@
 //! Tests what the cluster does when a host stops renewing its lease. A lease is "bounded" once the agent has confirmed that its
-//! runners have deadlines. Numbers such as P7 name rules in docs/protocol.md.
+//! runners have deadlines. Numbers such as P7 name rules in docs/internals/protocol.md.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
 //! Tests cluster membership: nodes join, stop and are removed, the number of voters stays odd, and every node serves every
-//! request (rule P21 in docs/protocol.md).
+//! request (rule P21 in docs/internals/protocol.md).
 
 use futures::FutureExt;
 use stratavore_certs::{Credentials, KeyPair, Role};

@@ -97,7 +97,7 @@ pub(crate) struct Agent {
     pub(crate) send: quinn::SendStream,
     pub(crate) messages: mpsc::UnboundedReceiver<node_message::Message>,
     /// The phase number of the newest "bounding" grant, or 0 before the first. Such a grant makes an unbounded lease bounded
-    /// again, and the agent confirms it by repeating this number (rule P13 in docs/protocol.md).
+    /// again, and the agent confirms it by repeating this number (rule P13 in docs/internals/protocol.md).
     pub(crate) phase: Arc<AtomicU64>,
     pub(crate) host_epoch: Option<v1::Epoch>,
     pub(crate) welcome: Option<v1::Welcome>,

@@ -1,5 +1,5 @@
 //! Tests that nodes admit only registered keys, whatever a CA has signed. That matters because a removed node keeps the CA's private key,
-//! so the cluster also replaces its CA after a removal. Numbers such as P18 name rules in docs/protocol.md.
+//! so the cluster also replaces its CA after a removal. Numbers such as P18 name rules in docs/internals/protocol.md.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Tests that acknowledged changes survive a node's restart, and that agents can reconnect. A host keeps its host epoch (rule P3
-//! in docs/protocol.md).
+//! in docs/internals/protocol.md).
 
 use stratavore_proto::v1;
 

@@ -1,6 +1,6 @@
 //! Tests restoring a node from a backup, and the errors for a program that is too old or a directory that is in use.
 //!
-//! Prefixes such as `p22_` name rules in docs/protocol.md.
+//! Prefixes such as `p22_` name rules in docs/internals/protocol.md.
 
 use std::path::Path;
 

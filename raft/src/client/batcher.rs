@@ -34,7 +34,7 @@ const IN_FLIGHT_MAX: usize = 2;
 /// its reply until the whole batch is applied.
 const BATCH_PROPOSALS_MAX: usize = 256;
 
-/// Maximum total size of the proposals in a batch: a quarter of the 1 MiB limit of an entry (rule P23 in docs/protocol.md). It
+/// Maximum total size of the proposals in a batch: a quarter of the 1 MiB limit of an entry (rule P23 in docs/internals/protocol.md). It
 /// must exceed [`UNBATCHED_BYTES_MIN`], so that every waiting proposal fits in a batch.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 

@@ -32,7 +32,7 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The clock from which the leader takes the timestamp of each entry. No other node's time enters the replicated state (rule P4
-/// in docs/protocol.md).
+/// in docs/internals/protocol.md).
 pub type LeaderClock = Arc<dyn Fn() -> Millis + Send + Sync>;
 
 /// A handle to the openraft instance. Cheap to clone.

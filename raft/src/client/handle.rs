@@ -36,7 +36,7 @@ use crate::state::machine::StateMachine;
 use crate::state::store::{AppliedBatch, StateStore, applied_index_of};
 use crate::types::{LogId, TypeConfig};
 
-/// Maximum size of one encoded entry (rule P23 in docs/protocol.md).
+/// Maximum size of one encoded entry (rule P23 in docs/internals/protocol.md).
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum proposals awaiting commit on one node; further callers wait. The limit bounds the memory that waiting proposals take.

@@ -2,7 +2,7 @@
 //!
 //! This node's copy of the replicated state is *confirmed* when the leader has checked with a quorum which log entries are
 //! committed, and this node has applied them all. The state is *fresh* for two seconds from the start of that check. A node that
-//! is cut off from the cluster loses freshness, and so stops acting on an outdated state (rule P17 in docs/protocol.md).
+//! is cut off from the cluster loses freshness, and so stops acting on an outdated state (rule P17 in docs/internals/protocol.md).
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};

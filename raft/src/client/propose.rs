@@ -1,7 +1,7 @@
 //! Proposes Raft log entries from any node. The leader writes a proposal to its log, and other nodes forward it to the leader.
 //!
 //! An entry with `term` set is *term-bound*: one of the leader's background tasks created it, and it is valid only in that Raft
-//! term. Such an entry is never forwarded (rule P7 in docs/protocol.md). Every other entry gets its timestamp from the leader's
+//! term. Such an entry is never forwarded (rule P7 in docs/internals/protocol.md). Every other entry gets its timestamp from the leader's
 //! clock (rule P4).
 
 use std::time::{Duration, Instant};

@@ -229,7 +229,7 @@ mod tests {
         assert!(timer_waits < 40, "the single reader waited {timer_waits} times");
     }
 
-    /// Checks rule P5 in docs/protocol.md. The runtime is single-threaded, so spawned tasks run only while the test awaits.
+    /// Checks rule P5 in docs/internals/protocol.md. The runtime is single-threaded, so spawned tasks run only while the test awaits.
     #[tokio::test]
     async fn p5_a_round_answers_only_readers_that_arrived_before_it_began() {
         let node = Node::start(1).await;

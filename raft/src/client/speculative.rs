@@ -20,7 +20,7 @@ impl Handle {
     /// if only `first` was proposed or the outcome of `second` is unknown.
     ///
     /// The caller must cope with `second` not being applied. `second` is a decision that this node made as the leader, so it is
-    /// never forwarded to another leader or retried (rule P7 in docs/protocol.md).
+    /// never forwarded to another leader or retried (rule P7 in docs/internals/protocol.md).
     ///
     /// # Errors
     /// The same as [`Self::propose`]. An error refers to `first` only.

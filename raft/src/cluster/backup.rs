@@ -40,7 +40,7 @@ const FILE_MODE: u32 = 0o600;
 pub struct BackupHeader {
     pub cluster_id: ClusterId,
     /// The cluster's incarnation at the time of the backup. This number is raised whenever the cluster is restored from a
-    /// backup or recovered after data loss (rule P1 in docs/protocol.md).
+    /// backup or recovered after data loss (rule P1 in docs/internals/protocol.md).
     pub incarnation: u64,
     /// A random value that accompanies the incarnation number. If one backup is restored twice, both new clusters can have the
     /// same number, and this value tells them apart.

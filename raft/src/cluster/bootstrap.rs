@@ -72,7 +72,7 @@ async fn create_cluster(layout: &Layout, params: BootstrapParams) -> Result<(), 
 }
 
 /// Creates the empty databases of a node that joins an existing cluster. The node takes part once the leader adds it as a learner
-/// (rule P21 in docs/protocol.md).
+/// (rule P21 in docs/internals/protocol.md).
 ///
 /// # Errors
 /// [`OpenError::AlreadyInitialized`] if the directory already holds cluster data. After any other failure, the new files are

@@ -8,7 +8,7 @@
 //! This is safe because no step of the election is skipped. A quorum must grant the pre-vote, and each node does so only if it
 //! has detected the exit too or its own leader lease has expired. Cancelling the lease early cannot cause stale answers either,
 //! because a leader never takes the lease as proof that it still leads. Instead, the leader checks with a quorum before it
-//! answers a read or a host's keep-alive message (rule P5 in docs/protocol.md).
+//! answers a read or a host's keep-alive message (rule P5 in docs/internals/protocol.md).
 //!
 //! A leader that is cut off, frozen or without power does not refuse connections. The ordinary timeouts handle those cases.
 
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(nodes.values().map(term_of).collect::<Vec<_>>(), [term; 3]);
     }
 
-    /// The prefix `p21` refers to rule P21 (cluster members) in docs/protocol.md.
+    /// The prefix `p21` refers to rule P21 (cluster members) in docs/internals/protocol.md.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn p21_a_leader_with_a_wrong_recorded_address_stays_leader() {
         let nodes = cluster_with(timings_without_elections()).await;

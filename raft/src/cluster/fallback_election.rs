@@ -1,7 +1,7 @@
 //! Lets a node that is unwilling to lead win an election when no other node can.
 //!
 //! A node is *unwilling to lead*, for example, while its copy of the replicated state differs from that of the majority (rule P24
-//! in docs/protocol.md). Such a node normally does not campaign. But if it is the only running node that has the last committed
+//! in docs/internals/protocol.md). Such a node normally does not campaign. But if it is the only running node that has the last committed
 //! entry, no other node can be elected. Only the node's state is suspect, not its Raft log or its stored vote. It therefore
 //! campaigns anyway, replicates its log, and transfers leadership at once. While it leads, the background tasks of a leader do
 //! not start, because they check [`Handle::is_willing_to_lead`].

@@ -41,7 +41,7 @@ impl Handle {
     }
 
     /// Sets whether this node is willing to lead. A node whose replicated state is damaged must be set to unwilling (rule P24 in
-    /// docs/protocol.md). A restart resets the setting to true.
+    /// docs/internals/protocol.md). A restart resets the setting to true.
     ///
     /// An unwilling node still votes and keeps its log, but it accepts no transfer of leadership. It campaigns only as a last
     /// resort, when no other node can win. If it does become the leader, or already is, it transfers leadership as soon as

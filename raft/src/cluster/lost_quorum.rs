@@ -1,7 +1,7 @@
 //! Implements `stratavored recover --accept-loss --lost-quorum`, for a cluster that has permanently lost most of its voters. One
 //! voter continues alone with all its data. The other nodes must never start again with their old directories.
 //!
-//! The recovery raises the incarnation (rules P1 and P19 in docs/protocol.md).
+//! The recovery raises the incarnation (rules P1 and P19 in docs/internals/protocol.md).
 //!
 //! A node has two databases: the Raft log, and the state that results from applying it. The *mark* is a file outside both that
 //! records the Raft vote and the end of the log.

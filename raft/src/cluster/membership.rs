@@ -1,4 +1,4 @@
-//! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/protocol.md): each change takes the
+//! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/internals/protocol.md): each change takes the
 //! [`MembershipView`] that the caller last read, and fails if the membership has changed since.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
 //! Finds out which voters are running, and which of them are *leaving*, that is, shutting down. A node uses this to learn whether
-//! the cluster will keep its quorum when nodes are stopped on purpose (rule P13 in docs/protocol.md).
+//! the cluster will keep its quorum when nodes are stopped on purpose (rule P13 in docs/internals/protocol.md).
 
 use std::time::Duration;
 

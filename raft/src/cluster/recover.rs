@@ -1,6 +1,6 @@
 //! Implements `stratavored recover --accept-loss`, which makes the node of a single-node cluster usable again after its files
 //! were damaged or truncated. It keeps what is readable. It then increments the incarnation (rules P1 and P19 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! A node has two databases: the Raft *log*, and the *state* that results from applying the log. The high-water mark, or *mark*,
 //! is a separate file that records how far the log had been synced to disk. The node has acknowledged the entries up to the mark,

@@ -1,7 +1,7 @@
 //! A marker file for a forced recovery (`stratavored recover`) that has not finished.
 //!
 //! A recovery raises the cluster's incarnation, by which hosts distinguish the recovered cluster from the old one (rule P1 in
-//! docs/protocol.md). If the recovery is interrupted before it has raised the incarnation, the data directory can look like
+//! docs/internals/protocol.md). If the recovery is interrupted before it has raised the incarnation, the data directory can look like
 //! that of a healthy single-node cluster. Hosts would mistake a node that started from this directory for the old cluster.
 //! The marker prevents this: the node refuses to start until the recovery has been run again and has finished.
 

@@ -1,5 +1,5 @@
 //! The reserve file occupies some disk space, and is deleted when the disk is full. The freed space lets the node start again, so
-//! that an operator can use the node's API to delete data (rule P26 in docs/protocol.md).
+//! that an operator can use the node's API to delete data (rule P26 in docs/internals/protocol.md).
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
 //! Restores a backup as a new single-node cluster. The restore increases the cluster's incarnation, by which nodes and host
-//! agents tell the restored cluster from the old one (rules P1 and P30 in docs/protocol.md).
+//! agents tell the restored cluster from the old one (rules P1 and P30 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -83,7 +83,7 @@ impl RaftTimings {
             api_batch_linger_ms: 0,
             // To decide whether a worker host has been silent for too long, a leader must know when it last heard from that host
             // during its term. Those times are kept only in memory, so a restart loses them. A restarted leader therefore must
-            // not continue its old term (rule P7 in docs/protocol.md).
+            // not continue its old term (rule P7 in docs/internals/protocol.md).
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
             allow_log_reversion: Some(false),

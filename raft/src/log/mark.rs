@@ -1,6 +1,6 @@
 //! The high-water mark records this node's Raft vote, and how far its Raft log has been synced to disk. The mark is kept in a
 //! small file outside the log database. At startup, the node compares its log with the mark, to detect whether it has lost
-//! entries that it had acknowledged (rule P19 in docs/protocol.md).
+//! entries that it had acknowledged (rule P19 in docs/internals/protocol.md).
 //!
 //! The file has two slots of a fixed size, and each write overwrites the older slot. A write therefore never changes the file's
 //! size or damages the previous mark. While the log changes, a background thread writes the mark about once a second.

@@ -3,7 +3,7 @@
 //!
 //! Writes reach the database in order. A background thread syncs them to disk, many writes at a time. Each entry stores the
 //! checksum of its predecessor. A separate file, the high-water mark, records what has been synced: the vote, and the ids of the
-//! last entry and the last purged entry. A restarting node uses the mark to detect lost writes (rule P19 in docs/protocol.md).
+//! last entry and the last purged entry. A restarting node uses the mark to detect lost writes (rule P19 in docs/internals/protocol.md).
 
 use std::fmt::Debug;
 use std::io;

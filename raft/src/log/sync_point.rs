@@ -1,5 +1,5 @@
 //! Test hooks around each file sync, rename and write in Raft's storage code. Outside tests they do nothing. Crash tests use them
-//! to abort the process at a chosen point (rule P19 in docs/protocol.md). Other tests use them to block the syncs of one node's
+//! to abort the process at a chosen point (rule P19 in docs/internals/protocol.md). Other tests use them to block the syncs of one node's
 //! Raft log.
 
 /// Marks a *sync point*: a place at which a crash test may abort the process.

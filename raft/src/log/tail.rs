@@ -63,7 +63,7 @@ pub(crate) enum Scan {
 
 impl Tail {
     /// Reads the whole log. Checks that every checksum is correct, that each entry stores the checksum of its predecessor, and
-    /// that no entry is missing (rule P19 in docs/protocol.md).
+    /// that no entry is missing (rule P19 in docs/internals/protocol.md).
     ///
     /// # Errors
     /// When stored metadata, such as the vote, is damaged, or the database cannot be read at all.

@@ -42,7 +42,7 @@ pub struct RaftServer {
     /// This node's copy of the replicated state. The reference is weak, so that a peer's open connection does not keep the
     /// state's databases open after shutdown.
     store: WeakStateStore,
-    /// True while a snapshot is being received or installed. Appends are refused during that time (rule P20 in docs/protocol.md).
+    /// True while a snapshot is being received or installed. Appends are refused during that time (rule P20 in docs/internals/protocol.md).
     installing: Arc<AtomicBool>,
 }
 

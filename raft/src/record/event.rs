@@ -47,7 +47,7 @@ mod tests {
     }
 
     proptest! {
-        /// An altered event must be detected (rule I15 in docs/protocol.md). It is also acceptable if the altered bytes fail to
+        /// An altered event must be detected (rule I15 in docs/internals/protocol.md). It is also acceptable if the altered bytes fail to
         /// decode, or decode to the original event.
         #[test]
         fn an_altered_byte_of_a_stored_event_breaks_its_link(

@@ -4,7 +4,7 @@
 //! The methods `store` and `load` of [`Stored`] convert a value to and from its protobuf message. They do no I/O.
 //!
 //! Decoding is strict. A missing field, an unknown enum number or an unset `oneof` is an error that stops the node, because
-//! skipping data from a newer version would make the nodes' states differ (rule P22 in docs/protocol.md).
+//! skipping data from a newer version would make the nodes' states differ (rule P22 in docs/internals/protocol.md).
 
 mod channel;
 mod commands;

@@ -1,5 +1,5 @@
 //! Tests that a Raft log written by an earlier cluster version still gives the same replicated state when it is replayed (rule
-//! P22 in docs/protocol.md). States are compared by their digest.
+//! P22 in docs/internals/protocol.md). States are compared by their digest.
 //!
 //! `logs/` has a log and its digest for each cluster version. These files must never change once that version is released.
 

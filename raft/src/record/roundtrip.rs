@@ -479,7 +479,7 @@ fn every_kind_of_event_round_trips() {
 
 #[test]
 fn p22_data_from_a_newer_version_is_refused_not_skipped() {
-    // Rule P22 is in docs/protocol.md. These bytes encode a row with protobuf field number 900, which no version uses yet.
+    // Rule P22 is in docs/internals/protocol.md. These bytes encode a row with protobuf field number 900, which no version uses yet.
     assert_eq!(decode_row(&[0xa2, 0x38, 0x00]), Err(RecordError::Unknown("table")));
     let mut stored = super::Stored::store(&runner::full_row());
     stored.state = 99; // No runner state has this number.

@@ -1,6 +1,6 @@
 //! The RocksDB database that stores the replicated state on disk. It holds the state's rows, the event log, and a few single
 //! values called *cells*, such as the id of the last applied Raft entry. One cell holds the digest, which reveals rows that were
-//! changed by a disk fault or by another program (rule P24 in docs/protocol.md).
+//! changed by a disk fault or by another program (rule P24 in docs/internals/protocol.md).
 
 use std::io;
 use std::path::{Path, PathBuf};

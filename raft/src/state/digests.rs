@@ -1,4 +1,4 @@
-//! Compares the nodes' copies of the replicated state by their digests (rule P24 in docs/protocol.md). Digests are comparable
+//! Compares the nodes' copies of the replicated state by their digests (rule P24 in docs/internals/protocol.md). Digests are comparable
 //! only at the same Raft log index, so each node remembers its digests at some recent indexes.
 //!
 //! This module only reports the result. A node that learns that it differs from a majority of the voters then quarantines itself.

@@ -1,4 +1,4 @@
-//! Detects that this node's stored state is damaged, and replaces it with a copy from a peer (rule P24 in docs/protocol.md).
+//! Detects that this node's stored state is damaged, and replaces it with a copy from a peer (rule P24 in docs/internals/protocol.md).
 //! The state is that of the Raft state machine, and is stored as rows in a database. It is damaged if the rows no longer match
 //! their digest, the hash that was stored with them.
 

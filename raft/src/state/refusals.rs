@@ -1,4 +1,4 @@
-//! Remembers the requests that were refused lately (rule P25 in docs/protocol.md).
+//! Remembers the requests that were refused lately (rule P25 in docs/internals/protocol.md).
 //!
 //! A partition can hold up one attempt of a request until a later attempt has been refused. The caller then believes that nothing
 //! has happened, so the leader must not write the earlier attempt when it arrives. Every node keeps the list, since any might lead.

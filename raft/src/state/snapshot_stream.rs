@@ -295,7 +295,7 @@ impl Writer {
     }
 
     /// Checks that all rows arrived, and that the state matches the sender's digest, so that a damaged state does not spread
-    /// (rule P24 in docs/protocol.md). Then syncs and closes the database.
+    /// (rule P24 in docs/internals/protocol.md). Then syncs and closes the database.
     pub(crate) fn close(self, trailer: &pb::SnapshotTrailer) -> io::Result<Received> {
         let invalid_data = |message: &str| io::Error::new(io::ErrorKind::InvalidData, message.to_string());
         if self.row_checksum.trailer() != *trailer {

@@ -43,7 +43,7 @@ pub struct AppliedBatch {
     pub sessions: Vec<uuid::Uuid>,
     pub events: Vec<Arc<RecordedEvent>>,
     /// Whether a snapshot replaced the whole state. The lists are then empty, and the subscriber must read the state again (rule
-    /// P16 in docs/protocol.md).
+    /// P16 in docs/internals/protocol.md).
     pub state_replaced: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Tests that a node detects altered rows in its state database and rebuilds its state from a peer (rule P24 in docs/protocol.md). The
+//! Tests that a node detects altered rows in its state database and rebuilds its state from a peer (rule P24 in docs/internals/protocol.md). The
 //! digest is a hash over all rows, and a scrub rereads the rows from disk to check it.
 //!
 //! Also tests backups, restores and the recovery from a lost quorum. Each restore or recovery raises the incarnation (rule P1).

@@ -1,5 +1,5 @@
 //! Tests proposals and reads through any node of a three-node cluster, in which node 1 is the first leader. A test name that starts with
-//! `p4_` refers to rule P4 in docs/protocol.md, and so on.
+//! `p4_` refers to rule P4 in docs/internals/protocol.md, and so on.
 //!
 //! The leader *stamps* an entry by setting its time from the leader's own clock. A *term-bound* entry is valid only in the Raft
 //! term that it names. `linearize` waits until a node has applied all committed entries.

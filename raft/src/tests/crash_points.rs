@@ -1,5 +1,5 @@
 //! Crash tests: a child process aborts at each point where the storage writes, syncs or renames. Everything that it acknowledged before
-//! must be there when the directory is reopened (rule P19 in docs/protocol.md).
+//! must be there when the directory is reopened (rule P19 in docs/internals/protocol.md).
 //!
 //! The child is this test binary. Environment variables tell it which script below to run and at which point to abort. It appends a line
 //! to a journal file after each acknowledgement, and the parent checks the directory against that journal.

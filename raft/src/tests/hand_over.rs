@@ -1,4 +1,4 @@
-//! Tests planned transfers of leadership, nodes that may not lead, and changes of membership (rule P21 in docs/protocol.md).
+//! Tests planned transfers of leadership, nodes that may not lead, and changes of membership (rule P21 in docs/internals/protocol.md).
 //!
 //! `cluster()` starts three voters, of which node 1 leads. `propose` creates one project for each number of a range, and
 //! returns the index of the last entry.

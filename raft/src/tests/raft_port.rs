@@ -1,5 +1,5 @@
 //! Tests of the raft port. A node must refuse appends while it receives a snapshot, and a snapshot while it applies entries (rule P20 in
-//! docs/protocol.md). A client must not connect before it has a request, and must end a fully answered series of appends (an exchange)
+//! docs/internals/protocol.md). A client must not connect before it has a request, and must end a fully answered series of appends (an exchange)
 //! without an error.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Tests that the log and the state can be reopened after each kind of operation, even without a clean stop, and that damage is detected.
 //!
-//! "The mark" is the high-water mark: a file outside the log that records how far the log has been synced (rule P19 in docs/protocol.md).
+//! "The mark" is the high-water mark: a file outside the log that records how far the log has been synced (rule P19 in docs/internals/protocol.md).
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tests that every acknowledged proposal survives a SIGKILL of the node (rule I13 in docs/protocol.md). A power loss is not simulated.
+//! Tests that every acknowledged proposal survives a SIGKILL of the node (rule I13 in docs/internals/protocol.md). A power loss is not simulated.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};

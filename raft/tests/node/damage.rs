@@ -1,5 +1,5 @@
 //! Tests that a node refuses to open damaged or truncated data, with an error that names the file and the remedy, and that it recovers
-//! only on request (rule P19 in docs/protocol.md).
+//! only on request (rule P19 in docs/internals/protocol.md).
 //!
 //! "The mark" is the high-water mark, a file that records how far the log has been synced.
 

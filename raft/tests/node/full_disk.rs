@@ -1,4 +1,4 @@
-//! Tests that a node whose disk is full stops with the reason, and loses nothing that it acknowledged (rule P26 in docs/protocol.md). The
+//! Tests that a node whose disk is full stops with the reason, and loses nothing that it acknowledged (rule P26 in docs/internals/protocol.md). The
 //! reserve is a file that the node deletes to gain space.
 
 use std::fs;

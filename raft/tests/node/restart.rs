@@ -58,7 +58,7 @@ async fn everything_acknowledged_is_there_after_a_restart() {
         handle.runner_events(runner, 10).unwrap(),
     );
     assert_eq!(before, after);
-    // A restarted leader must take a new term, which invalidates the pending decisions of the old process (rule P7 in docs/protocol.md).
+    // A restarted leader must take a new term, which invalidates the pending decisions of the old process (rule P7 in docs/internals/protocol.md).
     assert!(handle.metrics().term > term);
     assert!(
         *handle.subscribe_to_applied_index().borrow() > index,

@@ -1,5 +1,5 @@
 //! Everything that Stratavore knows about coding agents, such as Claude Code: how each is started and resumed, where it keeps its
-//! conversation, and how to find out what it is doing. See docs/agents.md. In this crate, "the program" is the coding agent's
+//! conversation, and how to find out what it is doing. See docs/concepts/agents.md. In this crate, "the program" is the coding agent's
 //! executable or process.
 //!
 //! The trait `adapter::Adapter` has one implementation for each [`Kind`] of program. The module `run` starts the program. If the

@@ -4,7 +4,7 @@
 //! repository. It is transferred as git pack files, which the caller stores on the cluster.
 //!
 //! The crate is synchronous and runs the `git` program. Only a [`Mirror`] and a [`Workbench`] use the network.
-//! See `docs/checkpoints.md`.
+//! See `docs/concepts/checkpoints.md`.
 //!
 //! To take a checkpoint, the module `survey` selects the files, and `state` reads the git state of each repository. `hash` stores
 //! the files as git objects. `history` then builds the packs that all sessions of a project share, and `pack` builds the

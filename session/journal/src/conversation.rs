@@ -1,6 +1,6 @@
 //! Reads a session's conversation from the session store on the nodes. Each epoch writes its own journal, and the journals of one
 //! session share a name, the scope. A journal's first record names the point in an earlier journal from which it resumed, so the
-//! conversation is a chain of journals, each read up to that point (rule S2 in docs/protocol.md). Anything that a cut-off host
+//! conversation is a chain of journals, each read up to that point (rule S2 in docs/internals/protocol.md). Anything that a cut-off host
 //! wrote after that point is not part of the conversation.
 
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! The format of a session in the session store on the nodes: one journal (a file of JSON records) for each start of the session,
 //! and the git packs of its checkpoints. Nodes, hosts and the command line all read and write it, each through its own
-//! [`Remote`]. `docs/formats.md` describes the format.
+//! [`Remote`]. `docs/internals/formats.md` describes the format.
 
 pub mod compare;
 pub mod conversation;

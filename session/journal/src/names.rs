@@ -62,7 +62,7 @@ pub fn memory_prefix(person: &str) -> String {
     with_content_hash("memory.", person.as_bytes()) + "."
 }
 
-/// Like [`memory_prefix`], for what sandboxes write. Only sandboxes read it (rule X1 in docs/protocol.md).
+/// Like [`memory_prefix`], for what sandboxes write. Only sandboxes read it (rule X1 in docs/internals/protocol.md).
 #[must_use]
 pub fn sandbox_memory_prefix(person: &str) -> String {
     with_content_hash("memory.sandbox.", person.as_bytes()) + "."

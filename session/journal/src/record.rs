@@ -125,7 +125,7 @@ pub struct CheckResult {
 }
 
 /// What a session's files said about the world outside before they were first in a sandbox. Later changes of those files were made
-/// inside, and must not redirect a token or choose what the host pulls (rules X5 and X6 in docs/protocol.md).
+/// inside, and must not redirect a token or choose what the host pulls (rules X5 and X6 in docs/internals/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pinned {
@@ -202,7 +202,7 @@ pub enum MessageSource {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Begin {
-    /// The point in an earlier journal from which this one continues the conversation (rule S2 in docs/protocol.md).
+    /// The point in an earlier journal from which this one continues the conversation (rule S2 in docs/internals/protocol.md).
     pub after: Option<Point>,
     pub at_ms: u64,
     pub created_at_ms: u64,

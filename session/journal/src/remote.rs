@@ -144,7 +144,7 @@ pub async fn put<R: Remote>(remote: &R, key: &StoreKey, content: &[u8]) -> Resul
 }
 
 /// Stores a file up to `end`. `from` is the length that the store is assumed to have; if it has less, the missing part is sent too (rule S6
-/// in docs/protocol.md).
+/// in docs/internals/protocol.md).
 pub async fn upload<R: Remote>(
     remote: &R,
     key: &StoreKey,

@@ -20,7 +20,7 @@ impl Trees<'_> {
         Ok(all.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect())
     }
 
-    /// Stores the new packs first, and only then the history object that refers to them (rule S6 in docs/protocol.md). The local pack files
+    /// Stores the new packs first, and only then the history object that refers to them (rule S6 in docs/internals/protocol.md). The local pack files
     /// are deleted, even after a failure.
     pub async fn send<R: Remote>(
         self,

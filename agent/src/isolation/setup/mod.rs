@@ -1,4 +1,4 @@
-//! Runs a tree's setup, and keeps what it has made as an *environment* for later sandboxes (rule X7 in docs/protocol.md).
+//! Runs a tree's setup, and keeps what it has made as an *environment* for later sandboxes (rule X7 in docs/internals/protocol.md).
 //!
 //! An environment is built in a sandbox of its own, from a copy of the session's tree, so a failure leaves that tree as it was. A
 //! session gets the large directories as *layers*, which are overlays, and copies the rest. All work on files that a setup or a

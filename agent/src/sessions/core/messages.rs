@@ -1,4 +1,4 @@
-//! Which messages a session's transcript has (rule S11 in docs/protocol.md).
+//! Which messages a session's transcript has (rule S11 in docs/internals/protocol.md).
 //!
 //! A message is recorded before the program gets it, and counts as delivered once a later transcript line holds its text. That
 //! follows from the records alone, so it is right wherever a resume point cuts a journal.

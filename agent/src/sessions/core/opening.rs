@@ -1,5 +1,5 @@
 //! Decides how a run begins: whether the program starts at all, what it is sent first, and what the person and the model are told
-//! about anything that did not come along (rules S11 and S12 in docs/protocol.md).
+//! about anything that did not come along (rules S11 and S12 in docs/internals/protocol.md).
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Decides when a run fetches messages from the cluster, and when it confirms them (rule S11 in docs/protocol.md).
+//! Decides when a run fetches messages from the cluster, and when it confirms them (rule S11 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The *guardian*: a process that kills a runner when its shim dies (rule P11 in docs/protocol.md). The guardian is the shim's
+//! The *guardian*: a process that kills a runner when its shim dies (rule P11 in docs/internals/protocol.md). The guardian is the shim's
 //! parent. There is a guardian only if the runner has a cgroup of its own, called the *leaf*.
 //!
 //! When the shim exits, for any reason, the guardian kills every process in the leaf and removes the leaf. Some of the runner's

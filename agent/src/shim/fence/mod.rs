@@ -1,7 +1,7 @@
 //! A *fence* keeps together the processes of a runner, so that all of them can be found and killed. The runner's shim creates the
 //! fence. There are three kinds of fence:
 //!
-//! | fence | how all processes are killed | what kills them if the shim dies (rule P11 in docs/protocol.md) |
+//! | fence | how all processes are killed | what kills them if the shim dies (rule P11 in docs/internals/protocol.md) |
 //! |---|---|---|
 //! | `cgroup` | by writing to `cgroup.kill` in the runner's own v2 cgroup, the *leaf* | the shim's parent, with `cgroup.kill` |
 //! | `pidns` | by killing pid 1 of the runner's PID namespace | the kernel, which sends SIGKILL to that pid 1 |

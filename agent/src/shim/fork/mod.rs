@@ -70,7 +70,7 @@ pub(super) fn release_pages(address: usize, length: usize) {
 }
 
 /// A kernel timer that sends SIGKILL to this process at a deadline. It works even if the process is suspended (rule P11 in
-/// docs/protocol.md). The deadline is measured on `CLOCK_BOOTTIME`.
+/// docs/internals/protocol.md). The deadline is measured on `CLOCK_BOOTTIME`.
 #[derive(Debug)]
 pub(super) struct KillTimer(libc::timer_t);
 

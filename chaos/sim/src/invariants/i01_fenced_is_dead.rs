@@ -1,4 +1,4 @@
-//! Checks that no runner runs twice (rules I1, P7, P8 in docs/protocol.md). Once the cluster considers an epoch
+//! Checks that no runner runs twice (rules I1, P7, P8 in docs/internals/protocol.md). Once the cluster considers an epoch
 //! settled, none of its processes may be running; and two epochs of one runner never run concurrently.
 
 use stratavore_agent::epoch::RunnerKey;

@@ -1,4 +1,4 @@
-//! Checks that an acknowledged launch never vanishes (rule I2 in docs/protocol.md).
+//! Checks that an acknowledged launch never vanishes (rule I2 in docs/internals/protocol.md).
 
 use stratavore_model::{Command, DAY_MS, RunnerRecord, State};
 

@@ -1,4 +1,4 @@
-//! Checks that no project exceeds its runner quota at any log index (rule I3 in docs/protocol.md). A quota
+//! Checks that no project exceeds its runner quota at any log index (rule I3 in docs/internals/protocol.md). A quota
 //! may be lowered below its use; then no further runner is admitted, and no runner that was admitted but is
 //! still waiting starts.
 

@@ -1,5 +1,5 @@
 //! Checks that a runner is placed only on a host that has capacity for it, is reachable, and is not cordoned
-//! (see rule I4 in docs/protocol.md).
+//! (see rule I4 in docs/internals/protocol.md).
 
 use stratavore_model::state::invariant;
 use stratavore_model::{Command, HostState, RunnerState};

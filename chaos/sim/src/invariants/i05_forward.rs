@@ -1,4 +1,4 @@
-//! Checks that a runner's state only moves forward (rules I5, P15 in docs/protocol.md). Epochs only grow, and
+//! Checks that a runner's state only moves forward (rules I5, P15 in docs/internals/protocol.md). Epochs only grow, and
 //! within one epoch neither the state's rank in the life cycle nor the report's revision (`rev`) decreases.
 
 use super::{CheckState, Found, Pair};

@@ -1,5 +1,5 @@
 //! Checks that a join token admits only one key, based on the replies to the machines that presented it
-//! (rule I9 in docs/protocol.md).
+//! (rule I9 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Checks that the cluster accepts nothing from a host after its removal (rules I10, P18 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use stratavore_model::{Actor, Command, Entry, HostId, HostState, Reply, State};
 

@@ -1,4 +1,4 @@
-//! Checks that all nodes have the same state at the same log index (rules I12, P24 in docs/protocol.md).
+//! Checks that all nodes have the same state at the same log index (rules I12, P24 in docs/internals/protocol.md).
 
 use stratavore_model::State;
 

@@ -1,5 +1,5 @@
 //! Checks the audit chain: each event carries a hash (link) that covers the previous event's, and the state
-//! stores the last one (rule I15 in docs/protocol.md).
+//! stores the last one (rule I15 in docs/internals/protocol.md).
 
 use super::{Found, Step};
 use stratavore_model::{CHAIN_START, State};

@@ -1,5 +1,5 @@
 //! Checks that the cluster records the true exit status of each epoch of a runner, and never changes it once
-//! the runner is known to be dead (rule I17 in docs/protocol.md). An epoch that was closed without a status
+//! the runner is known to be dead (rule I17 in docs/internals/protocol.md). An epoch that was closed without a status
 //! may still get it later.
 
 use super::super::world::World;

@@ -1,5 +1,5 @@
 //! Checks that a restartable runner stays ended only if its own command or a person ended it, and that the
-//! cluster does not restart a runner that they did end (rules I19, P9 in docs/protocol.md).
+//! cluster does not restart a runner that they did end (rules I19, P9 in docs/internals/protocol.md).
 
 use stratavore_model::command::Observation;
 use stratavore_model::{

@@ -1,4 +1,4 @@
-//! Checks that users are served (rule I20 in docs/protocol.md). No command is refused because of a bug, a
+//! Checks that users are served (rule I20 in docs/internals/protocol.md). No command is refused because of a bug, a
 //! full table, or a time error that no participant's clock caused; and a user with a wrong clock is still
 //! served.
 

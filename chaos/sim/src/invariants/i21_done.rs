@@ -1,4 +1,4 @@
-//! Checks that an action that was reported as done has taken effect (rule I21 in docs/protocol.md). It covers
+//! Checks that an action that was reported as done has taken effect (rule I21 in docs/internals/protocol.md). It covers
 //! the commands that operators use to repair a problem.
 
 use stratavore_model::state::query::{resolve_host, resolve_runner};

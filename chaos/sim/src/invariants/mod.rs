@@ -1,6 +1,6 @@
 //! The invariants, one file each, checked at every committed entry and every process start. The truth about
 //! processes comes from the simulated machines, not from their reports. File names and labels such as I1 and P4
-//! are the numbers of rules in docs/protocol.md.
+//! are the numbers of rules in docs/internals/protocol.md.
 
 mod i01_fenced_is_dead;
 mod i02_launches_stay;
@@ -97,7 +97,7 @@ pub(super) struct CheckState {
     pub(super) founded_at: u64,
     /// The highest incarnation so far. Each restore from a backup raises this number.
     pub(super) incarnation: u64,
-    /// How often the command of an epoch was executed (rule P2 in docs/protocol.md).
+    /// How often the command of an epoch was executed (rule P2 in docs/internals/protocol.md).
     executed: BTreeMap<RunnerKey, u32>,
     ends: BTreeMap<(RunnerId, Epoch), End>,
     newest: BTreeMap<RunnerId, Epoch>,

@@ -1,5 +1,5 @@
 //! Runs the invariant checks that the model crate itself defines for each step and for the whole state (rules
-//! P3, P8, P9, P13, P22, P24, I9 in docs/protocol.md).
+//! P3, P8, P9, P13, P22, P24, I9 in docs/internals/protocol.md).
 
 use stratavore_model::Command;
 use stratavore_model::state::invariant;

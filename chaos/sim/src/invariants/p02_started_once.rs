@@ -1,4 +1,4 @@
-//! Checks that each epoch of a runner is executed at most once, on any machine (rule P2 in docs/protocol.md).
+//! Checks that each epoch of a runner is executed at most once, on any machine (rule P2 in docs/internals/protocol.md).
 
 use stratavore_agent::epoch::RunnerKey;
 

@@ -1,4 +1,4 @@
-//! Checks the cluster's time (rule P4 in docs/protocol.md). Only the leader's timestamp on an entry moves it,
+//! Checks the cluster's time (rule P4 in docs/internals/protocol.md). Only the leader's timestamp on an entry moves it,
 //! whichever node forwarded the entry's content; and where three or more nodes know each other's clocks, one
 //! wrong clock does not move it forward.
 

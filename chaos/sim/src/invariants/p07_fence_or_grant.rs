@@ -1,5 +1,5 @@
 //! Checks that a leader grants a host no lease between proposing to fence it and applying that entry or
-//! losing its term (rule P7 in docs/protocol.md). To fence a silent host is to declare its restartable
+//! losing its term (rule P7 in docs/internals/protocol.md). To fence a silent host is to declare its restartable
 //! runners dead, so that they can start elsewhere.
 
 use stratavore_model::{Command, FencedRun};

@@ -1,5 +1,5 @@
 //! Checks that one request launches once, however often and on whichever node it is retried, and always
-//! gets the same answer (rule P25 in docs/protocol.md).
+//! gets the same answer (rule P25 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tests the limit on the backlog of events that have not reached Postgres (rule P26 in docs/protocol.md). At the limit
+//! Tests the limit on the backlog of events that have not reached Postgres (rule P26 in docs/internals/protocol.md). At the limit
 //! the cluster refuses launches. It drops events only when a user asks it to.
 
 use serde_json::Value;

@@ -190,7 +190,7 @@ fn difference(left: &[String], right: &[String]) -> String {
 }
 
 /// Checks that every event has arrived, in order per key, and that duplicates are identical (rule I7 in
-/// docs/protocol.md).
+/// docs/internals/protocol.md).
 #[track_caller]
 pub(crate) fn consumer_has_everything(farm: &LocalFarm, consumer: &Consumer) {
     eventually("the consumer to have seen every event", CAUGHT_UP_WITHIN, || {

@@ -1,5 +1,5 @@
 //! Tests the cursor in Postgres, which alone records how far events have been copied there (rule P27 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};

@@ -1,4 +1,4 @@
-//! Tests publishing to RabbitMQ without Postgres (rule P28 in docs/protocol.md). The leader then reads the event log
+//! Tests publishing to RabbitMQ without Postgres (rule P28 in docs/internals/protocol.md). The leader then reads the event log
 //! directly and keeps its position in a replicated cursor, with the same delivery guarantees.
 
 use std::ops::Deref;

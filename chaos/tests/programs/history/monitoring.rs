@@ -60,7 +60,7 @@ fn every_query_parses_and_uses_only_metrics_that_a_node_exports() {
 
 #[test]
 fn the_manual_says_what_to_do_about_every_alert() {
-    let manual = include_str!("../../../../docs/monitoring.md");
+    let manual = include_str!("../../../../docs/guides/monitoring.md");
     let mut listed: Vec<_> =
         manual.lines().filter_map(|line| line.strip_prefix("| ")?.split(' ').next()).skip(1).collect();
     let mut alerts: Vec<_> = values_of("alert: ").collect();

@@ -1,5 +1,5 @@
 //! Tests of answers to an agent's questions that come late, twice or in the wrong form, and of questions that contain terminal
-//! escape sequences. The prefix `s7_` marks tests of rule S7 in docs/protocol.md: the first answer wins.
+//! escape sequences. The prefix `s7_` marks tests of rule S7 in docs/internals/protocol.md: the first answer wins.
 
 use rustix::process::Signal;
 use stratavore_chaos::eventually::eventually_true;

@@ -1,5 +1,5 @@
 //! Tests that the questions of the real Claude Code reach the inbox and can be answered there. Messages such as
-//! `run: ls ;; ask: Blue?` tell the model stub how to respond. The prefix `s7_` marks tests of rule S7 in docs/protocol.md: the
+//! `run: ls ;; ask: Blue?` tell the model stub how to respond. The prefix `s7_` marks tests of rule S7 in docs/internals/protocol.md: the
 //! first answer wins.
 
 use rustix::process::Signal;

@@ -1,4 +1,4 @@
-//! End-to-end tests of the inbox. The prefix `s7_` marks tests of rule S7 in docs/protocol.md: the first answer to a question
+//! End-to-end tests of the inbox. The prefix `s7_` marks tests of rule S7 in docs/internals/protocol.md: the first answer to a question
 //! wins.
 
 mod answers;

@@ -1,5 +1,5 @@
 //! Tests that of ten simultaneous answers to one question of an agent exactly one takes effect, even while the Raft leader is
-//! killed (rule S7 in docs/protocol.md). The answers come from the command line, the REST API, Telegram and the session's terminal.
+//! killed (rule S7 in docs/internals/protocol.md). The answers come from the command line, the REST API, Telegram and the session's terminal.
 
 use std::sync::Barrier;
 

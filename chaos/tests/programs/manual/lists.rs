@@ -36,7 +36,11 @@ fn variants<'a>(source: &'a str, start: &str) -> Vec<&'a str> {
 fn events() {
     let source = read("model/src/event.rs");
     let kinds = variants(&source, "\ndefine_event_kinds! {");
-    generate("docs/events.md", "events", &named(kinds.into_iter().map(|kind| kind.trim_matches('"'))));
+    generate(
+        "docs/reference/events.md",
+        "events",
+        &named(kinds.into_iter().map(|kind| kind.trim_matches('"'))),
+    );
 }
 
 /// Returns the name and the type of each metric that `code` declares, as in `counter_family("stratavore_…", …)`.
@@ -82,7 +86,7 @@ fn metrics() {
         let declared = entries.get(name).and_then(|cells| cells[0].as_deref());
         assert_eq!(declared, Some(kind), "the declaration of {name}");
     }
-    generate("docs/metrics.md", "metrics", &entries);
+    generate("docs/reference/metrics.md", "metrics", &entries);
 }
 
 /// The cell for a default that is written as JSON.
@@ -107,12 +111,12 @@ fn configuration_keys_and_their_defaults() {
     for (key, value) in agent.as_object().unwrap() {
         entries.insert(format!("agent.{key}"), default_cell(&value.to_string()));
     }
-    generate("docs/configuration.md", "keys", &entries);
+    generate("docs/reference/configuration.md", "keys", &entries);
 }
 
 #[test]
 fn exit_codes() {
-    let (farm, page) = (LocalFarm::empty(), "docs/exit-codes.md");
+    let (farm, page) = (LocalFarm::empty(), "docs/reference/exit-codes.md");
     let table = printed(&farm, &farm.binaries().cli(), &["help", "exit-codes"]);
     generate(
         page,
@@ -148,15 +152,15 @@ fn add_help(page: &mut String, farm: &LocalFarm, program: &Path, words: &[&str])
 /// The page is generated, apart from its introduction.
 #[test]
 fn commands() {
-    let (farm, page) = (LocalFarm::empty(), read("docs/commands.md"));
+    let (farm, page) = (LocalFarm::empty(), read("docs/reference/commands.md"));
     let mut generated = page.split("\n## ").next().unwrap().to_owned();
     let programs = farm.binaries();
     for program in [programs.cli(), programs.node(), programs.agent()] {
         add_help(&mut generated, &farm, &program, &[]);
     }
     if is_writing() {
-        return edit("docs/commands.md", |text| *text = generated);
+        return edit("docs/reference/commands.md", |text| *text = generated);
     }
     let first = page.lines().zip(generated.lines()).find(|(old, new)| old != new);
-    assert!(page == generated, "docs/commands.md is out of date at {first:?}; next: make manual");
+    assert!(page == generated, "docs/reference/commands.md is out of date at {first:?}; next: make manual");
 }

@@ -1,4 +1,4 @@
-//! Runs every command of the operator's pages in `docs/tasks/` on a test cluster.
+//! Runs every command of the operator's pages in `docs/guides/` on a test cluster.
 
 use std::fs;
 
@@ -30,7 +30,7 @@ fn still_works(farm: &LocalFarm, pid: i32) {
 
 #[test]
 fn install() {
-    let (farm, mut page) = (&mut LocalFarm::empty(), Reader::open("docs/tasks/install.md"));
+    let (farm, mut page) = (&mut LocalFarm::empty(), Reader::open("docs/guides/install.md"));
     page.is_admin = false;
     page.through(farm, "stratavore status");
     for is_last in [false, true] {
@@ -54,7 +54,7 @@ fn install() {
 #[test]
 fn backup_and_restore() {
     let (mut farm, pid) = at_work(Plan::default());
-    let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/backup.md"));
+    let (farm, mut page) = (&mut farm, Reader::open("docs/guides/backup.md"));
     page.through(farm, "cluster snapshot");
     eventually_true("the agent to know the backup's node", SOON, || {
         let trust = fs::read_to_string(farm.agents[0].data.join("trust.json")).unwrap_or_default();
@@ -89,7 +89,7 @@ fn backup_and_restore() {
 #[test]
 fn a_lost_host() {
     let (farm, mut page) =
-        (&mut SessionFarm::real_when_long(Plan::default(), 1), Reader::open("docs/tasks/lost-host.md"));
+        (&mut SessionFarm::real_when_long(Plan::default(), 1), Reader::open("docs/guides/lost-host.md"));
     farm.repository();
     let session = farm.chat(&[]);
     farm.turn(&session, "run: echo kept >work");
@@ -110,7 +110,7 @@ fn a_lost_host() {
 #[test]
 fn a_lost_node_and_a_lost_quorum() {
     let (mut farm, pid) = at_work(Plan::default().nodes(3));
-    let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/lost-node.md"));
+    let (farm, mut page) = (&mut farm, Reader::open("docs/guides/lost-node.md"));
     farm.kill_node_at(2);
     page.through(farm, "cluster status");
     let replacement = farm.add_node();
@@ -124,7 +124,7 @@ fn a_lost_node_and_a_lost_quorum() {
     farm.await_voters(3);
     page.finish(farm);
 
-    let page = Reader::open("docs/tasks/lost-quorum.md");
+    let page = Reader::open("docs/guides/lost-quorum.md");
     farm.await_equal_states(&[0, 1, 2]);
     (1..3).for_each(|at| farm.kill_node_at(at));
     farm.nodes.truncate(1);
@@ -137,7 +137,7 @@ fn a_lost_node_and_a_lost_quorum() {
 #[test]
 fn an_upgrade() {
     let (mut farm, pid) = at_work(Plan::default().nodes(3));
-    let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/upgrade.md"));
+    let (farm, mut page) = (&mut farm, Reader::open("docs/guides/upgrade.md"));
     page.through(farm, "cluster snapshot");
     for at in 0..3 {
         page.node = at;
@@ -169,7 +169,7 @@ fn await_addresses(farm: &LocalFarm) {
 #[test]
 fn nodes_that_moved() {
     let (mut farm, pid) = at_work(Plan::default().nodes(3));
-    let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/moved-nodes.md"));
+    let (farm, mut page) = (&mut farm, Reader::open("docs/guides/moved-nodes.md"));
     page.node = 2;
     farm.nodes[2].address = [127, 0, 0, 4].into();
     page.means("node-4.example", "127.0.0.4");
@@ -206,7 +206,7 @@ fn history() {
     let (postgres, broker) = (Postgres::start(), SharedRabbitmq::start());
     let configuration = postgres.configuration() + &broker.configuration();
     let (mut farm, _) = at_work(Plan::default().configured(&configuration));
-    let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/history.md"));
+    let (farm, mut page) = (&mut farm, Reader::open("docs/guides/history.md"));
     let config_dir = farm.path("home/.config/stratavore");
     fs::create_dir_all(&config_dir).unwrap();
     fs::write(config_dir.join("stratavore.yaml"), configuration).unwrap();

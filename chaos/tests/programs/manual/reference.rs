@@ -20,16 +20,16 @@ fn follow(page: &str, hosts: usize, prepare: impl FnOnce(&mut SessionFarm, &mut 
 
 #[test]
 fn pages_that_need_only_a_project() {
-    follow("docs/configuration.md", 0, |_, _| {});
-    follow("docs/placement.md", 1, |_, _| {});
-    follow("docs/isolation.md", 0, |_, _| {});
-    follow("docs/quotas.md", 0, |farm, _| drop(farm.cli(&["projects", "remove", "web"]).ok()));
+    follow("docs/reference/configuration.md", 0, |_, _| {});
+    follow("docs/concepts/placement.md", 1, |_, _| {});
+    follow("docs/concepts/isolation.md", 0, |_, _| {});
+    follow("docs/concepts/quotas.md", 0, |farm, _| drop(farm.cli(&["projects", "remove", "web"]).ok()));
 }
 
 #[test]
 fn the_queue() {
-    follow("docs/queue.md", 0, |farm, _| {
-        let page = super::read("docs/queue.md");
+    follow("docs/concepts/queue.md", 0, |farm, _| {
+        let page = super::read("docs/concepts/queue.md");
         let tasks = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
         std::fs::write(farm.work().join("tasks.yaml"), tasks).unwrap();
         farm.project("api");
@@ -39,13 +39,13 @@ fn the_queue() {
 
 #[test]
 fn output_formats() {
-    let farm = follow("docs/output.md", 0, |farm, _| drop(farm.launch("web", &[], &["true"])));
+    let farm = follow("docs/reference/output.md", 0, |farm, _| drop(farm.launch("web", &[], &["true"])));
     assert_ne!(farm.runner(&id_of(&farm, "web-1"))["state"], "pending");
 }
 
 #[test]
 fn roles() {
-    follow("docs/roles.md", 0, |farm, page| {
+    follow("docs/reference/roles.md", 0, |farm, page| {
         farm.project("api");
         let token = farm.token("user", &[]).display().to_string();
         farm.bare(&[
@@ -64,7 +64,7 @@ fn roles() {
 
 #[test]
 fn pools_of_accounts() {
-    follow("docs/budgets.md", 0, |farm, page| {
+    follow("docs/concepts/budgets.md", 0, |farm, page| {
         page.typing(farm, "ANTHROPIC_API_KEY__", KEY);
         page.typing(farm, "OAUTH_TOKEN__", KEY);
     });
@@ -72,7 +72,7 @@ fn pools_of_accounts() {
 
 #[test]
 fn runners() {
-    let (farm, mut page) = (&mut Plan::default().start(), Reader::open("docs/runners.md"));
+    let (farm, mut page) = (&mut Plan::default().start(), Reader::open("docs/concepts/runners.md"));
     page.means("/srv/web", &farm.work().display().to_string());
     page.through(farm, "stratavore launch");
     farm.await_runner(&id_of(farm, "web-1"), "running");
@@ -84,7 +84,7 @@ fn runners() {
 
 #[test]
 fn sessions() {
-    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/sessions.md"));
+    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/concepts/sessions.md"));
     farm.laptop("echo notes >notes.md");
     page.through(farm, "stratavore launch");
     farm.await_session("web-1", "idle", |session| session["state"] == "idle");
@@ -98,7 +98,7 @@ fn sessions() {
 
 #[test]
 fn sandboxes() {
-    follow("docs/sandbox.md", 1, |farm, page| {
+    follow("docs/concepts/sandbox.md", 1, |farm, page| {
         // The task stays until the question has been shown. The name is never looked up, since nobody allows it.
         page.means("fix the flaky test", "run: curl -sm 1 -p example.org:443; sleep 600");
         page.through(farm, "stratavore launch");
@@ -111,7 +111,7 @@ fn sandboxes() {
 
 #[test]
 fn environments() {
-    follow("docs/environments.md", 1, |farm, _| {
+    follow("docs/concepts/environments.md", 1, |farm, _| {
         farm.laptop(
             r#"echo 'workspace: {setup: npm ci}' >.stratavore.yaml; echo node_modules >>.gitignore
             mkdir left-pad; echo '{"name": "left-pad", "version": "1.0.0"}' >left-pad/package.json
@@ -123,7 +123,7 @@ fn environments() {
 
 #[test]
 fn the_inbox() {
-    follow("docs/inbox.md", 1, |farm, page| {
+    follow("docs/concepts/inbox.md", 1, |farm, page| {
         let session = farm.asking_script();
         let id = farm.ask(&session, "one");
         page.means("3f2a", &id);
@@ -141,7 +141,7 @@ fn the_inbox() {
 #[test]
 fn notifications() {
     let (bot, ntfy, mail, hook) = (Telegram::start(), Ntfy::start(), MailServer::start(), Webhook::start());
-    follow("docs/notifications.md", 0, |farm, page| {
+    follow("docs/guides/notifications.md", 0, |farm, page| {
         page.means("--chat 123456789", &format!("--chat 42 --url {}", bot.url));
         page.means("https://ntfy.example.org/farm", &ntfy.url);
         page.means("smtps://mail.example.org", &format!("'{}'", mail.url));
@@ -156,7 +156,7 @@ fn notifications() {
 
 #[test]
 fn the_dashboard() {
-    follow("docs/top.md", 0, |farm, page| {
+    follow("docs/guides/top.md", 0, |farm, page| {
         drop(farm.launch("web", &[], &["true"]));
         page.on_terminal(farm, "stratavore top").shows("web-1");
         page.on_terminal(farm, "stratavore top web").shows("web-1");
@@ -165,7 +165,7 @@ fn the_dashboard() {
 
 #[test]
 fn similar_sessions() {
-    let (farm, mut page) = (&mut Plan::default().agents(0).start(), Reader::open("docs/similar.md"));
+    let (farm, mut page) = (&mut Plan::default().agents(0).start(), Reader::open("docs/concepts/similar.md"));
     let [login, logout, invoice] = [
         ["Fix the login that fails after an hour", "The session cookie expired too early."],
         ["Clear the session cookie at logout", "The cookie is cleared, and the next login works."],

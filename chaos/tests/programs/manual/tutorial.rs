@@ -35,7 +35,7 @@ fn make_up() -> SessionFarm {
 
 #[test]
 fn the_first_half_hour() {
-    let (farm, mut page) = (&mut make_up(), Reader::open("docs/tutorial.md"));
+    let (farm, mut page) = (&mut make_up(), Reader::open("docs/guides/tutorial.md"));
     page.is_admin = false;
     assert!(page.through(farm, "stratavore hosts").contains("agent-2"));
     page.through(farm, "stratavore wait");

@@ -1,4 +1,4 @@
-//! Runs the examples of the README and of the user's pages in `docs/tasks/`, with the real Claude Code.
+//! Runs the examples of the README and of the user's pages in `docs/guides/`, with the real Claude Code.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
@@ -65,7 +65,7 @@ fn the_readme_examples() {
 
 #[test]
 fn from_a_laptop_to_the_farm_and_back() {
-    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/tasks/laptop-to-farm.md"));
+    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/guides/laptop-to-farm.md"));
     page.typing(farm, "secrets set", KEY);
     let launch = page.on_terminal(farm, "launch --from");
     work_in(farm, launch);
@@ -95,7 +95,7 @@ fn from_a_laptop_to_the_farm_and_back() {
 fn from_an_issue_to_a_pull_request() {
     let (farm, forge) = (SessionFarm::with_real_agents(Plan::default(), 1), TestForge::gitea());
     let (repo, mut page) =
-        (forge.create_repo("web", &[("README", "first\n")]), Reader::open("docs/tasks/pull-request.md"));
+        (forge.create_repo("web", &[("README", "first\n")]), Reader::open("docs/guides/pull-request.md"));
     page.means("https://git.example.com/owner/web.git", &repo.git_url());
     let mut all = ForgeFarm { farm, forge, repo };
     page.typing(&mut all.farm, "secrets set", KEY);
@@ -114,7 +114,7 @@ fn from_an_issue_to_a_pull_request() {
 
 #[test]
 fn a_budget() {
-    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/tasks/budget.md"));
+    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/guides/budget.md"));
     let session = farm.chat(&[]);
     page.through(farm, "budget status");
     farm.cli(&["budget", "set", "--scope", "project:web", "daily", "1"]).ok();
@@ -143,7 +143,8 @@ fn answering_from_the_phone() {
     let address = format!("127.0.0.1:{}", Ports::free().grpc);
     let plan =
         Plan::default().configured(&format!("web: {{listen: '{address}', url: 'http://{address}'}}\n"));
-    let (farm, mut page) = (&mut SessionFarm::with_real_agents(plan, 1), Reader::open("docs/tasks/phone.md"));
+    let (farm, mut page) =
+        (&mut SessionFarm::with_real_agents(plan, 1), Reader::open("docs/guides/phone.md"));
     let bot = Telegram::start();
     page.means("--chat 123456789", &format!("--chat 42 --url {}", bot.url));
     page.typing(farm, "notify add telegram", Telegram::TOKEN);

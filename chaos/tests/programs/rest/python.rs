@@ -13,7 +13,7 @@ fn the_example_runs_with_a_generated_client() {
     let farm = LocalFarm::start();
     farm.project("web");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let manual = std::fs::read_to_string(root.join("docs/rest.md")).unwrap();
+    let manual = std::fs::read_to_string(root.join("docs/reference/rest.md")).unwrap();
     let (_, section) = manual.split_once("## A client in Python").unwrap();
     let block = |language: &str| {
         section.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap()

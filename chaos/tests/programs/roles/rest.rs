@@ -1,4 +1,4 @@
-//! Tests that the REST API enforces the table of roles in `docs/roles.md`.
+//! Tests that the REST API enforces the table of roles in `docs/reference/roles.md`.
 
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use reqwest::Method;

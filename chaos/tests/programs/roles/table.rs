@@ -1,4 +1,4 @@
-//! Calls every RPC in every role and compares the outcome with the table in `docs/roles.md`.
+//! Calls every RPC in every role and compares the outcome with the table in `docs/reference/roles.md`.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ fn rank(role: &str) -> Option<usize> {
 
 /// Maps each RPC to the lowest role that may call it, and the scope in which that role is needed.
 fn table() -> BTreeMap<&'static str, (usize, &'static str)> {
-    let (_, section) = include_str!("../../../../docs/roles.md").split_once("## Requests").unwrap();
+    let (_, section) = include_str!("../../../../docs/reference/roles.md").split_once("## Requests").unwrap();
     let rows = section.lines().filter_map(|line| {
         let [_, role, place, names, _] = line.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             return None;
@@ -188,7 +188,7 @@ pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str
         methods.iter().map(|(_, method)| method.name()).filter(|name| !table.contains_key(name)).collect();
     assert!(
         missing.is_empty() && table.len() == methods.len(),
-        "docs/roles.md lacks {missing:?}, or names too many"
+        "docs/reference/roles.md lacks {missing:?}, or names too many"
     );
 
     for (role, held_in) in

@@ -1,5 +1,5 @@
 //! Tests of the ways to continue a session: `resume`, `move`, `fork` and `rewind`. Messages such as `run: ls` tell the model stub
-//! how to respond. The prefix `s1_` marks a test of rule S1 in docs/protocol.md: a session has at most one runner.
+//! how to respond. The prefix `s1_` marks a test of rule S1 in docs/internals/protocol.md: a session has at most one runner.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;

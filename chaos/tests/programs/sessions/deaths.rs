@@ -1,5 +1,5 @@
 //! Tests of hosts that die, stop responding or shut down while they run sessions. Messages such as `run: ls ;; wait: 900` tell
-//! the model stub how to respond. The prefix `s2_` marks a test of rule S2 in docs/protocol.md: what a cut-off host writes after
+//! the model stub how to respond. The prefix `s2_` marks a test of rule S2 in docs/internals/protocol.md: what a cut-off host writes after
 //! the session has continued elsewhere is kept, but is not part of the conversation.
 
 use std::collections::BTreeSet;

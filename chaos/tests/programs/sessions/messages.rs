@@ -1,4 +1,4 @@
-//! Messages for chats and tasks are stored before they are acknowledged, and reach the model once (rule S11 in docs/protocol.md).
+//! Messages for chats and tasks are stored before they are acknowledged, and reach the model once (rule S11 in docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};

@@ -1,5 +1,5 @@
 //! Tests that the session store on the nodes keeps acknowledged data and removes deleted data. The prefixes of test names refer
-//! to rules in docs/protocol.md: a deletion reaches every copy (S3), acknowledged data is on a majority of the nodes (S4), and
+//! to rules in docs/internals/protocol.md: a deletion reaches every copy (S3), acknowledged data is on a majority of the nodes (S4), and
 //! hosts resend what the store lacks (S6).
 
 use std::fs;

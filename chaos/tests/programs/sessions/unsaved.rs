@@ -1,4 +1,4 @@
-//! Work that the store lacks is not left behind by choice, and a loss is told to person and model (rule S12 in docs/protocol.md).
+//! Work that the store lacks is not left behind by choice, and a loss is told to person and model (rule S12 in docs/internals/protocol.md).
 
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};

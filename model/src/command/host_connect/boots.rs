@@ -1,5 +1,5 @@
 //! A host that connects sends the list of its runners. This file handles runners that are absent from that list, and reboots of
-//! the host (rule P8 in docs/protocol.md).
+//! the host (rule P8 in docs/internals/protocol.md).
 //!
 //! The host also sends its *boot id*, which the kernel generates at each boot. A new boot id suggests a reboot, which would have
 //! ended the runners. But the id might come from a clone of the machine, while the original is still running. The runners of the

@@ -1,5 +1,5 @@
 //! When a host connects, it sends a list of its runners. This file handles the runners that are absent from that list. It is used
-//! until an operator raises the cluster version from 5 to 6. The file's behaviour must not change (rule P22 in docs/protocol.md).
+//! until an operator raises the cluster version from 5 to 6. The file's behaviour must not change (rule P22 in docs/internals/protocol.md).
 //!
 //! `self.observations` is the host's list. The host has received all placements up to the log position `self.seen`.
 

@@ -37,7 +37,7 @@ fn every_cell_is_what_the_documentation_says() {
         for ((on_disconnect, restart), expected) in POLICIES.into_iter().zip(row) {
             let requested = |ran| Requested::Run { on_disconnect, restart, was_reported_running: ran };
             assert_eq!(action_for(cause, requested(true)), expected, "{cause:?} {restart:?}");
-            // A runner that was never reported running has no work to lose, so it restarts (rule P10 in docs/protocol.md).
+            // A runner that was never reported running has no work to lose, so it restarts (rule P10 in docs/internals/protocol.md).
             let if_never_ran = if cause == Cause::HostFailure { Elsewhere } else { expected };
             assert_eq!(action_for(cause, requested(false)), if_never_ran, "{cause:?} {restart:?}");
         }

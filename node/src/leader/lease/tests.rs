@@ -1,7 +1,7 @@
 //! Tests of the leader's lease timers, with a fake state and explicit times.
 //!
 //! After a time with longer or no deadlines, the leader sends *bounding* grants, numbered by *phase*, until the host
-//! confirms the normal deadlines. Prefixes such as `p7_` name rules in docs/protocol.md.
+//! confirms the normal deadlines. Prefixes such as `p7_` name rules in docs/internals/protocol.md.
 
 use super::*;
 

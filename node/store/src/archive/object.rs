@@ -2,7 +2,7 @@
 //!
 //! An object holds a byte range of one stream, compressed and encrypted. Its name gives the start and the end of the range. Each
 //! is a `Point`: an offset, with the CRC-32 of all the stream's bytes before it. Two copies of a stream can therefore be compared
-//! even if they were split into objects at different offsets (rule S5 in docs/protocol.md).
+//! even if they were split into objects at different offsets (rule S5 in docs/internals/protocol.md).
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::digest::{SHA256, digest};

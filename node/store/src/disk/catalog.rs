@@ -43,7 +43,7 @@ impl Catalog {
         }
     }
 
-    /// Sets the state, unless the stream or its scope is deleted: a deletion is final (rule S3 in docs/protocol.md).
+    /// Sets the state, unless the stream or its scope is deleted: a deletion is final (rule S3 in docs/internals/protocol.md).
     pub(super) fn set(&mut self, key: &Key, state: StreamState) {
         if self.state(key).is_err() {
             return;

@@ -22,7 +22,7 @@ use crate::wire::StreamState;
 pub(super) enum Record {
     /// Marks that this node has caught up: its copy of the data is whole, because it has fetched all acknowledged data from the
     /// other nodes. Only then does it count towards the majority of nodes that a read or write needs (rule S4 in
-    /// docs/protocol.md). This marker is kept in the ledger so that a node that loses its ledger must catch up again.
+    /// docs/internals/protocol.md). This marker is kept in the ledger so that a node that loses its ledger must catch up again.
     Whole,
     /// The new state of the stream with this key, including its length.
     Set(Key, StreamState),

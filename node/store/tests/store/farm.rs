@@ -264,7 +264,7 @@ impl Farm {
         }
     }
 
-    /// The bytes in the node's file, decoded by the format in docs/store.md; `None` if the file is missing or damaged.
+    /// The bytes in the node's file, decoded by the format in docs/concepts/store.md; `None` if the file is missing or damaged.
     pub(crate) fn held(&self, node: u64, key: &Key) -> Option<Vec<u8>> {
         let file = std::fs::read(self.file(node, key)).ok()?;
         let (mut rest, mut bytes, mut sum) = (&file[..], Vec::new(), crc32fast::Hasher::new());

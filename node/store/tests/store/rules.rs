@@ -1,4 +1,4 @@
-//! Tests of three rules in docs/protocol.md. S3: only an explicit deletion removes a stream, and it is final. S4: every operation
+//! Tests of three rules in docs/internals/protocol.md. S3: only an explicit deletion removes a stream, and it is final. S4: every operation
 //! needs a majority of nodes that have caught up with all acknowledged data. S5: copies of a stream are compared by their bytes,
 //! however those were split into appends.
 

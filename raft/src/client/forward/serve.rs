@@ -114,7 +114,7 @@ async fn serve_proposal(core: &Core, from: NodeId, bytes: bytes::Bytes, applied:
 }
 
 /// Checks a forwarded entry and sets its timestamp from the leader's clock. An entry that this node cannot decode must not enter
-/// the log, because a node stops when it has to apply an unknown command (rule P22 in docs/protocol.md).
+/// the log, because a node stops when it has to apply an unknown command (rule P22 in docs/internals/protocol.md).
 fn validate_and_stamp(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, String> {
     if bytes.len() > ENTRY_BYTES_MAX {
         return Err(format!("the command has {} bytes, at most {ENTRY_BYTES_MAX} are allowed", bytes.len()));

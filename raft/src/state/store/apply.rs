@@ -131,7 +131,7 @@ impl StateStore {
         let entry = match &command.decoded {
             Some(entry) => entry.as_ref(),
             None => {
-                // An unknown command stops the node: skipping it would make nodes differ (rule P22 in docs/protocol.md).
+                // An unknown command stops the node: skipping it would make nodes differ (rule P22 in docs/internals/protocol.md).
                 decoded = decode_entry(command.bytes.clone()).inspect_err(|error| {
                     self.inner.fatal.report(format!("log entry {} cannot be applied: {error}", id.index()));
                 })?;

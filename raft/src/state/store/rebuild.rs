@@ -1,5 +1,5 @@
 //! Replaces this node's damaged copy of the replicated state with a snapshot from a peer, while the node runs (rule P24 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use std::io;
 

@@ -12,7 +12,7 @@ use crate::transcript_text::{LenientJson, TranscriptEntry};
 use crate::{Mode, Result, Start, command, files};
 use client::Client;
 
-/// The transcript's path, relative to the directory that a session provides for its coding agent (`Start::dir`). docs/formats.md
+/// The transcript's path, relative to the directory that a session provides for its coding agent (`Start::dir`). docs/internals/formats.md
 /// describes the format of the lines.
 const TRANSCRIPT_PATH: &str = "acp/conversation.jsonl";
 

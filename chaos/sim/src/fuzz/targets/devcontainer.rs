@@ -1,4 +1,4 @@
-//! Fuzzes the reader of `devcontainer.json`, which may choose nothing of the host (rule X6 in docs/protocol.md).
+//! Fuzzes the reader of `devcontainer.json`, which may choose nothing of the host (rule X6 in docs/internals/protocol.md).
 
 use std::path::{Component, Path};
 

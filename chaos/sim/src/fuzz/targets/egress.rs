@@ -1,4 +1,4 @@
-//! Fuzzes how the egress proxy reads the host that a sandbox asks for (rule X3 in docs/protocol.md).
+//! Fuzzes how the egress proxy reads the host that a sandbox asks for (rule X3 in docs/internals/protocol.md).
 
 use http::Uri;
 use stratavore_agent::sans_io::{self, Rules, Verdict};

@@ -1,4 +1,4 @@
-//! Fuzzes the reader of a sandbox's `git push`, which may change only the session's branch (rule X5 in docs/protocol.md).
+//! Fuzzes the reader of a sandbox's `git push`, which may change only the session's branch (rule X5 in docs/internals/protocol.md).
 
 use stratavore_agent::sans_io::Push;
 

@@ -3,7 +3,7 @@
 //! and for any length of time. To fence a silent host is to declare its restartable runners dead, so that
 //! they can start elsewhere. The first test shows that the runner never runs twice at once. Each other test
 //! breaks one rule and finds a shortest path to two concurrent runs; `-- --nocapture` prints them. Test names
-//! start with the rule's number in docs/protocol.md.
+//! start with the rule's number in docs/internals/protocol.md.
 //!
 //! The product's own code makes the leader's decisions (`node/src/leader/lease.rs`, with `has_silence_outlasted` of
 //! `model/src/host/lease.rs`) and decides how long a process may run (`agent/src/supervisor/deadline.rs`).

@@ -20,7 +20,7 @@ use super::world::{
 /// A deliberate violation of one rule of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mistake {
-    /// No quorum round between renewal and grant (rule P5 in docs/protocol.md).
+    /// No quorum round between renewal and grant (rule P5 in docs/internals/protocol.md).
     GrantWithoutQuorum,
     /// A lease lasts from the moment when its grant arrives (rule P5).
     LeaseFromReceipt,
