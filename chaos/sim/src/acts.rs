@@ -123,7 +123,7 @@ impl World {
             ActKind::DeclareRunnerDead => self.dead_runner(whom),
             ActKind::DeclareHostDead => self.dead_host(whom),
             ActKind::Finalize => {
-                // Half of the oldest clusters go through every version, and the others skip one.
+                // Half of the oldest clusters stop at version 6 first, and the others go straight to the newest.
                 let is_stepwise = !state.is_version_at_least(VERSION_6) && how.is_multiple_of(2);
                 let version = if is_stepwise { VERSION_6 } else { NEWEST_CLUSTER_VERSION };
                 Some(Command::Finalize(Finalize { version }))

@@ -66,12 +66,19 @@ pub(crate) fn version_6() -> Lab {
     lab
 }
 
-/// The history of version 6, continued with an upgrade and everything that version 7 changes or adds.
+/// The history of version 6, continued with an upgrade and everything that version 7 changed or added.
 pub(crate) fn version_7() -> Lab {
     let mut lab = version_6();
     let outstanding = version_7::under_way(&mut lab);
     upgrade(&mut lab, 7);
     version_7::story(&mut lab, outstanding);
+    lab
+}
+
+/// The history of version 7, continued with an upgrade and everything that version 8 changes or adds.
+pub(crate) fn version_8() -> Lab {
+    let mut lab = version_7();
+    upgrade(&mut lab, 8);
     lab
 }
 
