@@ -88,7 +88,7 @@ embeddings:
   model: ""
   api_key: ""               # better: STRATAVORE_EMBEDDINGS__API_KEY in /etc/stratavore/stratavored.env
 
-# stratavored: encrypted backups that the leader takes, the same on every node. Keep a copy of the password elsewhere. See docs/guides/backups.md.
+# stratavored: encrypted backups that the leader takes, the same on every node. Keep a copy of the password elsewhere. See docs/guides/backup.md.
 backup:
   to: ""                    # `archive` for sessions.archive, or the absolute path of a directory; empty means off
   password: ""              # better: STRATAVORE_BACKUP__PASSWORD in /etc/stratavore/stratavored.env

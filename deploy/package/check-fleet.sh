@@ -82,7 +82,7 @@ inside cloud 'cloud-init schema --config-file /var/lib/cloud/seed/nocloud/user-d
   { cloud-init init && cloud-init modules --mode config && cloud-init modules --mode final; } >/var/said 2>&1 || { cat /var/said; false; }'
 until_so "the cloud machine is a host" is_ready cloud-
 
-# As docs/guides/backups.md has it.
+# As docs/guides/backup.md has it.
 inside with-deb 'groupadd --system stratavore-backup; install -d -m 2770 -g stratavore-backup /mnt/backups
   mkdir -p /etc/stratavore /etc/systemd/system/stratavored.service.d
   printf "[Service]\nSupplementaryGroups=stratavore-backup\nReadWritePaths=-/mnt/backups\n" >/etc/systemd/system/stratavored.service.d/backups.conf
