@@ -6,7 +6,7 @@ use stratavore_chaos::services::Postgres;
 
 #[test]
 fn the_manuals_reader_sees_new_events_on_a_replica() {
-    let manual = include_str!("../../../../docs/concepts/history.md");
+    let manual = include_str!("../../../../docs/guides/history.md");
     let blocks: Vec<_> =
         manual.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     let [grants, report] = blocks[..] else { panic!("{blocks:?}") };
