@@ -29,7 +29,7 @@ case "$verb" in
   install)
     case "${ISOLATION:-}" in
       "" | process) ;;
-      user) has_systemd || { say "error: ISOLATION=user takes root and systemd"; say "next: see docs/concepts/isolation.md"; exit 2; } ;;
+      user) has_systemd || { say "error: ISOLATION=user takes root and systemd"; say "next: see docs/concepts/sandbox.md"; exit 2; } ;;
       *) say "error: ISOLATION is user or process, not $ISOLATION"; exit 2 ;;
     esac
     for program in "$@"; do

@@ -30,6 +30,13 @@ const FOREIGN: [&str; 7] = ["/var/", "/etc/", ".example", ":5005", "https://", "
 /// The exit codes for no answer and for a timeout. These occur on a busy machine, so the line is retried.
 const TRY_AGAIN: [Option<i32>; 2] = [Some(7), Some(8)];
 
+/// Counts the page's `sh` blocks above the line `heading`.
+fn blocks_above(page: &str, heading: &str) -> usize {
+    let text = read(page);
+    let end = text.find(&format!("\n{heading}\n")).unwrap_or_else(|| panic!("{page} lacks {heading:?}"));
+    output::examples(&text[..end]).len()
+}
+
 pub(super) struct Reader {
     page: String,
     lines: Vec<String>,
@@ -50,8 +57,25 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn open(page: &str) -> Self {
+        Self::of_blocks(page, 0..usize::MAX)
+    }
+
+    /// Opens the part of a page above the line `heading`, for a page whose two parts need different farms.
+    pub(super) fn above(page: &str, heading: &str) -> Self {
+        Self::of_blocks(page, 0..blocks_above(page, heading))
+    }
+
+    /// Opens the part that [`Self::above`] leaves out.
+    pub(super) fn below(page: &str, heading: &str) -> Self {
+        Self::of_blocks(page, blocks_above(page, heading)..usize::MAX)
+    }
+
+    fn of_blocks(page: &str, blocks: Range<usize>) -> Self {
         let (mut lines, mut shown) = (Vec::new(), Vec::new());
         for (index, example) in output::examples(&read(page)).into_iter().enumerate() {
+            if !blocks.contains(&index) {
+                continue;
+            }
             if example.output.is_some() {
                 shown.push((index, lines.len()..lines.len() + example.lines.len()));
             }

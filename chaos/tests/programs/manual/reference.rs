@@ -9,9 +9,21 @@ use super::id_of;
 use super::reader::Reader;
 use super::user::laptop;
 
+/// The examples of the page on sandboxes need a host above this heading, and none below it.
+const ACCOUNTS: &str = "## An account for each person";
+
 /// Runs a page on a farm with the project `web` and the given number of hosts.
 fn follow(page: &str, hosts: usize, prepare: impl FnOnce(&mut SessionFarm, &mut Reader)) -> SessionFarm {
-    let (mut farm, mut reader) = (laptop(hosts), Reader::open(page));
+    follow_part(Reader::open(page), hosts, prepare)
+}
+
+/// Like [`follow`], for the part of a page that `reader` has opened.
+fn follow_part(
+    mut reader: Reader,
+    hosts: usize,
+    prepare: impl FnOnce(&mut SessionFarm, &mut Reader),
+) -> SessionFarm {
+    let mut farm = laptop(hosts);
     farm.project("web");
     prepare(&mut farm, &mut reader);
     reader.finish(&mut farm);
@@ -22,7 +34,7 @@ fn follow(page: &str, hosts: usize, prepare: impl FnOnce(&mut SessionFarm, &mut 
 fn pages_that_need_only_a_project() {
     follow("docs/reference/configuration.md", 0, |_, _| {});
     follow("docs/concepts/placement.md", 1, |_, _| {});
-    follow("docs/concepts/isolation.md", 0, |_, _| {});
+    follow_part(Reader::below("docs/concepts/sandbox.md", ACCOUNTS), 0, |_, _| {});
     follow("docs/concepts/quotas.md", 0, |farm, _| drop(farm.cli(&["projects", "remove", "web"]).ok()));
 }
 
@@ -98,7 +110,7 @@ fn sessions() {
 
 #[test]
 fn sandboxes() {
-    follow("docs/concepts/sandbox.md", 1, |farm, page| {
+    follow_part(Reader::above("docs/concepts/sandbox.md", ACCOUNTS), 1, |farm, page| {
         // The task stays until the question has been shown. The name is never looked up, since nobody allows it.
         page.means("fix the flaky test", "run: curl -sm 1 -p example.org:443; sleep 600");
         page.through(farm, "stratavore launch");
