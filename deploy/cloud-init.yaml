@@ -1,5 +1,5 @@
 #cloud-config
-# Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/reference/packages.md explains them.
+# Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/reference/machines.md explains them.
 packages: [bubblewrap, curl, git]
 write_files:
   - path: /run/stratavore-token
