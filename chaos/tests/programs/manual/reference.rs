@@ -12,6 +12,9 @@ use super::user::laptop;
 /// The examples of the page on sandboxes need a host above this heading, and none below it.
 const ACCOUNTS: &str = "## An account for each person";
 
+/// The examples of the page on the queue need no host above this heading, and one below it.
+const PLACEMENT: &str = "## Placement";
+
 /// Runs a page on a farm with the project `web` and the given number of hosts.
 fn follow(page: &str, hosts: usize, prepare: impl FnOnce(&mut SessionFarm, &mut Reader)) -> SessionFarm {
     follow_part(Reader::open(page), hosts, prepare)
@@ -33,14 +36,14 @@ fn follow_part(
 #[test]
 fn pages_that_need_only_a_project() {
     follow("docs/reference/configuration.md", 0, |_, _| {});
-    follow("docs/concepts/placement.md", 1, |_, _| {});
+    follow_part(Reader::below("docs/concepts/queue.md", PLACEMENT), 1, |_, _| {});
     follow_part(Reader::below("docs/concepts/sandbox.md", ACCOUNTS), 0, |_, _| {});
     follow("docs/concepts/quotas.md", 0, |farm, _| drop(farm.cli(&["projects", "remove", "web"]).ok()));
 }
 
 #[test]
 fn the_queue() {
-    follow("docs/concepts/queue.md", 0, |farm, _| {
+    follow_part(Reader::above("docs/concepts/queue.md", PLACEMENT), 0, |farm, _| {
         let page = super::read("docs/concepts/queue.md");
         let tasks = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
         std::fs::write(farm.work().join("tasks.yaml"), tasks).unwrap();
