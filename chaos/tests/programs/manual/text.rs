@@ -194,12 +194,12 @@ fn every_link_and_every_named_file_exists() {
 }
 
 #[test]
-fn the_readme_or_the_architecture_links_every_page() {
+fn the_index_links_every_page() {
+    let index = "docs/README.md";
+    let linked = links(index);
     let mut faults = Vec::new();
     for page in files("docs", ".md") {
-        let index = if page.starts_with("docs/internals/") { "ARCHITECTURE.md" } else { "README.md" };
-        let target = format!("./{page}");
-        if !links(index).iter().any(|(file, _)| *file == target) {
+        if page != index && !linked.iter().any(|(file, _)| *file == page) {
             faults.push(format!("{index}: add a link to {page}"));
         }
     }
