@@ -26,6 +26,15 @@ pub const CLAUDE: [&str; 4] = ["claude", "--permission-mode", "manual", "--allow
 pub const TIMEOUT: Duration = Duration::from_secs(240);
 const MACHINE: &str = include_str!("../machine.sh");
 
+/// Returns a shell command that runs `find` in a tree that a host is changing. `find` fails if a directory vanishes under it, so
+/// it is repeated until one pass is whole.
+#[must_use]
+pub fn find_in_changing_tree(arguments: &str) -> String {
+    format!(
+        r#"tries=0; until found=$(find {arguments}); do [ $((tries += 1)) -lt 100 ] || exit 1; sleep 0.1; done; printf %s "$found""#
+    )
+}
+
 /// A [`LocalFarm`] with isolated hosts and a stub of the model APIs.
 #[derive(Debug)]
 pub struct SessionFarm {

@@ -10,7 +10,7 @@ use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::processes::{signal, with_argument};
 use stratavore_chaos::ran::{Ran, run};
-use stratavore_chaos::sessions::{KEY, SessionFarm};
+use stratavore_chaos::sessions::{KEY, SessionFarm, find_in_changing_tree};
 use stratavore_chaos::spawned::Spawned;
 
 use super::roles::{person, words};
@@ -201,7 +201,7 @@ fn the_agent_follows_no_link_and_no_path_with_more_rights_than_the_account() {
     let problem = text(&farm.session("traps"), "problem");
     assert!(problem.contains("Permission denied"), "{problem}");
     assert_eq!(on(&farm, 0, "ls closed; cat closed/file"), "file\nworkspace: {of-root: 1}\n");
-    assert_eq!(on(&farm, 0, "find accounts/*/admin/sessions -user root"), "");
+    assert_eq!(on(&farm, 0, &find_in_changing_tree("accounts/*/admin/sessions -user root")), "");
 
     // A directory that the account cannot read is not copied, whether the session runs on the directory's host or on another.
     for (name, host, cause) in [("near", "host-0", "let uid"), ("far", "host-1", "workdir_missing")] {

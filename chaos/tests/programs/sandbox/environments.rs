@@ -1,7 +1,7 @@
 //! A setup runs once, and later sandboxes and containers get what it has made.
 
 use stratavore_chaos::eventually::{eventually, eventually_true};
-use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT, find_in_changing_tree};
 
 use super::{Farm, WAITS, words};
 
@@ -20,7 +20,7 @@ pub(super) fn stamp(farm: &Farm, name: &str) -> String {
 
 fn await_count(farm: &Farm, count: usize) {
     eventually("the host's environments", TIMEOUT, || {
-        let dirs = farm.on_host("find environments -mindepth 1 -maxdepth 1 -type d");
+        let dirs = farm.on_host(&find_in_changing_tree("environments -mindepth 1 -maxdepth 1 -type d"));
         if dirs.lines().count() == count { Ok(()) } else { Err(dirs) }
     });
 }

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::processes::signal;
-use stratavore_chaos::sessions::{CLAUDE, TIMEOUT};
+use stratavore_chaos::sessions::{CLAUDE, TIMEOUT, find_in_changing_tree};
 use stratavore_chaos::spawned::Spawned;
 
 use super::{Farm, words};
@@ -111,7 +111,7 @@ fn a_session_moves_and_is_fenced_and_goes_on_at_the_same_path() {
         farm.cli(&["sessions", "delete", &name, "--yes"]).ok();
     }
     eventually_true("the files to be gone", TIMEOUT, || {
-        farm.laptop("find ../disk-*/host-*/sessions -name tree").is_empty()
+        farm.laptop(&find_in_changing_tree("../disk-*/host-*/sessions -name tree")).is_empty()
     });
 }
 

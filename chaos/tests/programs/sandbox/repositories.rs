@@ -2,7 +2,7 @@
 
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::{CLAUDE, TIMEOUT};
+use stratavore_chaos::sessions::{CLAUDE, TIMEOUT, find_in_changing_tree};
 
 use super::environments::{SETUP, stamp};
 use super::git::{Gitea, URL};
@@ -37,7 +37,13 @@ fn assert_fails(farm: &Farm, name: &str, flags: &str, cause: &[&str]) {
     let session = farm
         .await_session(name, "failed", |session| session["state"] == "failed" && session["live"] == false);
     ["logs", "describe"].iter().for_each(|command| farm.assert_prints(&format!("{command} {name}"), cause));
-    assert_eq!(farm.on_host(&format!("find sessions/{} -name tree", session["id"].as_str().unwrap())), "");
+    assert_eq!(
+        farm.on_host(&find_in_changing_tree(&format!(
+            "sessions/{} -name tree",
+            session["id"].as_str().unwrap()
+        ))),
+        ""
+    );
 }
 
 #[test]
