@@ -17,7 +17,7 @@ use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::processes::kill_descendants;
 use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::release::record::record;
-use stratavore_chaos::services::{Consumer, Vhost, shared};
+use stratavore_chaos::services::{Consumer, Vhost};
 use stratavore_chaos::spawned::lock_spawning;
 use stratavore_chaos::trial;
 use tokio::signal::unix::{SignalKind, signal};
@@ -93,8 +93,6 @@ enum Command {
     },
     /// Take one issue on a private Gitea through CI, a review and a conflict to its merge. For demo-forge.
     Forge,
-    /// Run the broker that tests share, until it has been unused for a while. Tests start this themselves.
-    ShareBroker,
 }
 
 /// Arguments that are passed unchanged to the simulator.
@@ -149,10 +147,6 @@ fn main() -> ExitCode {
         Command::Forge => {
             kill_children_on_signal();
             stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
-            ExitCode::SUCCESS
-        }
-        Command::ShareBroker => {
-            shared::serve();
             ExitCode::SUCCESS
         }
     }

@@ -6,7 +6,6 @@ pub mod consumer;
 mod pgbouncer;
 pub mod postgres;
 pub mod rabbitmq;
-pub mod shared;
 mod vhost;
 
 pub use authority::Authority;
@@ -14,7 +13,6 @@ pub use consumer::{Consumer, Seen};
 pub use pgbouncer::Pgbouncer;
 pub use postgres::{DATABASE, Postgres};
 pub use rabbitmq::Rabbitmq;
-pub use shared::SharedRabbitmq;
 pub use vhost::Vhost;
 
 /// The user that nodes connect as.

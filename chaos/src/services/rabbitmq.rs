@@ -71,17 +71,16 @@ impl Rabbitmq {
         crate::ran::run(control.args(["set_vm_memory_high_watermark", if on { "0" } else { "0.4" }])).ok();
     }
 
-    /// Starts a broker with `count` vhosts named `0`, `1` and so on, plus [`CLOSED`].
+    /// Starts a broker with the vhosts `0` and [`CLOSED`].
     ///
     /// # Panics
     /// As [`Self::start`].
     #[must_use]
     #[track_caller]
-    pub fn with_vhosts(count: usize) -> Self {
-        let writable = (0..count).map(|number| (number.to_string(), ".*"));
-        let names: Vec<_> = writable.chain([(CLOSED.to_owned(), "^$")]).collect();
+    pub fn with_closed_vhost() -> Self {
+        let names = [("0", ".*"), (CLOSED, "^$")];
         let vhosts: Vec<_> = names.iter().map(|(name, _)| json!({ "name": name })).collect();
-        let permission = |(vhost, write): &(String, &str)| {
+        let permission = |(vhost, write): &(&str, &str)| {
             json!({
                 "user": USER, "vhost": vhost, "configure": write, "write": write, "read": ".*"
             })

@@ -6,7 +6,7 @@ use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ports::Ports;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::services::rabbitmq::CLOSED;
-use stratavore_chaos::services::{PASSWORD, Postgres, SharedRabbitmq, Vhost};
+use stratavore_chaos::services::{PASSWORD, Postgres, Rabbitmq, Vhost};
 
 /// Checks that a cluster with this configuration works, and reports `message` in its log, `health`, `test` and
 /// `--config-check`.
@@ -107,7 +107,7 @@ fn an_older_schema_is_brought_up_to_date_however_long_it_takes_and_a_newer_one_i
 #[test]
 fn each_rabbitmq_problem_is_reported() {
     let postgres = Postgres::start();
-    let rabbitmq = SharedRabbitmq::start();
+    let rabbitmq = Rabbitmq::with_closed_vhost();
     let database = postgres.configuration();
     let with_empty_db = |messaging: &str| {
         // Each call of `says` starts a new cluster, and a database can hold the history of only one cluster.

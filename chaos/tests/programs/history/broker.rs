@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::ports::Ports;
-use stratavore_chaos::services::{Authority, Consumer, Postgres, Rabbitmq, SharedRabbitmq, Vhost};
+use stratavore_chaos::services::{Authority, Consumer, Postgres, Rabbitmq, Vhost};
 
 use super::checks::{
     Stage, agrees_in_sql, config_check, consumer_has_everything, health_says, launches, reconfigure,
@@ -31,7 +31,7 @@ fn gets(consumer: &Consumer, count: usize, key: &str) {
 #[test]
 fn p28_unroutable_messages_block_nothing_and_can_be_replayed() {
     for postgres in [Some(Postgres::start()), None] {
-        let rabbitmq = SharedRabbitmq::start();
+        let rabbitmq = Rabbitmq::start();
         let database = postgres.as_ref().map(Postgres::configuration).unwrap_or_default();
         let farm = Plan::default().configured(&(database + &rabbitmq.configuration())).start();
         farm.project("demo");
@@ -100,7 +100,7 @@ fn p28_a_deleted_exchange_is_recreated() {
 fn p28_messaging_begins_when_it_is_switched_on_and_a_leader_without_it_loses_nothing() {
     // Whether Postgres is configured before messaging is switched on, and afterwards.
     for (postgres_before, postgres_after) in [(true, true), (false, true), (false, false)] {
-        let (postgres, rabbitmq) = (postgres_after.then(Postgres::start), SharedRabbitmq::start());
+        let (postgres, rabbitmq) = (postgres_after.then(Postgres::start), Rabbitmq::start());
         let consumer = Consumer::start(&rabbitmq, "quotas", "quota.#");
         let database = postgres.as_ref().map(Postgres::configuration).unwrap_or_default();
         let both = database.clone() + &rabbitmq.configuration();

@@ -2,14 +2,13 @@
 //! Postgres and the messages from RabbitMQ.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::time::Duration;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Lease, LocalFarm, Plan, text};
 use stratavore_chaos::ran::{Ran, run};
-use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, Seen, SharedRabbitmq, Vhost};
+use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, Seen};
 
 /// The time allowed for Postgres and RabbitMQ to catch up after an outage. It is generous because test machines stall.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(90);
@@ -19,31 +18,17 @@ pub(crate) const PATIENT: Lease =
     Lease { ttl_ms: 120_000, renew_ms: 2_000, kill_grace_ms: 3_000, hold_ms: 300_000 };
 
 /// A cluster with Postgres, RabbitMQ and a consumer of all messages.
-pub(crate) struct Stage<B = SharedRabbitmq> {
+pub(crate) struct Stage {
     pub(crate) farm: LocalFarm,
     pub(crate) postgres: Postgres,
-    pub(crate) rabbitmq: B,
+    pub(crate) rabbitmq: Rabbitmq,
     pub(crate) consumer: Consumer,
 }
 
 impl Stage {
     #[track_caller]
     pub(crate) fn start(plan: Plan) -> Self {
-        Self::with(SharedRabbitmq::start(), plan)
-    }
-}
-
-impl Stage<Rabbitmq> {
-    /// Starts the cluster with a broker of its own, which the test may stop.
-    #[track_caller]
-    pub(crate) fn with_own_broker(plan: Plan) -> Self {
-        Self::with(Rabbitmq::start(), plan)
-    }
-}
-
-impl<B: Deref<Target = Vhost>> Stage<B> {
-    #[track_caller]
-    fn with(rabbitmq: B, plan: Plan) -> Self {
+        let rabbitmq = Rabbitmq::start();
         let postgres = Postgres::start();
         let consumer = Consumer::start(&rabbitmq, "everything", "#");
         let farm = plan.configured(&postgres.configuration()).configured(&rabbitmq.configuration()).start();

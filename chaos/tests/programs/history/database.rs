@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};
-use stratavore_chaos::services::{Authority, Consumer, PASSWORD, Pgbouncer, Postgres, SharedRabbitmq};
+use stratavore_chaos::services::{Authority, Consumer, PASSWORD, Pgbouncer, Postgres, Rabbitmq};
 
 use super::checks::{Stage, agrees_in_sql, config_check, health_says, reconfigure, set_quota};
 
@@ -20,7 +20,7 @@ fn start() -> (Postgres, LocalFarm) {
 
 #[test]
 fn everything_works_through_pgbouncer_in_transaction_mode() {
-    let (postgres, rabbitmq) = (Postgres::start(), SharedRabbitmq::start());
+    let (postgres, rabbitmq) = (Postgres::start(), Rabbitmq::start());
     let pooler = Pgbouncer::before(&postgres);
     let consumer = Consumer::start(&rabbitmq, "everything", "#");
     let farm =

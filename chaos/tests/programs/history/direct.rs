@@ -1,21 +1,20 @@
 //! Tests publishing to RabbitMQ without Postgres (rule P28 in docs/internals/protocol.md). The leader then reads the event log
 //! directly and keeps its position in a replicated cursor, with the same delivery guarantees.
 
-use std::ops::Deref;
-
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};
-use stratavore_chaos::services::{Consumer, Rabbitmq, SharedRabbitmq, Vhost};
+use stratavore_chaos::services::{Consumer, Rabbitmq};
 
 use super::checks::{consumer_has_everything, launches};
 
-struct Direct<B> {
+struct Direct {
     farm: LocalFarm,
-    rabbitmq: B,
+    rabbitmq: Rabbitmq,
     consumer: Consumer,
 }
 
-fn start<B: Deref<Target = Vhost>>(rabbitmq: B, plan: Plan) -> Direct<B> {
+fn start(plan: Plan) -> Direct {
+    let rabbitmq = Rabbitmq::start();
     let consumer = Consumer::start(&rabbitmq, "everything", "#");
     let farm = plan.configured(&rabbitmq.configuration()).start();
     farm.project("demo");
@@ -35,7 +34,7 @@ fn cursor_is_at_the_end(farm: &LocalFarm) {
 
 #[test]
 fn p28_without_postgres_every_message_arrives_despite_leader_and_broker_failures() {
-    let mut stage = start(Rabbitmq::start(), Plan::default().nodes(3));
+    let mut stage = start(Plan::default().nodes(3));
     launches(&stage.farm, 3);
     consumer_has_everything(&stage.farm, &stage.consumer);
     let leader = stage.farm.leader();
@@ -57,7 +56,7 @@ fn p28_without_postgres_every_message_arrives_despite_leader_and_broker_failures
 
 #[test]
 fn p28_without_postgres_publishing_resumes_from_the_cursor_after_a_restart() {
-    let mut stage = start(SharedRabbitmq::start(), Plan::default());
+    let mut stage = start(Plan::default());
     launches(&stage.farm, 5);
     consumer_has_everything(&stage.farm, &stage.consumer);
     cursor_is_at_the_end(&stage.farm);
@@ -82,7 +81,7 @@ fn p28_without_postgres_publishing_resumes_from_the_cursor_after_a_restart() {
 
 #[test]
 fn p28_without_postgres_a_node_may_die_between_any_two_steps() {
-    let mut stage = start(SharedRabbitmq::start(), Plan::default());
+    let mut stage = start(Plan::default());
     launches(&stage.farm, 1);
     for step in ["Published", "Confirmed", "Marked"] {
         stage.farm.stop_node_at(0);
@@ -102,7 +101,7 @@ fn p28_without_postgres_a_node_may_die_between_any_two_steps() {
 
 #[test]
 fn runner_heartbeats_are_published_when_enabled_and_are_not_logged_as_events() {
-    let rabbitmq = SharedRabbitmq::start();
+    let rabbitmq = Rabbitmq::start();
     let beats = Consumer::start(&rabbitmq, "beats", "runner.heartbeat.*");
     let configuration = format!(
         "{}    heartbeats: true\ndaemon:\n  heartbeat_interval_seconds: 1\n",
@@ -121,7 +120,7 @@ fn runner_heartbeats_are_published_when_enabled_and_are_not_logged_as_events() {
 
 #[test]
 fn health_says_when_the_leader_lacks_a_setting_that_another_node_has() {
-    let rabbitmq = SharedRabbitmq::start();
+    let rabbitmq = Rabbitmq::start();
     // Of two nodes only the first votes, so it stays the leader.
     let mut farm = Plan::default().agents(0).start();
     std::fs::write(farm.configuration(), rabbitmq.configuration()).unwrap();

@@ -74,7 +74,7 @@ fn a_postgres_that_is_stopped_for_long_gets_everything_when_it_is_back() {
 
 #[test]
 fn a_stopped_broker_gets_every_message_later() {
-    let mut stage = Stage::with_own_broker(Plan::default());
+    let mut stage = Stage::start(Plan::default());
     stage.farm.project("demo");
     stage.launches(3);
     stage.agrees();
@@ -86,7 +86,7 @@ fn a_stopped_broker_gets_every_message_later() {
 
 #[test]
 fn with_both_servers_down_the_cluster_works_and_all_events_arrive_later() {
-    let mut stage = Stage::with_own_broker(Plan::default().nodes(3));
+    let mut stage = Stage::start(Plan::default().nodes(3));
     stage.farm.project("demo");
     stage.launches(2);
     stage.rabbitmq.kill9();

@@ -5,7 +5,7 @@ use std::fs;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Agent, LocalFarm, Plan};
 use stratavore_chaos::processes::is_alive;
-use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, SharedRabbitmq};
+use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq};
 use stratavore_chaos::sessions::SessionFarm;
 
 use super::id_of;
@@ -203,7 +203,7 @@ fn nodes_that_moved() {
 
 #[test]
 fn history() {
-    let (postgres, broker) = (Postgres::start(), SharedRabbitmq::start());
+    let (postgres, broker) = (Postgres::start(), Rabbitmq::start());
     let configuration = postgres.configuration() + &broker.configuration();
     let (mut farm, _) = at_work(Plan::default().configured(&configuration));
     let (farm, mut page) = (&mut farm, Reader::open("docs/guides/history.md"));

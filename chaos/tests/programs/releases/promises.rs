@@ -10,11 +10,11 @@ use stratavore_chaos::ran::run;
 use stratavore_chaos::release;
 use stratavore_chaos::release::life::{self, Life};
 use stratavore_chaos::release::promises::Promises;
-use stratavore_chaos::services::{Consumer, Postgres, SharedRabbitmq};
+use stratavore_chaos::services::{Consumer, Postgres, Rabbitmq};
 
 #[test]
 fn everything_that_a_release_has_promised_is_there() {
-    let (postgres, rabbitmq) = (Postgres::start(), SharedRabbitmq::start());
+    let (postgres, rabbitmq) = (Postgres::start(), Rabbitmq::start());
     let consumer = Consumer::start(&rabbitmq, "everything", "#");
     let mut farm = life::found(&Binaries::locate(), &(postgres.configuration() + &rabbitmq.configuration()));
     let seen = Life::live(&mut farm);
