@@ -26,6 +26,7 @@ mod sources;
 mod stderr;
 pub mod threads;
 pub mod tilde;
+pub mod timer;
 mod tree;
 pub mod write;
 mod yaml;

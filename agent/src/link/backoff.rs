@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use stratavore_settings::backoff::doubled;
+use stratavore_settings::timer::Timer;
 
 /// Shortest and longest wait.
 const WAIT_MIN: Duration = Duration::from_millis(200);
@@ -25,7 +26,7 @@ impl Backoff {
 
     /// The next wait: a random time between [`WAIT_MIN`] and a ceiling that doubles with each call, up to [`WAIT_MAX`].
     pub(super) fn next_wait(&mut self) -> Duration {
-        let ceiling = doubled(WAIT_MIN, self.wait_count, WAIT_MAX);
+        let ceiling = doubled(WAIT_MIN, self.wait_count, Timer::Redial.length(WAIT_MAX));
         self.wait_count = self.wait_count.saturating_add(1);
         let spread = ceiling.saturating_sub(WAIT_MIN);
         WAIT_MIN + spread.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX))

@@ -19,6 +19,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{Usage, UsageAnswer, UsageReports};
 use stratavore_proxy::{Dir, Reporter};
+use stratavore_settings::timer::Timer;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -153,7 +154,7 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
         // Wait until the next report is due, or until a model request starts waiting in the proxy, which makes a report urgent.
         let began = Instant::now();
         while timeout(POLL_INTERVAL, meter.wake.notified()).await.is_err()
-            && began.elapsed() < REPORT_INTERVAL
+            && began.elapsed() < Timer::UsageReport.length(REPORT_INTERVAL)
         {
             let shared_sessions = Arc::clone(&sessions);
             if run_blocking(move || {

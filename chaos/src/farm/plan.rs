@@ -1,6 +1,9 @@
 //! [`Plan`] is the builder for a [`LocalFarm`], the cluster that a test runs on this machine.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use stratavore_settings::timer::Timer;
 
 use crate::binaries::Binaries;
 use crate::network::Network;
@@ -22,6 +25,7 @@ pub struct Plan {
     ipv6_only: bool,
     more: String,
     programs: Option<Binaries>,
+    timers: Vec<(Timer, Duration)>,
 }
 
 /// Lease timings in milliseconds, fixed when the cluster is created. Tests shorten them to avoid waiting.
@@ -52,6 +56,7 @@ impl Default for Plan {
             ipv6_only: false,
             more: String::new(),
             programs: None,
+            timers: Vec::new(),
         }
     }
 }
@@ -90,6 +95,21 @@ impl Plan {
     pub fn lease(mut self, lease: Lease) -> Self {
         self.lease = Some(lease);
         self
+    }
+
+    /// Shortens a fixed wait of the programs, for a test that is about something else. The long tests keep the real length.
+    #[must_use]
+    pub fn timer(mut self, timer: Timer, length: Duration) -> Self {
+        if !crate::survival::is_long() {
+            self.timers.push((timer, length));
+        }
+        self
+    }
+
+    /// Lets hosts return, and work go on, a few seconds after a restore. Only for a backup that knows all hosts.
+    #[must_use]
+    pub fn quick_restore(self) -> Self {
+        self.timer(Timer::Redial, Duration::from_secs(1)).timer(Timer::ForgottenHosts, Duration::from_secs(3))
     }
 
     /// Keeps fewer log entries than the default (at least 1000), so that a stopped node soon falls behind the kept log.
@@ -187,6 +207,9 @@ impl Plan {
     /// Creates the directories, network and configuration without starting any program.
     fn farm(self) -> LocalFarm {
         let mut farm = LocalFarm::empty();
+        for (timer, length) in &self.timers {
+            farm.environment.push((timer.variable().into(), length.as_millis().to_string().into()));
+        }
         if let Some(programs) = &self.programs {
             farm.use_programs(programs);
         }

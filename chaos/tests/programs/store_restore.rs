@@ -41,7 +41,7 @@ fn move_away(farm: &SessionFarm, name: &str) {
 
 #[test]
 fn s6_a_session_that_moved_after_the_backup_is_found_on_its_new_host_and_moves_again() {
-    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     let name = farm.asking_script();
     back_up(&farm);
     move_away(&farm, &name);
@@ -58,7 +58,7 @@ fn s6_a_session_that_moved_after_the_backup_is_found_on_its_new_host_and_moves_a
 
 #[test]
 fn p14_a_session_that_was_launched_after_the_backup_gets_back_its_runner_and_its_question() {
-    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     back_up(&farm);
     let name = farm.asking_script();
     let runner = farm.runners().swap_remove(0);
@@ -78,7 +78,7 @@ fn p14_a_session_that_was_launched_after_the_backup_gets_back_its_runner_and_its
 
 #[test]
 fn s6_a_session_that_ended_after_the_backup_rests_with_its_turns_and_resume_sends_the_settings_again() {
-    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     let name = farm.asking_script();
     back_up(&farm);
     work(&farm, &name, "done");
@@ -122,7 +122,7 @@ fn with_journals(farm: &SessionFarm, host: usize, command: &str) {
 
 #[test]
 fn s6_a_resume_right_after_a_restore_waits_for_the_host_that_has_the_newest_turn() {
-    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     let (name, later, first) = restored_without_its_newest_turn(&mut farm);
     // While its journals are hidden, the host is connected and cannot send them.
     with_journals(&farm, later, "mv $0 $0.hidden");
@@ -141,7 +141,7 @@ fn s6_a_resume_right_after_a_restore_waits_for_the_host_that_has_the_newest_turn
 
 #[test]
 fn s6_a_resume_after_a_restore_names_the_host_that_stays_away_to_person_and_model() {
-    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     let (name, later, first) = restored_without_its_newest_turn(&mut farm);
     farm.cli(&["resume", &name, "--detach", "--host", &first, "-m", "say: after the restore"]).ok();
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use stratavore_model::{Millis, State};
 use stratavore_scheduler::{ENTRIES_MAX, Plan, View, plan_entries};
+use stratavore_settings::timer::Timer;
 
 use crate::leader::lease::Moment;
 
@@ -51,7 +52,8 @@ pub struct QueuePlan {
 
 /// How much of [`FORGOTTEN_HOSTS_WAIT`] remains, if this cluster has to wait at all.
 pub(super) fn remaining_host_wait(state: &State, term_age: Moment) -> Option<Duration> {
-    FORGOTTEN_HOSTS_WAIT
+    Timer::ForgottenHosts
+        .length(FORGOTTEN_HOSTS_WAIT)
         .checked_sub(term_age)
         .filter(|rest| !rest.is_zero() && state.might_have_forgotten_hosts())
 }

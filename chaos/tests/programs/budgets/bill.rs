@@ -3,12 +3,13 @@
 use serde_json::json;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::spending::sum;
+use stratavore_settings::timer::Timer;
 
 use super::{farm, run, set_budget};
 
 #[test]
 fn a_new_price_list_changes_no_old_charge_and_subscription_usage_is_listed_separately() {
-    let farm = farm(Plan::default(), 1);
+    let farm = farm(Plan::default().timer(Timer::UsageReport, std::time::Duration::from_millis(300)), 1);
     farm.put("go", "");
     set_budget(&farm, 5, "--usd");
     for (done, price) in [(1, 2), (2, 30), (3, 400)] {

@@ -53,7 +53,7 @@ fn install() {
 
 #[test]
 fn backup_and_restore() {
-    let (mut farm, pid) = at_work(Plan::default());
+    let (mut farm, pid) = at_work(Plan::default().quick_restore());
     let (farm, mut page) = (&mut farm, Reader::open("docs/guides/backup.md"));
     page.through(farm, "cluster snapshot");
     eventually_true("the agent to know the backup's node", SOON, || {
