@@ -42,9 +42,26 @@ fn newest_program_dir(
     })
 }
 
+/// Returns the directory that holds the `program` of a search path. Links are followed, since its siblings are needed too.
+fn program_dir_on(path: &std::ffi::OsStr, program: &str) -> Option<PathBuf> {
+    let file = std::env::split_paths(path).find_map(|dir| dir.join(program).canonicalize().ok())?;
+    file.parent().map(Path::to_path_buf)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_on_the_path_leads_to_the_programs_own_directory() {
+        let links = tempfile::tempdir().unwrap();
+        let programs = tempfile::tempdir().unwrap();
+        let path = std::env::join_paths([Path::new("/nowhere"), links.path()]).unwrap();
+        std::os::unix::fs::symlink(programs.path().join("initdb"), links.path().join("initdb")).unwrap();
+        assert_eq!(program_dir_on(&path, "initdb"), None);
+        std::fs::write(programs.path().join("initdb"), "").unwrap();
+        assert_eq!(program_dir_on(&path, "initdb"), programs.path().canonicalize().ok());
+    }
 
     #[test]
     fn the_newest_version_that_has_the_program_is_chosen() {

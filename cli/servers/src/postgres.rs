@@ -18,12 +18,14 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Finds the newest installed version.
+    /// Finds the newest version in Debian's place for it, or else the one on `PATH`, where most other distributions have it.
     ///
     /// # Errors
     /// Fails when the programs are missing, or when this process is root and there is no `postgres` user.
     pub fn find() -> Result<Self, NotInstalled> {
-        Self::at(newest_program_dir(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?)
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let debians = newest_program_dir(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql");
+        Self::at(debians.or_else(|error| crate::program_dir_on(&path, "initdb").ok_or(error))?)
     }
 
     /// Uses the programs in `program_dir`.

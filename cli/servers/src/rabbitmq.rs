@@ -49,7 +49,8 @@ impl Rabbitmq {
     /// Fails when RabbitMQ is not installed.
     pub fn find() -> Result<Self, NotInstalled> {
         let (program, package) = ("rabbitmq-server", "rabbitmq-server");
-        let scripts_dir = newest_program_dir(Path::new("/usr/lib/rabbitmq/lib"), "sbin", program, package)?;
+        let below = |base: &str| newest_program_dir(Path::new(base), "sbin", program, package);
+        let scripts_dir = below("/usr/lib64/rabbitmq/lib").or_else(|_| below("/usr/lib/rabbitmq/lib"))?;
         Ok(Self { scripts_dir })
     }
 
