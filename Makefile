@@ -37,7 +37,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -53,7 +53,7 @@ cargo:
 build: packages cargo ## build the release programs into target/release
 	@echo "building (the first time takes 20 minutes or more on two cores)" >&2
 	@$(RELEASE_BUILD) $(addprefix --bin ,$(PROGRAMS))
-	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
+	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)/release" $(PROGRAMS)
 
 package: cargo ## build archives, .deb and .rpm into dist; CROSS_NODES=1 adds the node for aarch64
 	@chaos/tools/packages.sh package && chaos/tools/page.sh install
@@ -68,39 +68,39 @@ demo: ## start the demo runner on a local cluster that is up
 	@chaos/demos/shell.sh target/release/stratavore
 
 stub: build ## install Claude Code and build a stand-in for its model, to follow the tutorial without a key
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
+	@chaos/tools/packages.sh npm && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)" stratavore-stub
+	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)/release" stratavore-stub
 
 demo-claude: build ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
+	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@chaos/demos/claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-budget: build ## five projects share three hosts; a budget ends, a limit passes, a session makes room; the bill is compared
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
+	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@chaos/demos/budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-inbox: build ## Claude Code asks, and is answered from the command line, the page and a message
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
+	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub $(CHAOS)
 	@chaos/demos/inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
 	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
 
 demo-sandbox: build ## Claude Code works unattended in a sandbox, asks before it reaches a new host, finds no key, and outlives its host
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
+	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@chaos/demos/sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-workflow: build ## five tasks, one with three attempts, become one branch on hosts that a pool creates, although the leader dies
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude
+	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
 	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@chaos/demos/workflow.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-forge: export PATH := $(CACHE)/bin:$(PATH)
 demo-forge: build ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
-	@chaos/tools/packages.sh agents && chaos/tools/agents.sh claude && chaos/tools/gitea.sh
+	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude && chaos/tools/conda.sh gitea
 	@$(RELEASE_BUILD) --quiet $(CHAOS)
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" forge
 
@@ -124,12 +124,9 @@ down: ## stop the local cluster and its runners
 
 test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
 
-test-tools: cargo
-	@chaos/tools/packages.sh test
+test-tools: packages cargo ## install all that the tests need, or print the commands that do
 	@chaos/tools/nextest.sh
-	@chaos/tools/agents.sh && chaos/tools/archives.sh && chaos/tools/clients.sh && chaos/tools/ntfy.sh && chaos/tools/gitea.sh && chaos/tools/github.sh
-	@chaos/tools/schemathesis.sh && chaos/tools/venv.sh generator && chaos/tools/pgvector.sh
-	@chaos/tools/page.sh install
+	@chaos/tools/install.sh required
 
 test-build: test-tools
 	$(DEBUG_ENV) cargo build --workspace --bins --tests $(BUILD_FLAGS)
@@ -165,24 +162,28 @@ manual: ## write the manual's lists, its examples' output and the page's types; 
 	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='$(or $(ONLY),test(/^manual::/) - test(/^manual::text::/) + test(/::page_types::/))'
 
 page: ## build the web page into node/ui/dist, after a change of its sources
-	@chaos/tools/packages.sh agents
+	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh build
 
 deny: cargo ## check the licences, bans and sources of the dependencies
-	@chaos/tools/deny.sh
+	@chaos/tools/deny.sh licenses bans sources
+
+advisories: cargo ## check the dependencies against RustSec's advisories, which it downloads
+	@chaos/tools/deny.sh advisories
 
 doc: cargo ## build the documentation of the code, and fail on a broken link in it
 	$(DEBUG_ENV) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
 lint: packages cargo deny ## format and lints
 	chaos/tools/toolchain.sh cargo fmt --all --check
-	@chaos/tools/packages.sh agents
+	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh lint
 	$(DEBUG_ENV) chaos/tools/toolchain.sh cargo clippy --workspace --all-targets -- -D warnings
 
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="fleet events" for some
-	@chaos/tools/packages.sh bench || echo "going on without etcd" >&2
+	@chaos/tools/packages.sh bench || echo "going on without those" >&2
+	@chaos/tools/unpack.sh etcd etcd-server || echo "going on without etcd" >&2
 	@chaos/tools/agents.sh claude && chaos/tools/github.sh
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench $(addprefix --only ,$(ONLY))

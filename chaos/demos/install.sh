@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Five systems without Stratavore become a farm over ssh, and are upgraded under a session of the real Claude Code, which talks to a stub.
-# Usage, as root: demo-install.sh RELEASE STUB CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
+# Usage, as root: install.sh RELEASE STUB CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   [ "$(id -u)" -eq 0 ] || { printf 'error: only root boots systems\nnext: sudo make demo-install\n' >&2; exit 2; }

@@ -10,7 +10,7 @@ declare -A package=([claude]=@anthropic-ai/claude-code [codex]=@openai/codex [op
 fail() { echo "agents.sh: $*" >&2; exit 1; }
 need_npm() { command -v npm >/dev/null || fail "npm is needed to fetch $1. Install npm and run this again."; }
 
-newest= programs=()
+newest='' programs=()
 for argument; do
   case $argument in
     --newest) newest=-newest ;;

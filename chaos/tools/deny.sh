@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the licences, bans and sources of the dependencies, by .cargo/deny.toml.
+# Checks the dependencies by .cargo/deny.toml. Usage: deny.sh CHECK…, such as licenses or advisories.
 # The pinned cargo-deny goes into ~/.cache/stratavore: conda-forge's build, or as the last resort one that is compiled here.
 set -euo pipefail
 version=0.19.0
@@ -14,4 +14,4 @@ if [ ! -x "$prefix/bin/cargo-deny" ]; then
       env -u RUSTC_WORKSPACE_WRAPPER cargo install cargo-deny --version "=$version" --locked --root "$prefix"
 fi
 cd "$(dirname "$0")/../.."
-exec "$prefix/bin/cargo-deny" --locked check licenses bans sources
+exec "$prefix/bin/cargo-deny" --locked check "$@"

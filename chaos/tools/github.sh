@@ -1,25 +1,20 @@
 #!/usr/bin/env bash
-# Installs what checks the tests' fake GitHub into ~/.cache/stratavore/github: GitHub's description of its REST API, and its client gh.
+# Installs what checks the tests' fake GitHub into ~/.cache/stratavore/github: GitHub's description of its REST API.
 set -euo pipefail
 description=24.0.0
-gh=2.102.0
 prefix=$HOME/.cache/stratavore/github
 # The paths that the fake serves, and some more. Every test reads the file, and the whole description has 13 MB.
 paths='^/(user|meta|app|app/installations/[^/]+/access_tokens|repos/[^/]+/[^/]+(/(installation|labels.*|collaborators/.*|git/ref/.*|issues.*|pulls.*|statuses/.*|commits/[^/]+/(status|check-runs)|actions/runs(/[^/]+/jobs)?|actions/jobs/[^/]+/logs))?)$'
-wanted="$description $gh $paths"
+wanted="$description $paths"
 
 mkdir -p "${prefix%/*}"
 exec 9>"$prefix.lock"
 flock 9
 [[ -f $prefix/installed && $(<"$prefix/installed") == "$wanted" ]] && exit
 
-echo "installing GitHub's API description $description and gh $gh into $prefix" >&2
+"$(dirname "$0")/packages.sh" --no-sudo npm
+echo "installing GitHub's API description $description into $prefix" >&2
 rm -rf "$prefix"
-if command -v micromamba >/dev/null; then
-  micromamba create -y -q -p "$prefix" --override-channels -c conda-forge --no-deps "gh=$gh" >&2
-else
-  command -v gh >/dev/null || echo "no gh: its test will fail; next: install gh" >&2
-fi
 mkdir -p "$prefix/download"
 cd "$prefix/download"
 archive=$(npm pack --silent --cache cache "@octokit/openapi@$description")

@@ -22,9 +22,9 @@ if command -v micromamba >/dev/null; then
     ln -sf "$prefix/bin/cargo-nextest" "$cache/bin/" && is_there && exit
 fi
 
-# Without what updates it, and hardly optimised: it only starts programs.
+# Without what updates it, and not optimised: it only starts programs.
 echo "building cargo-nextest $pinned into $cache/bin (once)" >&2
 rm -f "$cache/bin/cargo-nextest"
-CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_TARGET_DIR=$cache/nextest \
+CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_TARGET_DIR=$cache/nextest \
   env -u RUSTC_WORKSPACE_WRAPPER cargo install cargo-nextest --version "=$pinned" --force --locked --no-default-features \
   --features default-no-update --root "$cache"

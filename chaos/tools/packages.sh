@@ -1,148 +1,148 @@
 #!/usr/bin/env bash
-# Installs what is missing. Usage: packages.sh build|test|history|agents|bench|chaos|rocksdb|package
-# build = what compiling needs; test = also the programs that the test suite drives; history = also
-# Postgres and RabbitMQ; bench = also what the benchmarks compare with; chaos = also what makes hosts and networks;
-# rocksdb = also the compression libraries that a prebuilt RocksDB is linked with; package = also what makes packages.
+# Makes sure that the system has what a job needs. Usage: packages.sh [--no-sudo] JOB, with the jobs listed below.
+# Root installs what is missing. Anybody else is asked on a terminal whether sudo may do it. Otherwise the command is printed, and
+# the exit code is 2.
 set -euo pipefail
-
-# Programs whose presence is enough, and the Debian package of each.
-build=(g++:g++ make:make ccache:ccache tzdata:tzdata)
-# Sessions need git; npm fetches the coding agents; unshare makes hosts that share no files.
-agents=(git:git npm:npm unshare:util-linux)
-# tmux, vim and top are what the attach tests run; runuser drops privileges; systemd-analyze checks the units,
-# systemd-nspawn boots a host.
-test=(curl:curl git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
-# A login in that host.
-test+=(dbus-daemon:dbus pam_systemd:libpam-systemd)
-# The servers of history: their programs only, run in private directories. Debian also starts a server of each; nobody here
-# uses those.
-history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
-# What tests put before those servers: a pooler, and certificates of a private CA.
-test+=(pgbouncer:pgbouncer openssl:openssl)
-# Readers of the manual pages and of -o yaml that are not ours.
-test+=(man:man-db pyyaml:python3-yaml)
-# Installation over ssh, packages, and networks that block UDP or have a proxy.
-ssh=(ssh:openssh-client sshd:openssh-server sudo:sudo)
-test+=("${ssh[@]}" rpmbuild:rpm shellcheck:shellcheck nft:nftables tinyproxy:tinyproxy-bin)
-# Sandboxes and containers.
-sandboxes=(bwrap:bubblewrap podman:podman runc:runc)
-test+=("${sandboxes[@]}")
-# What makes packages, and runs those for the other processor.
-packing=(venv:python3-venv npm:npm readelf:binutils rpmbuild:rpm qemu-aarch64:qemu-user arm-libc:libc6-arm64-cross)
-# The browser that drives the web page.
-browser=(chromium:chromium)
-test+=("${browser[@]}")
-tools="$HOME/.cache/stratavore/bin"
+table=$(dirname "$0")/packages.txt
+# Lets tests lay out the files of another distribution.
+system=${STRATAVORE_TEST_SYSTEM_ROOT:-}
 
 say() { printf '%s\n' "$*" >&2; }
 
+may_ask=true
+if [ "${1:-}" = --no-sudo ]; then
+  may_ask=false
+  shift
+fi
+
+wanted=(g++ make ccache libclang git tzdata)
+history=(initdb rabbitmq-server)
+sandboxes=(unshare bwrap podman runc)
+case "${1:-}" in
+  build) ;;
+  npm) wanted+=(npm) ;;
+  demos) wanted+=(npm unshare tmux curl bwrap) ;;
+  history) wanted+=("${history[@]}") ;;
+  chaos) wanted+=(unshare ip bwrap) ;;
+  bench) wanted+=(npm curl chromium "${history[@]}" "${sandboxes[@]}") ;;
+  package) wanted+=(venv npm readelf rpmbuild qemu-aarch64 arm-libc) ;;
+  # What a prebuilt RocksDB is linked with.
+  rocksdb) wanted+=(libsnappy.a libz.a liblz4.a) ;;
+  test)
+    wanted+=(npm curl xz git-lfs venv pyyaml man shellcheck chromium tmux vim top "${sandboxes[@]}")
+    wanted+=("${history[@]}" pgbouncer openssl)
+    # Hosts that boot, and networks between them.
+    wanted+=(runuser systemd-analyze systemd-nspawn dbus-daemon pam_systemd ssh sshd sudo rpmbuild ip nft tinyproxy)
+    ;;
+  *) say "usage: $0 [--no-sudo] build|npm|demos|history|chaos|bench|package|rocksdb|test"; exit 2 ;;
+esac
+
+any_exists() {
+  local file
+  for file; do [ ! -e "$file" ] || return 0; done
+  return 1
+}
+
+has_program() { command -v "$1" >/dev/null || [ -x "$system/usr/sbin/$1" ]; }
+
+holds_libclang() { any_exists "$1"/libclang.so* "$1"/libclang-[0-9]*.so*; }
+
+# Looks where bindgen does when it makes RocksDB's bindings. It also needs clang's own C headers, which may be packaged apart.
+has_libclang() {
+  if [ -n "${LIBCLANG_PATH:-}" ]; then
+    { [ -f "$LIBCLANG_PATH" ] || holds_libclang "$LIBCLANG_PATH"; } && return
+    say "error: LIBCLANG_PATH is $LIBCLANG_PATH, which has no libclang, and the build would look nowhere else"
+    say "next: correct or unset LIBCLANG_PATH, then make again"
+    exit 2
+  fi
+  local dirs dir llvm
+  IFS=: read -r -a dirs <<<"${LD_LIBRARY_PATH:-}:${LIBRARY_PATH:-}"
+  if llvm=$("${LLVM_CONFIG_PATH:-llvm-config}" --prefix 2>/dev/null); then dirs+=("$llvm"/lib{,64}); fi
+  for dir in "${dirs[@]}" "$system"/usr/local/llvm*/lib* "$system"/usr{,/local}/lib*/{,*/,*/*/}; do
+    if holds_libclang "$dir" && any_exists "$dir"/{.,../lib,../../../lib}/clang/*/include/stddef.h; then return 0; fi
+  done
+  return 1
+}
+
 has() {
   case "$1" in
-    initdb) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;
-    pam_systemd) compgen -G '/usr/lib/*/security/pam_systemd.so' >/dev/null ;;
-    lib*.a) compgen -G "/usr/lib/*/$1" >/dev/null ;;
-    tzdata) [ -e /usr/share/zoneinfo/Europe/Berlin ] ;;
-    arm-libc) [ -e /usr/aarch64-linux-gnu/lib/libc.so.6 ] ;;
+    libclang) has_libclang ;;
+    initdb) has_program initdb || any_exists "$system"/usr/lib/postgresql/*/bin/initdb ;;
+    chromium) has_program chromium || has_program chromium-browser ;;
+    pam_systemd) any_exists "$system"/usr/lib*/{,*/}security/pam_systemd.so ;;
+    lib*.a) [[ $(g++ -print-file-name="$1" 2>/dev/null) == /* ]] ;;
+    tzdata) any_exists "${TZDIR:-$system/usr/share/zoneinfo}/Europe/Berlin" ;;
+    arm-libc) any_exists "$system/usr/aarch64-linux-gnu/lib/libc.so.6" ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
     pyyaml) python3 -c 'import yaml' 2>/dev/null ;;
-    *) command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] ;;
+    *) has_program "$1" ;;
   esac
 }
 
-# RocksDB's bindings are made with libclang and its own C headers, which is a package of its own.
-has_libclang() {
-  compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null && compgen -G '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' >/dev/null
+find_missing() {
+  missing=()
+  for name in "${wanted[@]}"; do has "$name" || missing+=("$name"); done
 }
 
-libclang_packages() {
-  local version
-  version=$(apt-cache pkgnames libclang-common- | sed -n 's/^libclang-common-\([0-9]*\)-dev$/\1/p' | sort -n | tail -n 1)
-  if [ -n "$version" ]; then echo "libclang1-$version" "libclang-common-$version-dev"; else echo libclang-dev; fi
-}
-
-# Empty when root's rights can be had without asking for a password.
-missing_rights() {
-  if [ "$(id -u)" -ne 0 ] && ! sudo -n true 2>/dev/null; then echo yes; fi
-}
-
-as_root() {
-  if [ "$(id -u)" -eq 0 ]; then env DEBIAN_FRONTEND=noninteractive "$@"; else sudo -n env DEBIAN_FRONTEND=noninteractive "$@"; fi
-}
-
-# fetch PROGRAM PACKAGE: only the program out of a package that would also start a server.
-fetch() {
-  local dir
-  dir=$(mktemp -d)
-  # apt drops to an unprivileged user for downloads, who must be able to write here.
-  chmod 0777 "$dir"
-  (cd "$dir" && apt-get download -qq "$2" && dpkg-deb -x "$2"_*.deb tree) >&2 &&
-    # Debian's Alertmanager does not start without its templates.
-    { [ "$1" != prometheus-alertmanager ] || install -D -m 0644 -t "$tools/../alertmanager" "$dir"/tree/usr/share/prometheus/alertmanager/*.tmpl; } &&
-    install -D -m 0755 "$dir/tree/usr/bin/$1" "$tools/$1"
-  local result=$?
-  rm -rf "$dir"
-  return $result
-}
-
-case "${1:-}" in
-  build) wanted=("${build[@]}") ;;
-  test) wanted=("${build[@]}" "${test[@]}" "${agents[@]}" "${history[@]}") ;;
-  history) wanted=("${build[@]}" "${history[@]}") ;;
-  agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux curl:curl bwrap:bubblewrap) ;;
-  bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}" "${sandboxes[@]}" curl:curl) ;;
-  chaos) wanted=("${build[@]}" git:git unshare:util-linux ip:iproute2 bwrap:bubblewrap) ;;
-  package) wanted=("${build[@]}" "${packing[@]}") ;;
-  rocksdb) wanted=("${build[@]}" libsnappy.a:libsnappy-dev libz.a:zlib1g-dev liblz4.a:liblz4-dev) ;;
-  *) say "usage: $0 build|test|history|agents|bench|chaos|rocksdb|package"; exit 2 ;;
-esac
-
-missing=()
-for entry in "${wanted[@]}"; do has "${entry%%:*}" || missing+=("${entry#*:}"); done
-if ! has_libclang; then missing+=(libclang); fi
-# A checker of metrics and rules, Alertmanager and a registry of images (test), and the peer of the benchmarks.
-case "$1" in
-  test) servers=(promtool:prometheus prometheus-alertmanager:prometheus-alertmanager docker-registry:docker-registry) ;;
-  bench) servers=(etcd:etcd-server) ;;
-  *) servers=() ;;
-esac
-unfetched=()
-for entry in "${servers[@]}"; do
-  command -v "${entry%%:*}" >/dev/null || [ -x "$tools/${entry%%:*}" ] || unfetched+=("$entry")
-done
-[ "${#missing[@]}" -gt 0 ] || [ "${#unfetched[@]}" -gt 0 ] || exit 0
-
-if ! command -v apt-get >/dev/null; then
-  say "error: missing: ${missing[*]} ${unfetched[*]%%:*}, and this is no Debian"
-  say "next: install them with your own package manager, then make again"
+give_up() {
+  say "error: $1"
+  say "next: install that in another way, then make again"
   exit 2
-fi
+}
 
-if [ "${#missing[@]}" -gt 0 ]; then
-  if [ -n "$(missing_rights)" ]; then
-    names=${missing[*]}
-    say "error: packages are missing, and installing them needs root"
+find_missing
+[ "${#missing[@]}" -gt 0 ] || exit 0
+
+# Distributions offer each other's package managers, as tools for building images.
+package_manager() {
+  local candidates=(pacman zypper dnf apt-get) name
+  [ ! -e "$system/etc/debian_version" ] || candidates=(apt-get)
+  [ ! -e "$system/etc/redhat-release" ] || candidates=(dnf)
+  for name in "${candidates[@]}"; do has_program "$name" && echo "$name" && return; done
+}
+
+refresh=()
+case $(package_manager) in
+  apt-get) column=1 install=(apt-get install -y --no-install-recommends) refresh=(apt-get update) ;;
+  dnf) column=2 install=(dnf install -y) ;;
+  pacman) column=3 install=(pacman -S --needed --noconfirm) ;;
+  zypper) column=4 install=(zypper --non-interactive install) ;;
+  *) give_up "missing: ${missing[*]}; and there is no apt, dnf, pacman or zypper" ;;
+esac
+
+while read -r -a row; do
+  [[ " ${missing[*]} " == *" ${row[0]} "* ]] || continue
+  package=${row[column]}
+  [ "$package" != - ] || give_up "${row[0]} is missing, and ${install[0]} has no package of it"
+  [[ " ${install[*]} " == *" $package "* ]] || install+=("$package")
+done <"$table"
+line="${refresh[*]:+sudo ${refresh[*]} && }sudo ${install[*]}"
+
+allows_sudo() {
+  $may_ask && [ -t 0 ] && [ -t 2 ] && command -v sudo >/dev/null || return
+  say "Missing: ${missing[*]}. This installs it:"
+  say "  $line"
+  case " ${missing[*]} " in *" sshd "* | *" initdb "* | *" rabbitmq-server "*)
+    say "Your system may start the servers among these. Stratavore needs only their programs." ;;
+  esac
+  local answer
+  read -r -p "Run it now? [y/N] " answer && [[ ${answer,,} =~ ^y(es)?$ ]] && { sudo -n true 2>/dev/null || sudo -v; }
+}
+
+as_root=(env DEBIAN_FRONTEND=noninteractive)
+if [ "$(id -u)" -ne 0 ]; then
+  if ! allows_sudo; then
+    say "error: missing: ${missing[*]}; installing needs root"
     say "next: run the line below, then make again"
-    say "run: sudo apt-get update && sudo apt-get install -y --no-install-recommends ${names/%libclang/$(libclang_packages)}"
+    say "run: $line"
     exit 2
   fi
-  say "installing: ${missing[*]}"
-  as_root apt-get update -qq >&2
-  names=()
-  for name in "${missing[@]}"; do
-    if [ "$name" = libclang ]; then read -r -a found <<<"$(libclang_packages)"; names+=("${found[@]}"); else names+=("$name"); fi
-  done
-  as_root apt-get install -y -qq --no-install-recommends "${names[@]}" >&2
+  as_root=(sudo -n "${as_root[@]}")
 fi
 
-for entry in "${unfetched[@]}"; do
-  program=${entry%%:*} package=${entry#*:}
-  say "fetching: $program into $tools"
-  if ! fetch "$program" "$package"; then
-    # The package lists may be missing or old.
-    if [ -z "$(missing_rights)" ] && as_root apt-get update -qq >&2 && fetch "$program" "$package"; then continue; fi
-    say "error: the package $package cannot be downloaded"
-    say "next: put $program on PATH, or run the line below, then make again"
-    say "run: sudo apt-get update"
-    exit 2
-  fi
-done
+say "installing: ${missing[*]}"
+# One broken source fails the refresh, although the others may have all that is needed.
+[ "${#refresh[@]}" -eq 0 ] || "${as_root[@]}" "${refresh[@]}" >&2 || true
+"${as_root[@]}" "${install[@]}" >&2 || give_up "${install[0]} could not install: ${missing[*]}"
+find_missing
+[ "${#missing[@]}" -eq 0 ] || give_up "still missing after the installation: ${missing[*]}"

@@ -16,7 +16,7 @@ install() {
   exec 9>"$tools/lock"
   flock 9
   if [ ! -e "$tools/whole" ]; then
-    command -v npm >/dev/null || fail "npm is missing" "chaos/tools/packages.sh agents"
+    command -v npm >/dev/null || fail "npm is missing" "chaos/tools/packages.sh npm"
     echo "Installing the tools of the web page into $tools" >&2
     cp .npmrc package.json package-lock.json "$tools"
     (cd "$tools" && npm ci --loglevel=error >&2)

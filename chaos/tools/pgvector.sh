@@ -9,9 +9,10 @@ umask 022
 
 [ ! -e "$prefix/installed-$version" ] || exit 0
 if ! command -v micromamba >/dev/null; then
-  compgen -G '/usr/share/postgresql/*/extension/vector.control' >/dev/null ||
-    echo "no pgvector: its tests will fail; next: install micromamba, or the package postgresql-VERSION-pgvector" >&2
-  exit 0
+  for control in /usr/share/{postgresql*,postgresql/*,pgsql}/extension/vector.control; do [ ! -e "$control" ] || exit 0; done
+  echo "error: pgvector is missing" >&2
+  echo "next: install your distribution's package of it, or micromamba, which fetches it" >&2
+  exit 2
 fi
 echo "installing pgvector $version into $prefix" >&2
 rm -rf "$prefix"

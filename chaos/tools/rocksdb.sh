@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Prints a directory for ROCKSDB_LIB_DIR with conda-forge's build of the RocksDB version that Cargo.lock bundles, which saves tests
-# its compilation. Prints nothing where that is not at hand; the bundled one is compiled then. Releases always use the bundled one.
+# and `make up` its compilation. Prints nothing where that is not at hand; the bundled one is compiled then.
+# Packages and benchmarks always use the bundled one.
 set -euo pipefail
 version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' "$(dirname "$0")/../../Cargo.lock")
 prefix=$HOME/.cache/stratavore/rocksdb-$version
@@ -24,8 +25,8 @@ install() {
 
 [ -d "$link" ] || { [ "$(uname -sm)" = "Linux x86_64" ] && command -v micromamba >/dev/null; } || exit 0
 # Also when it is installed already: the cache may have come from another machine.
-if "$(dirname "$0")/packages.sh" rocksdb >&2 && { [ -d "$link" ] || install >&2; }; then
+if "$(dirname "$0")/packages.sh" --no-sudo rocksdb >/dev/null 2>&1 && { [ -d "$link" ] || install >&2; }; then
   echo "$link"
 else
-  echo "no prebuilt RocksDB: the bundled one will be compiled" >&2
+  echo "compiling the bundled RocksDB; chaos/tools/packages.sh rocksdb says what a prebuilt one needs" >&2
 fi

@@ -75,7 +75,7 @@ impl EtcdCluster {
     pub fn start(runtime: &tokio::runtime::Runtime) -> Option<Self> {
         if !Self::is_installed() {
             eprintln!(
-                "  note: etcd is not installed, so only our own figures follow; `chaos/tools/packages.sh bench`"
+                "  note: etcd is not installed, so only our own figures follow; `chaos/tools/unpack.sh etcd etcd-server`"
             );
             return None;
         }

@@ -67,7 +67,9 @@ export function serve(context = admin) {
 export async function newContext(options = {}) {
   // Playwright gives it a profile of its own. No name resolves, so it reaches nothing but loopback.
   browser ??= await chromium.launch({
-    executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
+    executablePath: execFileSync("sh", ["-c", "command -v chromium || command -v chromium-browser"], {
+      encoding: "utf8",
+    }).trim(),
     timeout: PATIENCE,
     args: [
       "--disable-background-networking",

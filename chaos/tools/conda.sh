@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Installs conda-forge's build of a program into ~/.cache/stratavore/PROGRAM/bin. Without micromamba, one on PATH will do.
+# Usage: conda.sh actionlint|gh|gitea|ntfy
+set -euo pipefail
+declare -A pinned=([actionlint]=1.7.12 [gh]=2.102.0 [gitea]=1.25.5 [ntfy]=2.21.0)
+program=$1
+version=${pinned[$program]}
+prefix=$HOME/.cache/stratavore/$program
+
+[ ! -e "$prefix/installed-$version" ] || exit 0
+if ! command -v micromamba >/dev/null; then
+  command -v "$program" >/dev/null && exit
+  echo "error: $program is missing" >&2
+  echo "next: put it on PATH, or install micromamba, which fetches it" >&2
+  exit 2
+fi
+echo "installing $program $version into $prefix" >&2
+rm -rf "$prefix"
+micromamba create -y -q -p "$prefix" --override-channels -c conda-forge --no-deps "$program=$version" >&2
+touch "$prefix/installed-$version"
