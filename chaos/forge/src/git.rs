@@ -15,7 +15,7 @@ pub struct Commit {
     pub message: String,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Bare(pub(crate) PathBuf);
 
 impl Bare {

@@ -119,6 +119,11 @@ impl TestForge {
         Repo::create(self, name, files)
     }
 
+    /// The existing repository `owner/NAME`.
+    pub fn repo(&self, name: &str) -> Repo {
+        Repo::existing(self, name)
+    }
+
     /// The newest token of `bot`.
     pub fn token(&self) -> String {
         self.0.token.lock().clone()

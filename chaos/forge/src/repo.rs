@@ -53,6 +53,10 @@ pub struct Pull {
 }
 
 impl Repo {
+    pub(crate) fn existing(forge: &TestForge, name: &str) -> Self {
+        Self { forge: forge.clone(), name: Arc::new(format!("{OWNER}/{name}").into()) }
+    }
+
     pub(crate) fn create(forge: &TestForge, name: &str, files: &[(&str, &str)]) -> Self {
         match &forge.0.server {
             Server::Gitea(_) => {
@@ -65,7 +69,7 @@ impl Repo {
             }
             Server::Fake(fake) => fake.create_repository(name),
         }
-        let repo = Self { forge: forge.clone(), name: Arc::new(format!("{OWNER}/{name}").into()) };
+        let repo = Self::existing(forge, name);
         for (user, writes) in USERS {
             repo.set_writer(user, writes);
         }

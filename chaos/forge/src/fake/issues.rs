@@ -1,5 +1,6 @@
 //! Issues, with their labels, comments and events.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::pulls::Pull;
@@ -7,7 +8,7 @@ use super::repository::unserved;
 use super::{Call, Failure, Outcome, Repository, created, date, merged, new_id, not_found, require};
 use crate::{items, now, text};
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Issue {
     /// Those that an issue and a pull request have in common.
     pub(super) fields: Value,

@@ -6,6 +6,7 @@ use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rsa::KeySize;
 use aws_lc_rs::signature::{KeyPair, RSA_PKCS1_2048_8192_SHA256, RsaKeyPair, UnparsedPublicKey};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Call, Outcome, date, new_id, require};
@@ -14,7 +15,7 @@ use crate::{OWNER, Request, USERS, now, text};
 pub(super) const APP_USER: &str = "bot[bot]";
 const APP_ID: u64 = 4711;
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Login {
     pub(super) user: String,
     pub(super) is_jwt: bool,
@@ -39,7 +40,7 @@ fn allows(level: &Value, writes: bool) -> bool {
 }
 
 pub(crate) struct Logins {
-    tokens: HashMap<String, Login>,
+    pub(super) tokens: HashMap<String, Login>,
     key: Option<RsaKeyPair>,
     pub(super) installation: u64,
     /// By user and hour.

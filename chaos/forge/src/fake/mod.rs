@@ -6,6 +6,7 @@ mod logins;
 mod pulls;
 mod repository;
 mod rest;
+mod saved;
 mod smart_http;
 
 use std::collections::BTreeSet;
@@ -141,9 +142,10 @@ impl Fake {
 }
 
 /// Like GitHub's, they do not fit into 32 bits.
+static NEXT_ID: AtomicU64 = AtomicU64::new(5_000_000_000);
+
 fn new_id() -> u64 {
-    static NEXT: AtomicU64 = AtomicU64::new(5_000_000_000);
-    NEXT.fetch_add(1, Ordering::Relaxed)
+    NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }
 
 fn date(seconds: i64) -> Value {

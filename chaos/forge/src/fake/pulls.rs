@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use stratavore_forge::text::closed_issues;
 
@@ -11,7 +12,7 @@ use super::{Call, Outcome, Repository, created, date, merged, new_id, not_found,
 use crate::git::Bare;
 use crate::{OWNER, items, now, text};
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Pull {
     branch: String,
     head: String,

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::issues::Issue;
@@ -13,11 +14,13 @@ use super::{Call, Failure, Outcome, created, merged, new_id, not_found, require,
 use crate::git::Bare;
 use crate::{OWNER, Reply, text};
 
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Repository {
     pub(super) id: u64,
     site: String,
     /// Each `OWNER/NAME` that it has had, the present one first.
     pub(super) names: Vec<String>,
+    #[serde(skip)]
     pub(crate) git: Bare,
     pub(super) heads: BTreeMap<String, String>,
     protected: BTreeSet<String>,
@@ -29,6 +32,7 @@ pub(crate) struct Repository {
     /// By commit and context.
     statuses: BTreeMap<String, BTreeMap<String, Value>>,
     /// Each with its log. It is the only job of a workflow run with the same id.
+    #[serde(skip)]
     pub(super) jobs: BTreeMap<u64, (Value, Reply)>,
 }
 
