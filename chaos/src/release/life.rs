@@ -1,6 +1,7 @@
 //! A scenario that performs each kind of user action once. Compatibility tests record what a release stores, sends and
 //! prints during it, and check later versions against that record. This file has what the first release offered;
-//! [`super::sessions`] has what the second added. A later release adds steps, and takes none away.
+//! [`super::sessions`] has what the second added, and [`super::automation`] the third. A later release adds steps, and
+//! takes none away.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

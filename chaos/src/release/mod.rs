@@ -2,6 +2,7 @@
 //! `stratavore-chaos record` saves a release's interface and data in a directory below `chaos/releases`, and the tests
 //! check all those directories.
 
+pub mod automation;
 pub mod life;
 pub mod programs;
 pub mod promises;
@@ -36,5 +37,13 @@ pub fn all() -> Vec<PathBuf> {
 pub fn with_sessions() -> Vec<PathBuf> {
     let found = all().split_off(1);
     assert!(!found.is_empty(), "chaos/releases contains only the first release");
+    found
+}
+
+/// The records of the scenario in [`automation`], which came with the third release.
+#[must_use]
+pub fn automation_records() -> Vec<PathBuf> {
+    let found = Vec::from_iter(all().iter().skip(2).map(|release| release.join(automation::DIRECTORY)));
+    assert!(!found.is_empty(), "chaos/releases lacks the third release");
     found
 }

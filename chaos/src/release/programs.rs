@@ -20,6 +20,12 @@ pub fn second() -> Binaries {
     of("4cef1309", "STRATAVORE_SECOND_RELEASE_DIR")
 }
 
+/// Returns the programs of release 0.3.0.
+#[must_use]
+pub fn third() -> Binaries {
+    of("80eafea9", "STRATAVORE_THIRD_RELEASE_DIR")
+}
+
 /// Returns the programs in the directory that `variable` names, if it is set. Otherwise builds them from the Git history and
 /// caches them.
 fn of(commit: &str, variable: &str) -> Binaries {

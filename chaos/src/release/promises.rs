@@ -36,18 +36,29 @@ impl Promises {
                        WHERE table_schema = current_schema() AND table_name !~ '_[0-9]{4}_[0-9]{2}$'";
         let kinds = [
             ("commands", commands(farm)),
-            (OUTPUT, seen.shapes.lines().into_iter().collect()),
-            ("exit-codes", seen.codes.into_iter().chain(meanings(farm)).collect()),
             ("rpcs", rpcs),
             ("rest", doors::rest_operations(farm)),
             ("mcp", doors::mcp_tools(farm)),
+            ("configuration", configuration(farm)),
+            ("messages", messages.iter().flat_map(of_message).collect()),
+            ("tables", postgres.sql(columns).into_iter().collect()),
+        ];
+        let mut promises = Self::observed(farm, seen);
+        promises.0.extend(kinds.map(|(kind, lines)| (kind.to_owned(), lines)));
+        promises
+    }
+
+    /// Collects only the promises that depend on the steps of a scenario, and need neither Postgres nor a broker.
+    #[must_use]
+    #[track_caller]
+    pub fn observed(farm: &LocalFarm, seen: Seen) -> Self {
+        let kinds = [
+            (OUTPUT, seen.shapes.lines().into_iter().collect()),
+            ("exit-codes", seen.codes.into_iter().chain(meanings(farm)).collect()),
             ("answers", seen.answers.lines().into_iter().collect()),
             ("notifications", seen.notifications.lines().into_iter().collect()),
-            ("configuration", configuration(farm)),
             ("events", farm.events().iter().map(|event| text(event, "type")).collect()),
-            ("messages", messages.iter().flat_map(of_message).collect()),
             ("metrics", metrics(farm)),
-            ("tables", postgres.sql(columns).into_iter().collect()),
         ];
         Self(kinds.into_iter().map(|(kind, lines)| (kind.to_owned(), lines)).collect())
     }

@@ -7,9 +7,11 @@ use std::process::Command;
 
 use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually, eventually_true};
+use crate::farm::LocalFarm;
 use crate::ran::run;
 use crate::services::{Consumer, Postgres, Rabbitmq};
 
+use super::automation::{self, Scenario, pools, pulls};
 use super::life::{self, Life};
 use super::promises::Promises;
 use super::stored;
@@ -19,14 +21,43 @@ use super::stored;
 const LEFT_OUT: [&str; 8] =
     ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock", "*.sample", "exclude"];
 
-/// Runs the scenario with a release's programs, and writes their public interface and stored data to `into`.
+/// Runs both scenarios with a release's programs, and writes their public interface and stored data to `into`.
 ///
 /// # Panics
 /// When a step of the scenario fails, or a file cannot be written.
 pub fn record(programs: &Binaries, into: &Path) {
-    fs::create_dir_all(into).expect("make the release's directory");
+    assert!(
+        rustix::process::getuid().is_root(),
+        "record as root: the owners of files are part of the record"
+    );
+    fs::create_dir_all(into.join(automation::DIRECTORY)).expect("make the release's directory");
     // Make the path absolute, because the programs have different working directories.
     let into = &into.canonicalize().expect("find the release's directory");
+    record_automation(programs, &into.join(automation::DIRECTORY));
+    record_life(programs, into);
+}
+
+fn record_automation(programs: &Binaries, into: &Path) {
+    let farm = automation::found(programs);
+    assert!(automation::offers_sandboxes(&farm), "recording needs bubblewrap");
+    let Scenario { mut farm, seen } = Scenario::run(farm);
+    Promises::observed(&farm, seen).save(into);
+    await_archive(&farm);
+    let kept = farm.path("kept");
+    fs::create_dir(&kept).expect("make a directory");
+    for (name, command) in automation::SHOWN.into_iter().chain([("events.json", "events --no-follow")]) {
+        let shown = farm.line(&format!("{command} -o json")).stdout;
+        fs::write(kept.join(name), shown).expect("write the command's output");
+    }
+    let export = farm.line("cluster export").json();
+    fs::write(into.join("export.json"), format!("{export:#}\n")).expect("write the export");
+    stop_and_copy(&mut farm.farm, &kept);
+    farm.forge.save(&kept.join(pulls::FORGE));
+    fs::copy(farm.path(pools::OPEN_ORDER), kept.join(pools::OPEN_ORDER)).expect("keep the order");
+    stored::pack(&kept, into);
+}
+
+fn record_life(programs: &Binaries, into: &Path) {
     let (postgres, rabbitmq) = (Postgres::start(), Rabbitmq::start());
     let consumer = Consumer::start(&rabbitmq, "everything", "#");
     let servers = postgres.configuration() + &rabbitmq.configuration();
@@ -53,15 +84,27 @@ pub fn record(programs: &Binaries, into: &Path) {
     fs::create_dir(&kept).expect("make a directory");
     fs::write(kept.join(stored::WEBHOOK), seen.webhook.join("\n")).expect("keep the webhook");
     Promises::of(&farm, seen, &consumer.seen(), &postgres).save(into);
-    eventually_true("the archive to be complete", 2 * SOON, || {
-        farm.metric(farm.leader(), "stratavore_store_unarchived_bytes") == Ok(0.0)
-    });
+    await_archive(&farm);
     for (name, command) in stored::SHOWN.into_iter().chain(stored::SHOWN_WITH_SESSIONS) {
         let shown = farm.cli(&[command, &["-o", "json"]].concat()).ok().stdout;
         fs::write(kept.join(name), shown).expect("write the command's output");
     }
     fs::write(kept.join("tables.sql"), postgres.dump()).expect("write the tables");
     fs::rename(farm.path("backup"), kept.join("backup")).expect("keep the backup");
+    stop_and_copy(&mut farm, &kept);
+    stored::pack(&kept, into);
+    drop(farm);
+    let export = stored::Stored::open(into, programs).export();
+    fs::write(into.join("export.json"), format!("{export:#}\n")).expect("write the export");
+}
+
+fn await_archive(farm: &LocalFarm) {
+    eventually_true("the archive to be complete", 2 * SOON, || {
+        farm.metric(farm.leader(), "stratavore_store_unarchived_bytes") == Ok(0.0)
+    });
+}
+
+fn stop_and_copy(farm: &mut LocalFarm, kept: &Path) {
     farm.cut_power();
     for (at, node) in farm.nodes.iter().enumerate() {
         copy(&node.data, &kept.join(format!("node-{at}")));
@@ -69,10 +112,6 @@ pub fn record(programs: &Binaries, into: &Path) {
     copy(&farm.agents[0].data, &kept.join("agent"));
     copy(&farm.path("archive"), &kept.join("archive"));
     fs::copy(farm.admin_context(), kept.join("admin.yaml")).expect("keep the context");
-    stored::pack(&kept, into);
-    drop(farm);
-    let export = stored::Stored::open(into, programs).export();
-    fs::write(into.join("export.json"), format!("{export:#}\n")).expect("write the export");
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -51,14 +51,14 @@ pub const WEBHOOK: &str = "webhook";
 pub struct Stored {
     /// The cluster. Its nodes keep their recorded addresses, because the agent and the saved logins refer to them.
     pub farm: SessionFarm,
-    /// A lock that allows only one copy at a time, since all copies use the same addresses.
+    /// A lock that allows only one copy of a record at a time, since its copies have the same ports and the same host identity.
     _alone: File,
 }
 
-/// Archives the contents of `directory` into the release's directory.
+/// Archives the contents of `directory` into the release's directory. Owners are kept, since a sandbox's files have their own.
 pub(super) fn pack(directory: &Path, release: &Path) {
     let mut tar = Command::new("tar");
-    tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-cJf"]).arg(release.join(ARCHIVE));
+    tar.args(["--sort=name", "--numeric-owner", "-cJf"]).arg(release.join(ARCHIVE));
     run(tar.env("XZ_OPT", "-9e").arg("-C").arg(directory).arg(".")).ok();
 }
 
@@ -70,7 +70,8 @@ impl Stored {
     #[must_use]
     #[track_caller]
     pub fn open(release: &Path, programs: &Binaries) -> Self {
-        let lock = format!("/tmp/stratavore-chaos-stored-{}", rustix::process::getuid().as_raw());
+        let name = release.file_name().expect("a record's name").display();
+        let lock = format!("/tmp/stratavore-chaos-stored-{}-{name}", rustix::process::getuid().as_raw());
         let alone = File::create(lock).expect("make a lock");
         flock(&alone, FlockOperation::LockExclusive).expect("wait for the lock");
         let mut farm = life::empty(programs);
