@@ -1,6 +1,6 @@
 //! Tests a rolling upgrade from the first release to the current one, while a user works with the old CLI. No runner
 //! ends, no command fails, no output is lost, and all nodes have the same state at every step. Each step can be rolled
-//! back until `cluster finalize`. [`sessions`] takes the same steps from the second release.
+//! back until `cluster finalize`. [`sessions`] takes the same steps from the later releases.
 
 mod sessions;
 

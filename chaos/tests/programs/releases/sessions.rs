@@ -17,7 +17,7 @@ use stratavore_chaos::wall_clock;
 use super::stored::{YEARS_LATER_S, is_kept, items, open, shown, use_stub};
 
 /// Opens the data with the clocks at five minutes after its last event, so that no period has ended and nothing has aged.
-fn open_as_just_recorded(release: &Path) -> Stored {
+pub(super) fn open_as_just_recorded(release: &Path) -> Stored {
     let mut stored = open(release, 0);
     let last: Timestamp = text(shown(&stored.farm, "events.json").last().unwrap(), "time").parse().unwrap();
     let shifted =

@@ -91,12 +91,22 @@ fn the_state_is_the_same_whenever_it_is_opened() {
 
 #[test]
 fn a_stored_cluster_resumes_after_a_day() {
-    release::all().iter().for_each(|release| assert_cluster_resumes(release, 0));
+    assert_clusters_resume(0);
 }
 
 #[test]
 fn a_stored_cluster_resumes_after_years() {
-    release::all().iter().for_each(|release| assert_cluster_resumes(release, YEARS_LATER_S));
+    assert_clusters_resume(YEARS_LATER_S);
+}
+
+/// All at once, since each spends most of its time waiting for a hold to pass.
+fn assert_clusters_resume(later_s: i64) {
+    std::thread::scope(|scope| {
+        for release in release::all() {
+            let thread = std::thread::Builder::new().name(release.display().to_string());
+            thread.spawn_scoped(scope, move || assert_cluster_resumes(&release, later_s)).unwrap();
+        }
+    });
 }
 
 /// Returns the recorded output in one file of the release's archive.

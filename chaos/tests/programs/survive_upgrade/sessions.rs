@@ -1,4 +1,4 @@
-//! Upgrades a cluster of the second release while its sessions work and a question is open.
+//! Upgrades a cluster of the second or third release while its sessions work and a question is open.
 
 use std::sync::Mutex;
 
@@ -74,6 +74,12 @@ impl Installation {
 #[test]
 fn p22_sessions_of_the_second_release_work_through_an_upgrade_and_its_open_question_is_answered() {
     let old = programs::second();
+    survival::each_round(|| upgrade(&old));
+}
+
+#[test]
+fn p22_sessions_of_the_third_release_work_through_an_upgrade_and_its_open_question_is_answered() {
+    let old = programs::third();
     survival::each_round(|| upgrade(&old));
 }
 
