@@ -1,0 +1,89 @@
+//! Checks that the JSON which releases have written about pulls is read and written back with every field. Missing fields get
+//! defaults, so a renamed one would otherwise be forgotten without an error.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use stratavore_pulls::{Memo, Notes};
+
+/// New fields are allowed.
+fn assert_kept(then: &Value, now: &Value, place: &str) {
+    match (then, now) {
+        (Value::Object(then), Value::Object(now)) => {
+            for (name, value) in then {
+                assert!(now.contains_key(name), "{place}.{name} is lost");
+                assert_kept(value, &now[name], &format!("{place}.{name}"));
+            }
+        }
+        (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
+            then.iter().zip(now).for_each(|(then, now)| assert_kept(then, now, &format!("{place}[]")));
+        }
+        _ => assert_eq!(then, now, "{place}"),
+    }
+}
+
+fn assert_notes_kept(json: &str) {
+    let written = Notes::from_json(json).unwrap().to_json();
+    assert_kept(&json.parse().unwrap(), &written.parse().unwrap(), "notes");
+}
+
+#[test]
+fn the_recorded_notes_of_every_state_keep_their_fields() {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../chaos/releases");
+    let exports =
+        releases.read_dir().unwrap().map(|entry| entry.unwrap().path().join("automation/export.json"));
+    let mut states = BTreeSet::new();
+    for file in exports.filter(|file| file.exists()) {
+        let export: Value = std::fs::read_to_string(file).unwrap().parse().unwrap();
+        for pull in export["tables"]["pulls"].as_array().unwrap() {
+            assert_notes_kept(pull["notes"].as_str().unwrap());
+            states.insert(pull["status"]["state"].as_str().unwrap().to_owned());
+        }
+    }
+    assert_eq!(Vec::from_iter(states), ["Closed", "Draft", "Merged", "Ready", "Stuck", "Working"]);
+}
+
+/// A record lacks what is there only for a moment. No value here is a default.
+#[test]
+fn every_field_and_variant_of_the_third_releases_notes_is_kept() {
+    let person = json!({"Person": {"person": "admin", "name": "writer", "thread": 7}});
+    let messages = [person, json!("Ci"), json!("Conflict"), json!("Merge")]
+        .map(|cause| json!({"id": "comment-1", "cause": cause, "text": "Please.", "is_from_forge": true}));
+    let head = json!({
+        "commit": "c2", "previous": "c1", "since_ms": 4, "is_green": true, "is_red": true, "conflicts": true,
+    });
+    let report = json!({
+        "session": "web-1", "story": "It is done.", "checks": "They pass.",
+        "cost": {"tokens": 5, "micro_usd": 6}, "metered": {"tokens": 7, "micro_usd": 8},
+    });
+    let outbox = json!({
+        "comments": [{"thread": 7, "key": "end", "text": "It has ended."}], "claimed_at_ms": 9, "claimed": "end",
+        "status_comment": 10, "status": "d1", "description": "d2",
+        "is_marked_ready": true, "has_taken_leave": true, "is_sealed": true,
+    });
+    let kinds = ["Refusal", "Unfinished", "Head", "PassOn", "Silence"].map(Value::from);
+    for kind in kinds.into_iter().chain([json!({"Approval": ["d3"]})]) {
+        let notes = json!({
+            "is_about_pull": true, "requester": "writer", "profile": "careful",
+            "heard": {"7": {"before": 11, "events": [[12, "label-1"]]}},
+            "waiting": messages, "answering": messages[0], "rounds": 1, "examined": "stage", "requests_served": 2,
+            "needs_run": true, "merges_base": true, "attempts": 3, "approved": ["d4"], "head": head,
+            "obstacle": {"kind": kind, "reason": "It cannot.", "stage": "stage", "quote": "Which?"},
+            "asked": "d5", "problem": "The forge is away.", "report": report, "outbox": outbox,
+        });
+        assert_notes_kept(&notes.to_string());
+    }
+}
+
+#[test]
+fn every_field_of_the_third_releases_memos_is_kept() {
+    let then = json!({
+        "id": "web/1", "session": "00000000-0000-0000-0000-000000000001", "requester": "writer", "issue": 7, "number": 8,
+        "is_about_pull": true, "branch": "stratavore/web-1", "base": "main", "pushed": "c1", "has_ended": true,
+        "heard": {"before": 11, "events": [[12, "label-1"]]},
+    });
+    let memo: Memo = serde_json::from_value(then.clone()).unwrap();
+    assert_kept(&then, &json!(memo), "memo");
+}
