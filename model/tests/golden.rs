@@ -42,7 +42,7 @@ fn hex(digest: [u8; 32]) -> String {
 /// `raft/src/record/replay.rs` writes the digest files together with the stored logs.
 #[test]
 fn p22_the_history_of_version_5_gives_its_digest() {
-    let stored = include_str!("../../raft/src/record/logs/version-8.digest");
+    let stored = include_str!("../../raft/src/record/logs/version-5.digest");
     assert_eq!(hex(story::version_5().state.digest()), stored.trim());
 }
 
@@ -60,6 +60,6 @@ fn p22_the_history_of_version_7_gives_its_digest() {
 
 #[test]
 fn p22_the_history_of_version_8_gives_its_digest() {
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/../raft/src/record/logs/version-8.digest");
+    let stored = include_str!("../../raft/src/record/logs/version-8.digest");
     assert_eq!(hex(story::version_8().state.digest()), stored.trim());
 }
