@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use stratavore_needs as needs;
+
 /// The bridge has the first address of the network; the last octet of member addresses starts at this value.
 const FIRST_MEMBER: u8 = 10;
 
@@ -113,6 +115,7 @@ impl Network {
     }
 
     fn nft(&self, name: &str, commands: &str) {
+        needs::require_programs(&["nft"]);
         let output = self.command(name, Path::new("nft")).arg(commands).output().expect("run nft");
         assert!(output.status.success(), "nft {commands}: {}", String::from_utf8_lossy(&output.stderr));
     }

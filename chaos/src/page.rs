@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use stratavore_needs as needs;
+
 use crate::farm::LocalFarm;
 use crate::spawned::Spawned;
 
@@ -19,6 +21,7 @@ fn in_repository(path: &str) -> PathBuf {
 /// Runs `chaos/tools/page.sh VERB` and checks that it succeeds.
 #[track_caller]
 pub fn tools(verb: &str) {
+    needs::require_programs(&["npm"]);
     let output = Command::new(in_repository("chaos/tools/page.sh"))
         .arg(verb)
         .output()
@@ -33,6 +36,7 @@ pub fn tools(verb: &str) {
 /// Runs a script as the cluster's administrator against `endpoints`, checks that it succeeds, and returns its output.
 #[track_caller]
 pub fn drive(farm: &LocalFarm, endpoints: &str, script: &str, arguments: &[&str]) -> String {
+    needs::require(needs::program("chromium-browser").or_else(|_| needs::program("chromium")));
     tools("install");
     let (program, context) = (farm.binaries().cli(), farm.admin_context());
     let cli = serde_json::json!([program, "--context", context, "--cluster", endpoints]);

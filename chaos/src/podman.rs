@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use stratavore_needs as needs;
+
 use crate::ran::run;
 
 const IMAGE_SCRIPT: &str = include_str!("../image.sh");
@@ -31,6 +33,7 @@ impl Podman {
     /// When `dir` cannot be written.
     #[must_use]
     pub fn new(dir: &Path) -> Self {
+        needs::require_programs(&["podman", "runc"]);
         let podman = Self { dir: dir.into() };
         fs::create_dir_all(dir).expect("make podman's directory");
         fs::write(

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use stratavore_needs as needs;
 
 /// A command that has not ended after this long is hung: the longest legitimate one waits 60 s for a timeout.
 const HUNG_AFTER: Duration = Duration::from_secs(400);
@@ -32,6 +33,7 @@ pub struct Ran {
 #[track_caller]
 #[must_use]
 pub fn run(command: &mut Command) -> Ran {
+    needs::require_program_of(command);
     let line = describe(command);
     let started = Instant::now();
     let mut child = command

@@ -9,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
+use stratavore_needs as needs;
 use stratavore_stub::Stub;
 
 use crate::binaries::Binaries;
@@ -33,6 +34,12 @@ pub fn find_in_changing_tree(arguments: &str) -> String {
     format!(
         r#"tries=0; until found=$(find {arguments}); do [ $((tries += 1)) -lt 100 ] || exit 1; sleep 0.1; done; printf %s "$found""#
     )
+}
+
+/// Returns the program of a real coding agent, or ends the test as not tested.
+#[must_use]
+pub fn real_agent(name: &str) -> PathBuf {
+    needs::require(needs::tool(name, stratavore_stub::programs().join(name)))
 }
 
 /// A [`LocalFarm`] with isolated hosts and a stub of the model APIs.
@@ -124,15 +131,14 @@ impl SessionFarm {
 
     /// Joins and boots `host-N`, with the coding agents in `bin`.
     pub fn add_host(&mut self) {
+        needs::require(needs::namespaces());
         let at = self.agents.len();
         let (disk, name) = (self.disk(at), format!("host-{at}"));
         ["home", "tmp", "bin"]
             .iter()
             .for_each(|dir| fs::create_dir_all(disk.join(dir)).expect("make a host's directories"));
         let programs = match self.has_real_agents {
-            true => {
-                ["claude", "codex", "opencode"].map(|it| (it, stratavore_stub::programs().join(it))).into()
-            }
+            true => ["claude", "codex", "opencode"].map(|it| (it, real_agent(it))).into(),
             false => vec![("claude", Binaries::scripted())],
         };
         for (name, program) in programs {

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use stratavore_needs as needs;
 
 use crate::eventually::{SOON, eventually};
 use crate::processes;
@@ -35,6 +36,7 @@ impl Spawned {
     /// When it cannot be started.
     #[must_use]
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
+        needs::require_program_of(command);
         let out = OpenOptions::new().create(true).append(true).open(log).expect("open a log file");
         let err: File = out.try_clone().expect("duplicate a log file");
         let _starting = lock_spawning();

@@ -96,7 +96,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let disk = match Tmpfs::mount(&directory.path().join("disk"), 1) {
             Ok(disk) => disk,
-            Err(reason) => return eprintln!("not tested: {reason}"),
+            Err(reason) => return stratavore_needs::not_tested(&reason),
         };
         disk.fill();
         let target = directory.path().join("disk/file");

@@ -6,6 +6,7 @@
 use std::process::Command;
 
 use proptest::prelude::*;
+use stratavore_needs as needs;
 use stratavore_screen::{Screen, Size};
 
 const SIZE: Size = Size { rows: 8, cols: 30 };
@@ -76,6 +77,9 @@ impl Drop for Tmux {
 
 #[test]
 fn a_snapshot_reproduces_attributes_tab_stops_emoji_and_scrollback_in_tmux() {
+    if needs::lacks(needs::program("tmux")) {
+        return;
+    }
     let tmux = Tmux::start();
     let family = "\u{1f468}\u{200d}\u{1f469}\u{200d}\u{1f467}";
     let lines: String =
@@ -116,6 +120,9 @@ fn operation() -> impl Strategy<Value = String> {
 
 #[test]
 fn a_snapshot_reproduces_random_output_in_tmux() {
+    if needs::lacks(needs::program("tmux")) {
+        return;
+    }
     let tmux = Tmux::start();
     // tmux prints no cells past the last written one, so write to the last cell of each row.
     let edge: String = (1..=SIZE.rows).map(|row| format!("\x1b[{row};{}H|", SIZE.cols)).collect();

@@ -1,6 +1,7 @@
 //! Tests an agent whose data directory is on a full disk. A fake node (the gateway) sends it orders to start and stop runners, each with a
 //! Raft log index.
 
+use stratavore_needs as needs;
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::{Running, Starting, Terminated};
 
@@ -35,7 +36,7 @@ impl Drop for SmallDisk {
 #[tokio::test]
 async fn a_full_disk_delays_starts_and_loses_nothing() {
     let Some(disk) = SmallDisk::mount() else {
-        eprintln!("not tested: this user cannot mount a tmpfs");
+        needs::not_tested("this user cannot mount a tmpfs");
         return;
     };
     let farm = Farm::joined_in(tempfile::tempdir_in(disk.dir.path()).unwrap()).await;

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use rustix::process::Signal;
+use stratavore_needs as needs;
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::{Running, Terminated};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
@@ -128,7 +129,7 @@ async fn on_a_read_only_file_system_sessions_can_be_stopped() {
     if output.status.code() == Some(77)
         || !output.status.success() && rustix::process::geteuid().as_raw() != 0
     {
-        eprintln!("not tested: this user cannot mount");
+        needs::not_tested("this user cannot mount");
         return;
     }
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -154,7 +155,7 @@ async fn on_shutdown_the_agent_reports_its_stopped_runners_before_it_exits() {
 #[tokio::test]
 async fn old_output_is_deleted_when_the_disk_is_nearly_full() {
     let Some(disk) = SmallDisk::mount() else {
-        eprintln!("not tested: this user cannot mount a tmpfs");
+        needs::not_tested("this user cannot mount a tmpfs");
         return;
     };
     let farm = Farm::joined_in(tempfile::tempdir_in(disk.path()).unwrap()).await;

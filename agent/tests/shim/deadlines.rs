@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use stratavore_agent::runner::{Adoption, FencePreference, StartError};
 use stratavore_agent::shim::wire::Lease;
+use stratavore_needs as needs;
 use stratavore_proto::v1::RunnerState;
 
 use super::support::*;
@@ -108,7 +109,7 @@ async fn p11_a_frozen_tree_is_thawed_and_ended() {
     until("the shell has set its signal trap", || ready.exists()).await;
     let freeze = fixture.identity().cgroup.join("cgroup.freeze");
     if std::fs::write(&freeze, "1").is_err() {
-        eprintln!("not tested: {} cannot be written", freeze.display());
+        needs::not_tested(&format!("{} cannot be written", freeze.display()));
         return;
     }
     let exit = end(&client).await.exit.unwrap();

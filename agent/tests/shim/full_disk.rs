@@ -4,6 +4,7 @@ use std::process::Command;
 
 use stratavore_agent::runner::{Adoption, read_logs};
 use stratavore_agent::shim::exit;
+use stratavore_needs as needs;
 use stratavore_proto::v1;
 
 use super::support::*;
@@ -22,7 +23,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self { dir });
         }
-        eprintln!("not tested: this user cannot mount a small file system to fill");
+        needs::not_tested("this user cannot mount a small file system to fill");
         None
     }
 }

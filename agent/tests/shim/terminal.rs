@@ -1,6 +1,7 @@
 //! Tests the terminal that the shim provides: its size, its replies to queries, and that a viewer (an attached client) gets
 //! the same screen whenever it attaches.
 
+use stratavore_needs as needs;
 use stratavore_proto::v1;
 use stratavore_proto::v1::attach_request::Message as RequestMessage;
 
@@ -89,7 +90,7 @@ async fn full_screen_programs_redraw_at_another_size() {
         [(&["vim", "-u", "NONE", "-N", "-n", "/etc/passwd"][..], "root:"), (&["top", "-d", "60"][..], "PID")]
     {
         if !std::path::Path::new("/usr/bin").join(argv[0]).exists() {
-            eprintln!("not tested: no {} here", argv[0]);
+            needs::not_tested(&format!("no {} here", argv[0]));
             continue;
         }
         let fixture = Fixture::new();

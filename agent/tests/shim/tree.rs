@@ -3,6 +3,7 @@
 
 use stratavore_agent::runner::FencePreference;
 use stratavore_agent::shim::fence::descendants;
+use stratavore_needs as needs;
 use stratavore_proto::v1::RunnerState;
 
 use super::support::*;
@@ -51,7 +52,7 @@ pub(crate) fn is_available(fence: FencePreference) -> bool {
         _ => true,
     };
     if !is_available {
-        eprintln!("not tested: this host has no {fence:?} for this user (features {features:?})");
+        needs::not_tested(&format!("this host has no {fence:?} for this user (features {features:?})"));
     }
     is_available
 }
@@ -177,7 +178,7 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
     let child = fixture.identity().child;
     until("the daemon runs", || !pids_with_tag(&tag).is_empty()).await;
     if !left.exists() {
-        eprintln!("not tested: this user cannot leave a control group");
+        needs::not_tested("this user cannot leave a control group");
         return;
     }
     descendants::signal_all(&[fixture.identity().pid], rustix::process::Signal::KILL);
@@ -193,7 +194,7 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
 async fn memory_limits_are_enforced_where_the_host_supports_them() {
     let features = stratavore_agent::runner::HostCapabilities::prepare(SCOPE).features();
     if !features.iter().any(|feature| feature == "limit-memory") {
-        eprintln!("not tested: this host cannot limit memory for this user");
+        needs::not_tested("this host cannot limit memory for this user");
         return;
     }
     let fixture = Fixture::new();

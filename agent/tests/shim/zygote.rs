@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use stratavore_agent::shim::fence::descendants::{Stat, all_pids};
+use stratavore_needs as needs;
 
 use crate::support::{Fixture, end, shell, until};
 
@@ -52,6 +53,9 @@ async fn a_shim_is_forked_and_names_its_runner_in_its_command_line() {
 
 #[tokio::test]
 async fn searching_for_the_agent_by_name_finds_no_shim() {
+    if needs::lacks(needs::program("pgrep").and_then(|_| needs::program("pidof"))) {
+        return;
+    }
     let fixture = Fixture::new();
     let client = fixture.start(shell("exec sleep 1000", true)).await;
     let identity = fixture.identity();

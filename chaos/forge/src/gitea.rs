@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use serde_json::{Value, json};
+use stratavore_needs as needs;
 
 use crate::front::Front;
 use crate::git::run;
-use crate::{OWNER, Reply, Request, TIMEOUT, USERS, isolated, items, program, text, wait_for};
+use crate::{OWNER, Reply, Request, TIMEOUT, USERS, isolated, items, text, wait_for};
 
 /// Of every user.
 pub const PASSWORD: &str = "made-up-pw-1";
@@ -56,7 +57,7 @@ impl Installation {
     }
 
     fn command(&self, begin: impl FnOnce(&Path) -> Command, line: &str) -> Command {
-        let gitea = program("gitea", "gitea");
+        let gitea = needs::require(needs::program("gitea"));
         // Gitea refuses to run as root.
         let is_root = rustix::process::geteuid().is_root();
         let mut command = begin(if is_root { "unshare".as_ref() } else { &gitea });

@@ -12,7 +12,7 @@ pub mod openapi;
 mod repo;
 
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 pub use stratavore_forge::{CiState, Kind, Verdict};
+use stratavore_needs as needs;
 
 pub use fake::Options;
 pub use front::Logged;
@@ -87,6 +88,10 @@ impl TestForge {
 
     /// The product's URLs have the address of `listener`.
     pub fn start_at(kind: Kind, listener: TcpListener) -> Self {
+        if matches!(kind, Kind::GitHub) {
+            // The fake reads it in another thread, where a panic would not end the test.
+            openapi::description_file();
+        }
         let dir = tempfile::Builder::new().prefix("forge").tempdir().expect("a directory");
         let (front, server) = front::Front::start(listener, |front| match kind {
             Kind::Gitea => Server::Gitea(gitea::Gitea::start(dir.path(), front).into()),
@@ -252,7 +257,7 @@ impl TestForge {
 
     /// `gh api` for a path of the fake, as `bot`.
     pub fn gh_api(&self, path: &str) -> Command {
-        let mut gh = isolated(program("github", "gh"), self.0.dir.path());
+        let mut gh = isolated(needs::require(needs::program("gh")), self.0.dir.path());
         let host = self.url().trim_start_matches("http://");
         gh.envs([("GH_HOST", host), ("GH_ENTERPRISE_TOKEN", &self.token())]);
         gh.envs([("GH_NO_UPDATE_NOTIFIER", "1"), ("GH_TELEMETRY", "0"), ("DO_NOT_TRACK", "1")]);
@@ -297,16 +302,6 @@ fn wait_for<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
-}
-
-/// Where `make test-tools` has put a package.
-fn installed(package: &str) -> PathBuf {
-    Path::new(&std::env::var_os("HOME").expect("HOME")).join(".cache/stratavore").join(package)
-}
-
-fn program(package: &str, name: &str) -> PathBuf {
-    let path = installed(package).join("bin").join(name);
-    if path.exists() { path } else { name.into() }
 }
 
 /// A command without the settings, logins and proxies of whoever runs the tests.

@@ -5,18 +5,23 @@
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
+use stratavore_needs as needs;
 
-use crate::{Request, installed, items, text};
+use crate::{Request, items, text};
 
 type Checked = Result<(), String>;
 
 static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| {
-    let file = std::fs::read(installed("github").join("openapi.json"));
+    let file = std::fs::read(description_file());
     serde_json::from_slice(&file.expect("GitHub's description, which `make test-tools` installs"))
         .expect("JSON")
 });
 /// GitHub's guides allow these for any request, so most operations do not list them.
 const GENERAL_STATUSES: [u16; 6] = [301, 307, 401, 403, 404, 410];
+
+pub(crate) fn description_file() -> std::path::PathBuf {
+    needs::require(needs::tool("GitHub's description of its API", "github/openapi.json"))
+}
 
 #[derive(Debug)]
 pub struct Operation {

@@ -70,6 +70,7 @@ impl Stored {
     #[must_use]
     #[track_caller]
     pub fn open(release: &Path, programs: &Binaries) -> Self {
+        stratavore_needs::require_programs(&["xz"]);
         let name = release.file_name().expect("a record's name").display();
         let lock = format!("/tmp/stratavore-chaos-stored-{}-{name}", rustix::process::getuid().as_raw());
         let alone = File::create(lock).expect("make a lock");

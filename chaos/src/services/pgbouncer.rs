@@ -3,6 +3,8 @@
 use std::fs;
 use std::net::TcpStream;
 
+use stratavore_needs as needs;
+
 use crate::eventually::{SOON, eventually};
 use crate::ports::Ports;
 use crate::services::{DATABASE, PASSWORD, Postgres, USER};
@@ -31,7 +33,7 @@ impl Pgbouncer {
         );
         fs::write(postgres.path("pgbouncer.ini"), settings).expect("write the settings");
         fs::write(postgres.path("users"), format!("\"{USER}\" \"{PASSWORD}\"\n")).expect("write the users");
-        let mut command = postgres.command("/usr/sbin/pgbouncer");
+        let mut command = postgres.command(&needs::require(needs::program("pgbouncer")).to_string_lossy());
         let process =
             Spawned::start("pgbouncer", command.arg("pgbouncer.ini"), &postgres.path("pgbouncer.log"));
         eventually("PgBouncer to listen", SOON, || {

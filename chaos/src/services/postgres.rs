@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use stratavore_needs as needs;
 
 use crate::eventually::{SOON, eventually, eventually_true};
 use crate::ports::Ports;
@@ -64,8 +65,9 @@ impl Postgres {
         }
         let server = Self::initialize(server);
         let offered = server.number("SELECT count(*) FROM pg_available_extensions WHERE name = 'vector'");
-        assert_eq!(offered, 1, "pgvector is missing: run chaos/tools/pgvector.sh");
-        server
+        needs::require(
+            (offered == 1).then_some(server).ok_or_else(|| needs::Missing::not_installed("pgvector")),
+        )
     }
 
     #[track_caller]
@@ -83,8 +85,9 @@ impl Postgres {
     /// Creates the directory and chooses the port for a server.
     fn prepare() -> Self {
         let directory = tempfile::Builder::new().prefix("svx-pg-").tempdir_in("/tmp").expect("a directory");
-        let installed =
-            stratavore_servers::Postgres::find().expect("`chaos/tools/packages.sh test` installs it");
+        let installed = needs::require(
+            stratavore_servers::Postgres::find().map_err(|_| needs::Missing::not_installed("Postgres")),
+        );
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("make the directory readable");
         installed.chown_to_server_user(directory.path()).expect("give the directory to postgres");

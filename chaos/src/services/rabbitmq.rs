@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::json;
+use stratavore_needs as needs;
 use stratavore_servers::ErlangNode;
 
 use crate::eventually::eventually;
@@ -98,8 +99,9 @@ impl Rabbitmq {
     fn configured(vhost: &str, extra_settings: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("svx-mq-").tempdir_in("/tmp").expect("a directory");
         let ports = Ports::free();
-        let installed =
-            stratavore_servers::Rabbitmq::find().expect("`chaos/tools/packages.sh test` installs it");
+        let installed = needs::require(
+            stratavore_servers::Rabbitmq::find().map_err(|_| needs::Missing::not_installed("RabbitMQ")),
+        );
         let settings = format!("log.file.level = info\n{extra_settings}");
         stratavore_servers::Rabbitmq::write_config_files(directory.path(), ports.grpc, &settings)
             .expect("write the broker's files");

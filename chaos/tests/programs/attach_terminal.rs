@@ -8,6 +8,7 @@ use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::terminal::Terminal;
 use stratavore_chaos::tmux::Tmux;
+use stratavore_needs as needs;
 
 const DETACH: &[u8] = b"\x1dd";
 
@@ -25,6 +26,7 @@ fn printed(farm: &LocalFarm, script: &str, last: &str) -> String {
 }
 
 fn in_tmux(farm: &LocalFarm, command: &[&str], rows: u16, cols: u16) -> Tmux {
+    needs::require_programs(&["tmux"]);
     Tmux::start(&farm.path("home"), "xterm-256color", command, rows, cols).expect("tmux is installed")
 }
 

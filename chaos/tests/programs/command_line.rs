@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::ran::run;
+use stratavore_needs as needs;
 
 use crate::roles::words;
 
@@ -12,6 +13,7 @@ const HOSTILE: &str = "=1+1,\"x\": #\x1b]0;owned\x07\u{9b}2J\u{85}\u{202e}\r\n- 
 
 /// Evaluates a Python expression in which `f` is a file that contains `text`, and returns the result.
 fn read_by_python(farm: &LocalFarm, text: &str, expression: &str) -> Value {
+    needs::require(needs::python_module("yaml"));
     let file = farm.path("printed");
     std::fs::write(&file, text).unwrap();
     let script = format!(

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use stratavore_chaos::binaries::Binaries;
+use stratavore_needs as needs;
 
 /// Highest exposure score allowed from `systemd-analyze security`, in tenths. The node needs few privileges (1.2 when written).
 const NODE_EXPOSURE_MAX: u32 = 15;
@@ -19,6 +20,7 @@ fn deploy() -> PathBuf {
 
 #[track_caller]
 fn run(command: &mut Command) -> Output {
+    needs::require_program_of(command);
     command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}; `make test` installs what tests need"))

@@ -10,6 +10,7 @@ use stratavore_chaos::network::Network;
 use stratavore_chaos::numbered::{assert_whole, total};
 use stratavore_chaos::terminal::Terminal;
 use stratavore_chaos::tmux::Tmux;
+use stratavore_needs as needs;
 
 /// A program that has written nothing for this long is assumed to have finished drawing.
 const QUIET: Duration = Duration::from_millis(300);
@@ -124,6 +125,7 @@ fn vim_looks_the_same_on_our_terminal_and_in_tmux() {
 
 #[test]
 fn top_looks_the_same_on_our_terminal_and_in_tmux() {
+    needs::require_programs(&["tmux", "vim"]);
     let mut idle = Command::new("sleep").arg("100000").spawn().unwrap();
     let pid = idle.id().to_string();
     let outcome = std::panic::catch_unwind(|| {

@@ -28,6 +28,7 @@ fn is_loopback(socket: &str) -> bool {
 
 /// Puts an `epmd` on the PATH whose first run starts a different server, to simulate another program taking the port.
 fn lose_the_first_port_of_epmd(farm: &mut LocalFarm) {
+    stratavore_needs::require_programs(&["python3", "rabbitmq-server", "psql"]);
     let path = std::env::var("PATH").expect("PATH");
     let script = farm.path("bin/epmd");
     let other = "import socket, sys\nport = socket.create_server(('127.0.0.1', int(sys.argv[1])))\n\

@@ -7,6 +7,7 @@ use std::process::Command;
 use sha2::{Digest, Sha256};
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::ran::run;
+use stratavore_needs as needs;
 
 fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -57,8 +58,16 @@ fn the_install_script_installs_a_release_and_nothing_of_a_damaged_one() {
 
 #[test]
 fn the_scripts_of_installation_pass_shellcheck() {
-    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh chaos/demos/install.sh chaos/systems.sh chaos/own-network.sh";
+    needs::require_programs(&["shellcheck"]);
+    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh chaos/demos/install.sh chaos/systems.sh chaos/own-network.sh chaos/tools/*.sh .ci/run .ci/copy";
     run(Command::new("sh").args(["-c", check]).current_dir(project())).ok();
+}
+
+#[test]
+fn actionlint_accepts_the_workflows() {
+    let workflows =
+        fs::read_dir(project().join(".github/workflows")).unwrap().map(|entry| entry.unwrap().path());
+    run(Command::new(needs::require(needs::program("actionlint"))).args(workflows)).ok();
 }
 
 mod long {
@@ -103,10 +112,5 @@ mod long {
         if is_root() {
             script("deploy/helm/check.sh", &[&Binaries::directory()]);
         }
-    }
-
-    #[test]
-    fn actionlint_accepts_the_release_workflow() {
-        script("chaos/tools/actionlint.sh", &[]);
     }
 }

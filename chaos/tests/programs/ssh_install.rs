@@ -13,6 +13,7 @@ use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::ports::Ports;
 use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::spawned::Spawned;
+use stratavore_needs as needs;
 
 const AGENT: &str = ".local/bin/stratavore-agent";
 
@@ -34,6 +35,7 @@ fn shell(directory: &Path, line: &str) -> String {
 
 impl Machines {
     fn start(farm: LocalFarm, names: &[&str]) -> Self {
+        needs::require_programs(&["ssh", "sshd"]);
         let (root, port) = (farm.path("m"), Ports::free().grpc);
         let at = root.display().to_string();
         script(&root.join("login"), include_str!("ssh_install/login.sh"));
@@ -62,7 +64,7 @@ impl Machines {
         fs::write(root.join("sshd_config"), server).unwrap();
         // An sshd that root starts insists on this empty directory.
         fs::create_dir_all("/run/sshd").ok();
-        let mut sshd = farm.command(Path::new("/usr/sbin/sshd"));
+        let mut sshd = farm.command(&needs::require(needs::program("sshd")));
         sshd.args(["-D", "-e", "-f"]).arg(root.join("sshd_config"));
         let sshd = Spawned::start("sshd", &mut sshd, &root.join("sshd.log"));
         eventually_true("sshd to listen", SOON, || TcpStream::connect(("127.0.0.1", port)).is_ok());

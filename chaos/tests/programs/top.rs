@@ -48,6 +48,7 @@ fn top_of(farm: &LocalFarm, context: &Path) -> Terminal {
 
 #[test]
 fn claudes_question_comes_first_and_is_answered_in_place_in_tmux() {
+    stratavore_needs::require_programs(&["tmux"]);
     let farm = SessionFarm::real_when_long(Plan::default(), 1);
     let name = farm.asking_claude();
     farm.running("web", &words("--workspace scratch --name newer"), &IDLE);

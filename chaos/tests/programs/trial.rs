@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use stratavore_chaos::network::Network;
+use stratavore_needs as needs;
 
 /// In two minutes this seed plays nineteen kinds of faults.
 const SEED: &str = "103";
@@ -12,6 +13,7 @@ fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
     if !Network::is_possible() {
         return eprintln!("not tested: cutting networks needs root");
     }
+    needs::require_programs(&["bwrap"]);
     let mut trial = Command::new(env!("CARGO_BIN_EXE_stratavore-chaos"));
     let output = trial.args(["trial", "--seed", SEED, "--minutes", "2", "--sessions", "6"]).output().unwrap();
     let [page, complaints] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));

@@ -12,6 +12,7 @@ use stratavore_chaos::binaries::{Binaries, DIRECTORY_VARIABLE};
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::survival::{self, ROUNDS_VARIABLE};
+use stratavore_needs as needs;
 
 /// An ordinary user that every system has.
 const USER: &str = "nobody";
@@ -60,7 +61,7 @@ fn copy_for_everybody(to: &Path) {
 
 fn as_user(program: &Path) -> Command {
     let mut command = Command::new("setpriv");
-    command.args(["--reuid", USER, "--regid", "nogroup", "--clear-groups", "--"]).arg(program);
+    command.args(["--reuid", USER, "--regid", "65534", "--clear-groups", "--"]).arg(program);
     command
 }
 
@@ -69,6 +70,7 @@ fn what_differs_for_an_ordinary_user_passes_there_too() {
     if !is_root() {
         return eprintln!("already an ordinary user: the other tests are this one");
     }
+    needs::require_programs(&["setpriv", "bwrap", "curl"]);
     let directory = tempfile::Builder::new().prefix("svu-").tempdir_in("/tmp").unwrap();
     fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755)).unwrap();
     copy_for_everybody(directory.path());

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use stratavore_certs::tls;
+use stratavore_needs as needs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -76,6 +77,9 @@ async fn metrics_report_runners_hosts_placements_and_raft() {
 /// Returns the output of `promtool check metrics`, or `None` if promtool is not installed.
 fn promtool(text: &str) -> Option<String> {
     use std::io::Write;
+    if needs::lacks(needs::program("promtool")) {
+        return None;
+    }
     let mut child = std::process::Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(std::process::Stdio::piped())

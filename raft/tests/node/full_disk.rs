@@ -6,6 +6,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use stratavore_needs as needs;
+
 use crate::cluster::{self, create_project, open};
 use crate::crash::{DIR, child_arguments, lines_after_word};
 use crate::{has_project, propose_ok};
@@ -75,7 +77,7 @@ fn fill(path: &Path) {
 async fn p26_the_reserve_is_freed_on_a_full_disk_and_the_node_starts_again() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mount) = Mount::new(&dir.path().join("disk")) else {
-        eprintln!("not tested: this user cannot mount");
+        needs::not_tested("this user cannot mount");
         return;
     };
     let node = mount.0.join("node");

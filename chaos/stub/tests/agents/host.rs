@@ -18,6 +18,7 @@ use rustix::pty::{self, OpenptFlags};
 use stratavore_adapter::{
     Activity, Mode, Reader, Start, Summary, TranscriptEntry, recognise_kind, remove_run_state,
 };
+use stratavore_needs as needs;
 use stratavore_stub::{Request, Stub};
 
 pub(crate) const KEY: &str = "made-up-key-0123456789-abcdefghij";
@@ -41,7 +42,7 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(mode: Mode, command: &[&str]) -> Host {
         if stratavore_adapter::CodingAgent::of_program(command[0]).is_some() {
-            assert!(stratavore_stub::programs().join(command[0]).exists(), "run chaos/tools/agents.sh first");
+            needs::require(needs::tool(command[0], stratavore_stub::programs().join(command[0])));
         }
         let command: Vec<_> = command.iter().map(ToString::to_string).collect();
         let start = Start {

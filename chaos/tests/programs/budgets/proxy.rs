@@ -8,6 +8,7 @@ use stratavore_chaos::sessions::{KEY, TIMEOUT};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::spending::sum;
 use stratavore_chaos::survival;
+use stratavore_needs as needs;
 use stratavore_stub::Fault;
 
 use super::{events, farm, farm_with_real_agents, run, set_budget};
@@ -198,6 +199,7 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_after_each_answer() {
 
 #[test]
 fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
+    needs::require_programs(&["curl"]);
     let farm = farm_with_real_agents(Plan::default(), 1);
     let ask = r#"env; curl -sS $ANTHROPIC_BASE_URL/v1/messages -H "x-api-key: $ANTHROPIC_API_KEY" -d '{"messages": []}'"#;
     let plain = |flags: &[&str]| {

@@ -1,7 +1,7 @@
 //! Tests the examples for Alertmanager and Loki.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};
@@ -9,6 +9,7 @@ use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::ports::Ports;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::spawned::Spawned;
+use stratavore_needs as needs;
 
 use super::deploy;
 
@@ -18,6 +19,7 @@ fn example(name: &str) -> String {
 
 #[test]
 fn the_real_alertmanager_sends_readable_alerts_to_the_real_ntfy() {
+    needs::require_programs(&["prometheus-alertmanager"]);
     let (settings, rules) = (example("prometheus/alertmanager.yaml"), example("prometheus/rules.yaml"));
     for name in
         settings.split(|letter: char| !letter.is_alphabetic()).filter(|word| word.starts_with("Stratavore"))
@@ -33,9 +35,8 @@ fn the_real_alertmanager_sends_readable_alerts_to_the_real_ntfy() {
     assert!(!settings.contains("https://"), "the test would reach outside");
     fs::write(farm.path("alertmanager.yaml"), settings).unwrap();
     fs::write(farm.path("token"), "tk_made0up").unwrap();
-    let cache = PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore");
-    let installed = cache.join("ntfy/bin/ntfy");
-    let mut command = farm.command(if installed.exists() { &installed } else { Path::new("ntfy") });
+    let cache = needs::cache();
+    let mut command = farm.command(&needs::require(needs::program("ntfy")));
     let _ntfy =
         Spawned::start("ntfy", command.args(["serve", "--listen-http", &ntfy]), &farm.path("logs/ntfy"));
     // Debian's build reads its templates from a fixed path, which exists only if the whole package is installed.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::sessions::TIMEOUT;
+use stratavore_needs as needs;
 
 pub(super) struct Peer {
     child: Child,
@@ -19,9 +20,8 @@ pub(super) struct Peer {
 }
 
 fn clients() -> PathBuf {
-    let dir = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/stratavore/clients");
-    assert!(dir.join("installed").exists(), "the SDKs are missing: run chaos/tools/clients.sh");
-    dir
+    needs::require(needs::tool("the SDK of MCP or ACP", "clients/installed"));
+    needs::cache().join("clients")
 }
 
 fn script(name: &str) -> PathBuf {

@@ -6,11 +6,13 @@ use std::fs;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::tmux::Tmux;
+use stratavore_needs as needs;
 
 use super::{farm, words};
 
 /// Runs `script` in two tmux terminals, once through Stratavore and once directly. `before` runs in the terminal itself.
 fn both(farm: &LocalFarm, term: &str, before: &str, script: &str) -> [Tmux; 2] {
+    needs::require_programs(&["tmux"]);
     let launch = format!(
         "{} --context {} launch web --",
         farm.binaries().cli().display(),

@@ -9,6 +9,7 @@ use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::http;
 use stratavore_chaos::ran::run;
+use stratavore_needs as needs;
 
 use super::checks::Stage;
 
@@ -29,6 +30,7 @@ fn values_of<'a>(key: &'static str) -> impl Iterator<Item = &'a str> {
 
 #[test]
 fn every_query_parses_and_uses_only_metrics_that_a_node_exports() {
+    needs::require_programs(&["promtool"]);
     let stage = Stage::start(Plan::default());
     stage.farm.project("demo");
     stage.launches(1);

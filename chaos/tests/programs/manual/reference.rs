@@ -4,6 +4,7 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::receivers::{MailServer, Ntfy, Telegram, Webhook};
 use stratavore_chaos::sessions::{KEY, SessionFarm};
+use stratavore_needs as needs;
 
 use super::id_of;
 use super::reader::Reader;
@@ -113,6 +114,7 @@ fn sessions() {
 
 #[test]
 fn sandboxes() {
+    needs::require_programs(&["bwrap", "curl"]);
     follow_part(Reader::above("docs/concepts/sandbox.md", ACCOUNTS), 1, |farm, page| {
         // The task stays until the question has been shown. The name is never looked up, since nobody allows it.
         page.means("fix the flaky test", "run: curl -sm 1 -p example.org:443; sleep 600");
@@ -126,6 +128,7 @@ fn sandboxes() {
 
 #[test]
 fn environments() {
+    needs::require_programs(&["npm"]);
     follow("docs/concepts/environments.md", 1, |farm, _| {
         farm.laptop(
             r#"echo 'workspace: {setup: npm ci}' >.stratavore.yaml; echo node_modules >>.gitignore

@@ -3,7 +3,7 @@
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT};
+use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT, real_agent};
 
 use super::path;
 use super::reader::Reader;
@@ -11,8 +11,9 @@ use super::user::ends_with;
 
 /// Does what `make up` does after the build, on ports of the test's own and with the coding agents on the `PATH`.
 fn make_up() -> SessionFarm {
+    let claude = real_agent("claude");
     let mut farm = LocalFarm::empty();
-    let programs = format!("{}:{}", stratavore_stub::programs().display(), std::env::var("PATH").unwrap());
+    let programs = format!("{}:{}", claude.parent().unwrap().display(), std::env::var("PATH").unwrap());
     farm.environment.push(("PATH".into(), programs.into()));
     // Asking the coding agents for their versions would cost each host a second.
     farm.environment.push(("STRATAVORE_AGENT__PROGRAMS".into(), "git".into()));

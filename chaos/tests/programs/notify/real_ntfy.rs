@@ -1,7 +1,5 @@
 //! Tests against the real ntfy server, with accounts and its default access, which lets everybody read and write.
 
-use std::path::PathBuf;
-
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{Plan, text};
@@ -9,14 +7,14 @@ use stratavore_chaos::ports::Ports;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::spawned::Spawned;
+use stratavore_needs as needs;
 
 use super::{await_channel, words};
 
 #[test]
 fn a_topic_that_strangers_can_read_gets_no_buttons_and_a_protected_one_answers() {
     let farm = SessionFarm::start(Plan::default(), 1);
-    let installed = PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/ntfy/bin/ntfy");
-    let program = if installed.exists() { installed } else { "ntfy".into() };
+    let program = needs::require(needs::program("ntfy"));
     let ntfy = |line: &str| {
         let mut command = farm.command(&program);
         command.args(words(line)).env("NTFY_AUTH_FILE", farm.path("ntfy.db")).env("NTFY_PASSWORD", "made-up");

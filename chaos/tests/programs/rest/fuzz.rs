@@ -1,12 +1,13 @@
 //! Tests the REST API with requests that schemathesis generates from the API's own description.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::receivers::Webhook;
 use stratavore_chaos::rest;
 use stratavore_chaos::spawned::Spawned;
+use stratavore_needs as needs;
 
 #[test]
 fn responses_to_generated_requests_conform_to_the_openapi_description() {
@@ -18,8 +19,7 @@ fn responses_to_generated_requests_conform_to_the_openapi_description() {
     let (spare_id, _) = rest::api_token(&farm, "--as viewer");
     let receiver = Webhook::start();
     let python =
-        PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/schemathesis/bin/python");
-    assert!(python.exists(), "schemathesis is missing: run chaos/tools/schemathesis.sh");
+        needs::require(needs::tool("schemathesis", "schemathesis/installed")).with_file_name("bin/python");
     let mut command = farm.command(&python);
     command
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/rest/fuzz.py"))

@@ -1,15 +1,16 @@
 //! Generates a Python client from the OpenAPI document as the manual says, and runs the example with it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::spawned::Spawned;
+use stratavore_needs as needs;
 
 #[test]
 fn the_example_runs_with_a_generated_client() {
-    let tools = PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/generator/bin");
-    assert!(tools.join("python").exists(), "the generator is missing: run chaos/tools/venv.sh generator");
+    let tools =
+        needs::require(needs::tool("openapi-python-client", "generator/installed")).with_file_name("bin");
     let farm = LocalFarm::start();
     farm.project("web");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

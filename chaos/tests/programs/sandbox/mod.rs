@@ -28,6 +28,7 @@ use stratavore_chaos::network::Network;
 use stratavore_chaos::podman::Podman;
 use stratavore_chaos::ran::Ran;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_needs as needs;
 
 use super::roles::words;
 
@@ -71,6 +72,7 @@ impl Farm {
             eprintln!("not tested: hosts with networks of their own need root");
             return None;
         }
+        needs::require_programs(&["bwrap", "curl"]);
         let (mut farm, store) =
             (start(Plan::default().networked(), 0), tempfile::tempdir_in("/tmp").unwrap());
         let podman = Podman::new(store.path());

@@ -5,11 +5,14 @@ use std::net::TcpListener;
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::sessions::SessionFarm;
+use stratavore_needs as needs;
 
 use super::words;
 
 #[test]
 fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_root() {
+    needs::require_programs(&["bwrap", "curl"]);
+    needs::require(needs::namespaces());
     let server = TcpListener::bind("127.0.0.2:0").unwrap();
     let address = server.local_addr().unwrap().to_string();
     std::thread::spawn(move || {

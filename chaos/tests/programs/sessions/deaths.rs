@@ -11,6 +11,7 @@ use stratavore_chaos::network::Network;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use stratavore_chaos::survival::either;
+use stratavore_needs as needs;
 use stratavore_stub::Stub;
 
 use super::LEASE;
@@ -34,6 +35,7 @@ fn plan() -> Plan {
 
 #[test]
 fn a_session_whose_host_dies_within_a_turn_resumes_elsewhere_with_its_conversation_and_files() {
+    needs::require_programs(&["git-lfs"]);
     let mut farm = SessionFarm::with_real_agents(plan().nodes(either(1, 3)), 0);
     farm.environment.extend(either(Some(("STRATAVORE_AGENT__CHECKPOINT_SECONDS".into(), "2".into())), None));
     (0..2).for_each(|_| farm.add_host());

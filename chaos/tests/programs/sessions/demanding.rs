@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
+use stratavore_needs as needs;
 
 const SCRIPT: &str = "run: cat ../.env ../library/shared; touch a.orig; git status --short ;; run: rm CLAUDE.md ;; run: shred x \
     ;; run: git commit --allow-empty -m more ;; tool: Skill {\"skill\": \"knit\"} ;; say: Through.";
@@ -22,6 +23,7 @@ const AFTER_MOVE: [&str; 7] = [
 
 /// Plays one turn on the laptop, with the options that a chat has on a host, and returns its last request.
 fn in_place(farm: &SessionFarm, more: &[&str]) -> Value {
+    needs::require_programs(&["python3"]);
     let message = json!({"type": "user", "message": {"role": "user", "content": SCRIPT}});
     let chat = "echo \"$MESSAGE\" | \"$@\" -p --name web-1 --input-format stream-json --output-format stream-json --verbose --permission-prompt-tool stdio";
     let mut command = farm.command("sh".as_ref());

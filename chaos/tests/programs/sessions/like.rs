@@ -1,6 +1,6 @@
 //! Tests `sessions --like`: by words, within roles, and by meaning with the real pgvector.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::json;
 use stratavore_chaos::eventually::{eventually, eventually_true};
@@ -12,6 +12,7 @@ use stratavore_chaos::rest::{self, Rest};
 use stratavore_chaos::services::Postgres;
 use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_chaos::spawned::Spawned;
+use stratavore_needs as needs;
 
 use crate::roles::person;
 
@@ -186,8 +187,8 @@ fn a_postgres_without_pgvector_is_named_and_breaks_nothing_else() {
 
 #[test]
 fn a_real_model_finds_sessions_that_share_no_word_with_the_text() {
-    let home = PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/embedder");
-    assert!(home.join("installed").exists(), "the model is missing: run chaos/tools/venv.sh embedder");
+    needs::require(needs::tool("the model of chaos/tools/venv.sh embedder", "embedder/installed"));
+    let home = needs::cache().join("embedder");
     let (postgres, port) = (Postgres::start_with_pgvector(), Ports::free().grpc);
     postgres.sql("CREATE EXTENSION vector");
     let section =

@@ -12,6 +12,7 @@ use stratavore_chaos::services::postgres::Postgres;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::survival::either;
+use stratavore_needs as needs;
 
 fn all_nodes_have_caught_up(farm: &SessionFarm) -> bool {
     (0..farm.nodes.len()).all(|at| {
@@ -92,8 +93,7 @@ fn newer_than_the_backup(farm: &SessionFarm) -> String {
 /// uses it as the archive.
 pub(crate) fn serve_s3(place: &LocalFarm) -> String {
     fs::create_dir(place.work().join("bucket")).unwrap();
-    let mut rclone =
-        place.command(&std::env::home_dir().unwrap().join(".cache/stratavore/archives/bin/rclone"));
+    let mut rclone = place.command(&needs::require(needs::tool("rclone", "archives/bin/rclone")));
     rclone
         .args(["serve", "s3", "--addr", "127.0.0.1:0", "--auth-key", "MADEUPKEY0123456,made-up-secret"])
         .arg(place.work());

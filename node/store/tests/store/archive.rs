@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use stratavore_needs as needs;
 use stratavore_store::{ArchiveConfig, Error};
 
 use crate::farm::{Farm, blob, edit, files, journal, mentions, noise};
@@ -34,6 +35,9 @@ fn reports_archive_error(farm: &Farm, node: u64, text: &str) -> bool {
 
 #[tokio::test]
 async fn a_cluster_is_restored_from_an_archive_despite_outages_and_paged_listings() {
+    if needs::lacks(needs::tool("moto", "archives/installed")) {
+        return;
+    }
     let server = Server::moto().await;
     server.away.send_replace(true);
     let mut farm = farm_with(2, server.config(SECRET)).await;
@@ -76,6 +80,9 @@ async fn a_cluster_is_restored_from_an_archive_despite_outages_and_paged_listing
 
 #[tokio::test]
 async fn a_refused_key_is_reported_and_nothing_is_evicted() {
+    if needs::lacks(needs::tool("rclone", "archives/installed")) {
+        return;
+    }
     let (server, mut farm) = (Server::rclone().await, Farm::plan(1));
     (farm.archive, farm.bytes_max) = (Some(server.config("another-made-up-secret")), 10_000);
     let (mut farm, bytes) = (farm.running().await, noise(1, 9000));

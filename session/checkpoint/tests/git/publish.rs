@@ -1,6 +1,7 @@
 //! What a node pushes, and what it refuses to (rule G2).
 
 use stratavore_checkpoint::{Error, Examination, Remote, Target, Workbench};
+use stratavore_needs as needs;
 
 use crate::world::{SECRET, SMALL, World};
 
@@ -161,6 +162,9 @@ fn g2_carried_files_stay_out() {
 
 #[test]
 fn g2_files_of_filters_are_not_published_in_clear_and_conversions_are_no_changes() {
+    if needs::lacks(needs::program("git-lfs")) {
+        return;
+    }
     let mut scene = Scene::new(
         r#"git lfs install --local --skip-repo; git config filter.git-crypt.clean "printf '\0GITCRYPT\0twelve bytes'; tr a-z b-za"
         git config filter.git-crypt.smudge 'tail -c +23 | tr b-za a-z'

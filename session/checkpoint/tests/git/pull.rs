@@ -1,6 +1,7 @@
 //! Tests of pulling a session's work into the user's own repository as a branch.
 
 use stratavore_checkpoint::Error;
+use stratavore_needs as needs;
 
 use crate::world::{SMALL, World};
 
@@ -42,6 +43,9 @@ fn pull_updates_the_branch_until_the_user_checks_it_out_or_commits_to_it() {
 
 #[test]
 fn pull_runs_the_users_filters_and_not_the_sessions() {
+    if needs::lacks(needs::program("git-lfs")) {
+        return;
+    }
     let script = "git init; git lfs install --local; git lfs track '*.bin'; echo 1 >x.bin
         printf '*.txt text\\n*.up filter=up\\n' >>.gitattributes; echo 'tr a-z A-Z' >up; git config filter.up.clean 'sh up'
         save first; rm -r .git/hooks";

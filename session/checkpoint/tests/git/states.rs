@@ -1,11 +1,15 @@
 //! Tests that a tree is restored identically elsewhere, whatever state it is in.
 
 use stratavore_checkpoint::CheckpointRequest;
+use stratavore_needs as needs;
 
 use crate::world::{SECRET, SMALL, World};
 
 #[test]
 fn every_file_state_and_an_unfinished_merge_are_restored() {
+    if needs::lacks(needs::program("git-lfs")) {
+        return;
+    }
     let mut world = World::new(
         r#"git init -q; git lfs install --local; git lfs track '*.bin'
         echo '*.txt text eol=crlf' >>.gitattributes; printf 'a\r\n' >crlf.txt; echo old >big.bin
@@ -200,6 +204,9 @@ fn a_committed_value_is_no_secret_and_a_withheld_file_stays_out_when_the_secrets
 
 #[test]
 fn a_database_that_is_being_written_is_sound_or_named() {
+    if needs::lacks(needs::python_module("sqlite3")) {
+        return;
+    }
     let mut world = World::new("git init -q");
     let writer = "import sqlite3,time,os\nd=sqlite3.connect('app.data',isolation_level=None)\n\
         d.executescript('pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=40; create table t(k integer primary key,v); create index i on t(v)')\n\
