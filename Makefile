@@ -13,7 +13,7 @@ PROGRAMS := stratavore stratavored stratavore-agent
 RELEASE_BUILD := cargo build --release --workspace
 # Debug builds link a prebuilt RocksDB where one is at hand. It is looked for once, by the first recipe that asks.
 ROCKSDB = $(eval ROCKSDB := $(shell chaos/tools/rocksdb.sh))$(ROCKSDB)
-DEBUG_ENV = $(if $(ROCKSDB),ROCKSDB_LIB_DIR="$(ROCKSDB)")
+WITH_ROCKSDB = $(if $(ROCKSDB),ROCKSDB_LIB_DIR="$(ROCKSDB)")
 # The test harness and the child program that it starts.
 CHAOS := --bin stratavore-chaos --bin stratavore-probe
 # Options of `stratavore-chaos trial`, for `make chaos`.
@@ -27,6 +27,14 @@ TARGETS ?= x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darw
 
 SIM_FROM ?= 1
 SIM_TO ?= 20001
+# The feature adds the test binaries that plain `cargo test` leaves out.
+TESTS = --workspace --tests --features real-programs
+SUITE = $(WITH_ROCKSDB) "$(CARGO_TARGET_DIR)/debug/stratavore-suite" run --strictness $(if $(STRATAVORE_ALL_TESTS),ci,local)
+SELECTION = $(if $(AREA),--area '$(AREA)') $(if $(ONLY),--only '$(ONLY)')
+# Where the output and the times of each test are kept.
+RECORDS ?= target/tests
+# One test of sessions needs a model of embeddings, which is too large to fetch for the gate.
+EMBEDDER = $(if $(findstring sessions,$(AREA))$(filter all,$(AREA)),embedder)
 # Of `make test-long`.
 PARTS := 6
 # Of `make fuzz`: all targets, and for each of them this long.
@@ -37,7 +45,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories optional-tools format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -122,39 +130,44 @@ down: ## stop the local cluster and its runners
 	@test -x target/release/stratavore || { echo "error: nothing is built here" >&2; echo "next: make up" >&2; exit 2; }
 	@target/release/stratavore down
 
-test test-long test-tools: export PATH := $(CACHE)/bin:$(PATH)
+test test-long test-tools optional-tools: export PATH := $(CACHE)/bin:$(PATH)
 
 test-tools: packages cargo ## install all that the tests need, or print the commands that do
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh required
+	@chaos/tools/install.sh required $(EMBEDDER)
 
-test-build: test-tools
-	$(DEBUG_ENV) cargo build --workspace --bins --tests $(BUILD_FLAGS)
+optional-tools: packages cargo
+	@chaos/tools/nextest.sh
+	@chaos/tools/install.sh optional $(EMBEDDER)
 
-test: test-build ## the tests; make test ONLY='test(/^survive_/)' for some (a filter of cargo-nextest)
-	$(DEBUG_ENV) cargo nextest run --workspace --tests $(if $(ONLY),-E '$(ONLY)')
-	@.ci/untested target/nextest/default/junit.xml
+test-build: packages cargo
+	$(WITH_ROCKSDB) cargo build --bins $(TESTS) $(BUILD_FLAGS)
+
+test: optional-tools test-build ## the gate; AREA=forge for all tests of an area, ONLY='test(/^top::/)' for a filter of cargo-nextest
+	@$(SUITE) --records "$(RECORDS)" $(SELECTION) -- $(TESTS)
 
 test-long: export STRATAVORE_SURVIVAL_ROUNDS ?= 10
 test-long: export PROPTEST_CASES ?= 500
 test-long: export STRATAVORE_LONG := 1
+test-long: AREA = all
 # openraft looks over its own state, too, which is too slow for every day.
-test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
-test-long: test-tools ## what is slow, and what only repetition shows; PART=1 to 6 for a sixth of it, or ONLY as above
-	@chaos/tools/agents.sh --newest && chaos/tools/venv.sh embedder
-	$(DEBUG_ENV) cargo build $(LOOKS) --workspace --bins --tests
-	$(DEBUG_ENV) cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS)) $(if $(ONLY),-E '$(ONLY)')
-	@.ci/untested target/nextest/long/junit.xml
-	$(if $(ONLY)$(filter-out 1,$(PART)),,$(DEBUG_ENV) STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin cargo nextest run $(LOOKS) --workspace --tests -E 'package(stratavore-stub)')
+test-long: TESTS += --config profile.dev.package.validit.debug-assertions=true
+test-long: optional-tools test-build ## all areas, with more rounds and cases; PART=1 to 6 for a sixth, or AREA and ONLY as above
+	@$(SUITE) --records "$(RECORDS)" $(SELECTION) $(if $(PART),--partition slice:$(PART)/$(PARTS)) -- $(TESTS) --profile long
+ifeq ($(AREA)$(ONLY)$(filter-out 1,$(PART)),)
+	@$(MAKE) doc
+	@chaos/tools/agents.sh --newest
+	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents)' -- $(TESTS)
+endif
 
 chaos: build ## twenty sessions under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS
 	@chaos/tools/packages.sh chaos
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-scripted
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" trial $(CHAOS_FLAGS)
 
-record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.3.0
-	@chaos/tools/packages.sh test
-	$(DEBUG_ENV) cargo build --workspace --bins
+record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.4.0
+	@chaos/tools/packages.sh test && chaos/tools/github.sh
+	$(WITH_ROCKSDB) cargo build --workspace --bins
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
 
 # The tests in manual::text write nothing, and would judge the pages before they are written.
@@ -172,13 +185,13 @@ advisories: cargo ## check the dependencies against RustSec's advisories, which 
 	@chaos/tools/deny.sh advisories
 
 doc: cargo ## build the documentation of the code, and fail on a broken link in it
-	$(DEBUG_ENV) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
+	$(WITH_ROCKSDB) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
 lint: packages cargo deny ## format and lints
 	chaos/tools/toolchain.sh cargo fmt --all --check
 	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh lint
-	$(DEBUG_ENV) chaos/tools/toolchain.sh cargo clippy --workspace --all-targets -- -D warnings
+	$(WITH_ROCKSDB) chaos/tools/toolchain.sh cargo clippy --workspace --all-targets --features real-programs -- -D warnings
 
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="fleet events" for some
@@ -224,7 +237,7 @@ test-integration: ## the tests of the real programs alone
 
 # The tests of the real programs give them an empty environment and kill them, so those would leave no counts.
 test-coverage: packages cargo ## which lines the unit tests reach; ARGS=--html for pages
-	$(DEBUG_ENV) chaos/tools/coverage.sh --workspace --lib $(ARGS)
+	$(WITH_ROCKSDB) chaos/tools/coverage.sh --workspace --lib $(ARGS)
 
 format: cargo ## format the Rust code
 	chaos/tools/toolchain.sh cargo fmt --all
@@ -233,11 +246,11 @@ proto: packages cargo ## generate the code of the .proto files, as every build d
 	cargo build -p stratavore-proto
 
 run-daemon: packages cargo ## run a debug build of one node in the foreground, on loopback, with its data in target/dev-node
-	@$(DEBUG_ENV) cargo build --workspace --bin stratavored
+	@$(WITH_ROCKSDB) cargo build --workspace --bin stratavored
 	@test -e "$(DEV_NODE)/admin.yaml" || "$(CARGO_TARGET_DIR)/debug/stratavored" init --data-dir "$(DEV_NODE)" --advertise 127.0.0.1 $(ARGS)
 	"$(CARGO_TARGET_DIR)/debug/stratavored" run --data-dir "$(DEV_NODE)" $(ARGS)
 
 run-cli: packages cargo ## run a debug build of the command line against that node: make run-cli ARGS=hosts
 	@test -e "$(DEV_NODE)/admin.yaml" || { echo "error: there is no node in $(DEV_NODE)" >&2; echo "next: make run-daemon" >&2; exit 2; }
-	@$(DEBUG_ENV) cargo build --quiet --workspace --bin stratavore
+	@$(WITH_ROCKSDB) cargo build --quiet --workspace --bin stratavore
 	@"$(CARGO_TARGET_DIR)/debug/stratavore" --context "$(DEV_NODE)/admin.yaml" $(or $(ARGS),status)

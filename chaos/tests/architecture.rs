@@ -15,8 +15,10 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
-/// test the others.
-const EDGES: [(&str, &[&str]); 24] = [
+/// test the others. The tests of any crate may use `needs`.
+const EDGES: [(&str, &[&str]); 26] = [
+    ("needs", &[]),
+    ("suite", &[]),
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
@@ -201,7 +203,7 @@ fn crates_have_exactly_the_allowed_dependencies() {
     for (name, allowed) in EDGES {
         let siblings = members[name].deps.iter().filter_map(|dep| name_of(&dep.pkg).strip_prefix(PREFIX));
         assert_eq!(
-            siblings.collect::<BTreeSet<_>>(),
+            siblings.filter(|sibling| *sibling != "needs").collect::<BTreeSet<_>>(),
             allowed.iter().copied().collect(),
             "workspace dependencies of {name}"
         );
@@ -241,6 +243,11 @@ fn crates_outside_the_control_plane_do_not_link_its_state_or_storage() {
     let banned =
         ["stratavore-model", "stratavore-raft", "stratavore-scheduler", "openraft", "rocksdb", "bincode"];
     assert_absent(&["agent", "cli", "proto", "certs", "settings", "chaos"], &banned);
+}
+
+#[test]
+fn no_program_links_what_only_tests_need() {
+    assert_absent(&["node", "agent", "cli"], &["stratavore-needs"]);
 }
 
 #[test]

@@ -1,0 +1,253 @@
+# The area and the tier of every test. An entry is the beginning of CRATE/TEST, where the crate `programs` stands for
+# chaos/tests/programs. Of the entries under `gate` and `rest` that match a test, the longest counts.
+#   gate        runs in every `make test`
+#   rest        runs too with `make test AREA=NAME`
+#   may_repeat  may run once more in CI. Never list a test that can find lost work, a double run or a broken wall.
+
+budgets:
+  gate:
+    - "proxy/"
+    - "programs/budgets::grants::s10_"
+    - "programs/budgets::bill::a_new_price_list"
+    - "programs/budgets::proxy::no_runner_and_no_file"
+  rest:
+    - "programs/budgets::"
+    - "programs/parking::"
+    - "programs/quotas::"
+
+cli:
+  gate:
+    - "cli/"
+    - "servers/"
+    - "settings/"
+    - "programs/cli_contract::shapes::a_runner_has_all"
+    - "programs/cli_contract::runners::wait_reports"
+    - "programs/cli_contract::local_cluster::three_nodes"
+    - "programs/bad_input::arguments::bad_names"
+    - "programs/top::it_filters"
+  rest:
+    - "programs/bad_input::"
+    - "programs/bundle::"
+    - "programs/cli_contract::"
+    - "programs/command_line::"
+    - "programs/first_week::"
+    - "programs/local_servers::"
+    - "programs/top::"
+  may_repeat:
+    - "programs/cli_contract::shapes::a_runner_has_all"
+    - "programs/bad_input::arguments::bad_names"
+    - "programs/command_line::man_shows"
+    - "programs/command_line::shell_completion"
+    - "programs/top::the_form_"
+
+cluster:
+  gate:
+    - "certs/"
+    - "join/"
+    - "model/"
+    - "node/"
+    - "proto/"
+    - "raft/"
+    - "programs/cluster::leadership_is_handed_over"
+    - "programs/join_login::a_used_token"
+    - "programs/request_id::twenty_concurrent"
+  rest:
+    - "model/command::trim::tests::p25_p26_repeated_trims"
+    - "model/runner::end::tests::a_reported_exit_decides"
+    - "programs/changed_ca::"
+    - "programs/clock_steps::"
+    - "programs/clocks::"
+    - "programs/cluster::"
+    - "programs/join_login::"
+    - "programs/late_address::"
+    - "programs/moved_nodes::"
+    - "programs/networks::"
+    - "programs/off_for_long::"
+    - "programs/old_directory::"
+    - "programs/planned_stop::"
+    - "programs/request_id::"
+    - "programs/strangers::"
+    - "programs/unread::"
+    - "programs/wrong_clocks::"
+
+failures:
+  gate:
+    - "programs/survive_leader_kill::"
+    - "programs/survive_host_cut::"
+    - "programs/survive_agent_kill::a_client_on_a_terminal"
+    - "programs/survive_restore::p30_an_older_backup"
+    - "programs/power_cut::"
+  rest:
+    - "programs/backups::"
+    - "programs/no_quorum::"
+    - "programs/node_kill::"
+    - "programs/survive_"
+    - "programs/trial::"
+
+forge:
+  gate:
+    - "pulls/"
+    - "test-forge/"
+    - "programs/forge::one_conversation_goes_from_the_issue_to_the_merge::on_github"
+    - "programs/forge::strangers::g4_nothing_of_a_reader_starts_work_or_reaches_the_model::on_gitea"
+  rest:
+    - "programs/forge::"
+    - "test-forge/faults::on_gitea"
+    - "test-forge/gitea::"
+    - "test-forge/issues::on_gitea"
+    - "test-forge/pulls::on_gitea"
+    - "test-forge/github::only_a_server_with_limits"
+
+history:
+  gate:
+    - "programs/history::outages::every_event_reaches"
+    - "programs/history::schema::every_"
+  rest:
+    - "programs/history::"
+  may_repeat:
+    - "programs/history::schema::every_"
+
+inbox:
+  gate:
+    - "programs/inbox::answers::s7_a_second_answer"
+    - "programs/inbox::claude::questions_of_a_chat"
+    - "programs/notify::links::"
+  rest:
+    - "programs/inbox::"
+    - "programs/notify::"
+
+interfaces:
+  gate:
+    - "programs/doors::mcp::a_client_starts"
+    - "programs/rest::calls::curl_gets_the_same"
+    - "programs/roles::table::"
+    - "programs/page::the_built_files"
+    - "programs/page::the_first_page"
+    - "programs/page::nothing_is_answered"
+  rest:
+    - "programs/doors::"
+    - "programs/page::"
+    - "programs/rest::"
+    - "programs/roles::"
+  may_repeat:
+    - "programs/page::the_built_files"
+    - "programs/rest::python::"
+
+manual:
+  gate:
+    - "programs/manual::lists::"
+    - "programs/manual::output::"
+    - "programs/manual::tables::"
+    - "programs/manual::text::"
+    - "programs/manual::tutorial::"
+  rest:
+    - "programs/manual::"
+  may_repeat:
+    - "programs/manual::lists::"
+    - "programs/manual::text::"
+
+packages:
+  gate:
+    - "programs/deploy::"
+    - "programs/packages::"
+  rest:
+    - "programs/deploy::monitoring::"
+    - "programs/packages::long::"
+    - "programs/ssh_install::"
+  may_repeat:
+    - "programs/deploy::monitoring::"
+
+releases:
+  gate:
+    - "programs/releases::"
+  rest:
+    - "programs/releases::stored::a_stored_cluster_resumes_after_years"
+
+runners:
+  gate:
+    - "agent/"
+    - "screen/"
+    - "programs/attach_screen::vim_is_drawn_right_on_a_larger"
+    - "programs/kill_tree::kill_ends_a_daemonised"
+    - "programs/restart_policy::on_failure_restarts"
+  rest:
+    - "programs/attach_"
+    - "programs/earlier_output::"
+    - "programs/ends::"
+    - "programs/first_deadline::"
+    - "programs/idle_hosts::"
+    - "programs/kill_tree::"
+    - "programs/pause::"
+    - "programs/restart_policy::"
+    - "programs/unprivileged::"
+  may_repeat:
+    - "programs/attach_observer::"
+    - "programs/attach_screen::top_is_drawn"
+    - "programs/attach_screen::vim_is_drawn"
+
+sandbox:
+  gate:
+    - "programs/sandbox::plain::x1_x3"
+    - "programs/sandbox::escapes::"
+  rest:
+    - "programs/isolation"
+    - "programs/sandbox::"
+
+scheduling:
+  gate:
+    - "scheduler/"
+    - "programs/placement::groups_are_spread"
+    - "programs/queue::a_higher_priority"
+    - "programs/pools::a_session_outlives"
+  rest:
+    - "programs/placement::"
+    - "programs/pools::"
+    - "programs/queue::"
+
+sessions:
+  gate:
+    - "adapter/"
+    - "checkpoint/"
+    - "journal/"
+    - "launch/"
+    - "store/"
+    - "stub/plain::"
+    - "stub/scripted::the_adapter_concludes"
+    - "programs/sessions::deaths::a_session_whose_host_dies"
+    - "programs/sessions::checks::failures_go_back"
+    - "programs/sessions::messages::a_task_takes_messages"
+    - "programs/sessions::laptop::a_large_repository"
+  rest:
+    - "checkpoint/states::a_database_that_is_being_written"
+    - "checkpoint/states::every_kind_of_repository"
+    - "checkpoint/publish::g2_many_checkpoints"
+    - "stub/"
+    - "programs/overlaps::"
+    - "programs/sessions::"
+    - "programs/store_"
+
+simulation:
+  gate:
+    - "sim/"
+  rest:
+    - "sim/seeds::seeds_that_once_failed"
+    - "sim/spending::each_"
+    - "sim/spending::s10_budgets_and_a_schedule"
+    - "sim/steady::"
+    - "sim/store::s4_a_death_while"
+
+tooling:
+  gate:
+    - "chaos/"
+    - "needs/"
+    - "suite/"
+    - "programs/scripts::"
+  rest:
+    - "programs/harness::"
+  may_repeat:
+    - "programs/harness::top_looks"
+    - "programs/harness::vim_looks"
+
+upgrades:
+  rest:
+    - "programs/survive_upgrade::"

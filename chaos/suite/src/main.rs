@@ -1,0 +1,101 @@
+//! What `make test` runs. cargo-nextest schedules the tests. This program selects them by `areas.yaml`, measures each one,
+//! repeats those that may be flaky, and reports.
+
+mod areas;
+mod measure;
+mod nextest;
+mod record;
+mod report;
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Parser};
+
+use crate::areas::Areas;
+use crate::nextest::Nextest;
+use crate::record::Record;
+use crate::report::{Entry, Report, Strictness};
+
+#[derive(Debug, Parser)]
+enum Command {
+    /// Run the gate, or the chosen tests.
+    Run(Options),
+    /// Run one test and record it. cargo-nextest calls this.
+    Measure {
+        program: OsString,
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Options {
+    /// Run everything of these areas, or of `all`.
+    #[arg(long, value_delimiter = ',')]
+    area: Vec<String>,
+    /// Run the tests that match this filter of cargo-nextest, whatever their tier.
+    #[arg(long)]
+    only: Option<String>,
+    /// Where the output and the times of each test are kept.
+    #[arg(long)]
+    records: PathBuf,
+    #[arg(long, value_enum)]
+    strictness: Strictness,
+    /// Run only this partition, as cargo-nextest names it.
+    #[arg(long)]
+    partition: Option<String>,
+    /// Options for cargo-nextest that say what is built.
+    #[arg(last = true)]
+    build: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    let ended = match Command::parse() {
+        Command::Run(options) => run(&options),
+        Command::Measure { program, arguments } => measure::run(&program, &arguments),
+    };
+    ended.unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::from(2)
+    })
+}
+
+fn run(options: &Options) -> Result<ExitCode> {
+    let areas = Areas::read(Path::new("chaos/suite/areas.yaml"))?;
+    let mut selection = vec!["-E".to_owned(), areas.filter(&options.area, options.only.as_deref())?];
+    selection.extend(options.partition.iter().map(|part| format!("--partition={part}")));
+    let first = empty_directory(&options.records.join("first"))?;
+    let again = empty_directory(&options.records.join("again"))?;
+
+    let nextest = Nextest::new(&options.build);
+    let all = nextest.list(&[])?;
+    fs::write(first.join(record::LIST_FILE), serde_json::to_vec(&all)?)?;
+    let selected = nextest.list(&selection)?;
+    ensure!(!selected.is_empty(), "no test matches\nnext: correct AREA or ONLY");
+    nextest.run(&selection, &first)?;
+
+    let left_out = all.len() - selected.len();
+    let entries =
+        selected.into_iter().map(|test| Entry { first: Record::read(&first, &test), again: None, test });
+    let mut report =
+        Report { areas: &areas, entries: entries.collect(), left_out, strictness: options.strictness };
+    for entry in report.repeatable() {
+        eprintln!("\nrunning {} once more, alone", entry.test);
+        nextest.run(&["-E".to_owned(), entry.test.filter()], &again)?;
+        entry.again = Some(Record::read(&again, &entry.test));
+    }
+    fs::write(options.records.join("times.tsv"), report.times())?;
+    print!("\nThe output and the times of each test are in {}.\n{report}", options.records.display());
+    Ok(if report.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn empty_directory(path: &Path) -> Result<PathBuf> {
+    let made = if path.exists() { fs::remove_dir_all(path) } else { Ok(()) };
+    made.and_then(|()| fs::create_dir_all(path))
+        .and_then(|()| path.canonicalize())
+        .with_context(|| format!("cannot make the empty directory {}", path.display()))
+}
