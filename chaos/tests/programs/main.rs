@@ -58,6 +58,7 @@ mod rest;
 mod restart_policy;
 mod roles;
 mod sandbox;
+mod scripts;
 mod sessions;
 mod ssh_install;
 mod store_nodes;
