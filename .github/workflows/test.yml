@@ -28,6 +28,14 @@ jobs:
           init-shell: none
       - name: Allow the user namespaces of sandboxes
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Build the bubblewrap that stored environments need, which is newer than Ubuntu's
+        working-directory: ${{ runner.temp }}
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y --no-install-recommends meson libcap-dev
+          git clone --depth 1 --branch v0.12.0 https://github.com/containers/bubblewrap
+          meson setup --prefix /usr bubblewrap/build bubblewrap
+          sudo meson install -C bubblewrap/build
       - name: Run the lints and the gate, as root
         run: |
           sudo --set-home git config --global safe.directory '*'
