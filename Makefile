@@ -11,9 +11,13 @@ PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 PROGRAMS := stratavore stratavored stratavore-agent
 # The whole workspace selects the features, so that every target shares one build of the dependencies.
 RELEASE_BUILD := cargo build --release --workspace
-# Debug builds link a prebuilt RocksDB where one is at hand. It is looked for once, by the first recipe that asks.
+# Debug and quick builds link a prebuilt RocksDB where one is at hand. It is looked for once, by the first recipe that asks.
 ROCKSDB = $(eval ROCKSDB := $(shell chaos/tools/rocksdb.sh))$(ROCKSDB)
 WITH_ROCKSDB = $(if $(ROCKSDB),ROCKSDB_LIB_DIR="$(ROCKSDB)")
+# `make up` and the demos optimise only a little, to start sooner. With UP_PROFILE=release they use the programs of `make build`.
+UP_PROFILE ?= quick
+UP_BUILD = $(if $(filter quick,$(UP_PROFILE)),$(WITH_ROCKSDB)) cargo build --profile $(UP_PROFILE) --workspace
+UP_DIR = $(CARGO_TARGET_DIR)/$(UP_PROFILE)
 # The test harness and the child program that it starts.
 CHAOS := --bin stratavore-chaos --bin stratavore-probe
 # Options of `stratavore-chaos trial`, for `make chaos`.
@@ -45,7 +49,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories optional-tools format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -58,8 +62,8 @@ cargo:
 	  echo "error: cargo is missing" >&2; \
 	  echo "next: install Rust 1.95 or newer from https://rustup.rs, then make again" >&2; exit 2; }
 
-build: packages cargo ## build the release programs into target/release
-	@echo "building (the first time takes 20 minutes or more on two cores)" >&2
+build: packages cargo ## build the fully optimised programs into target/release
+	@echo "building (the first time takes half an hour or more on two cores)" >&2
 	@$(RELEASE_BUILD) $(addprefix --bin ,$(PROGRAMS))
 	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)/release" $(PROGRAMS)
 
@@ -67,7 +71,12 @@ package: cargo ## build archives, .deb and .rpm into dist; CROSS_NODES=1 adds th
 	@chaos/tools/packages.sh package && chaos/tools/page.sh install
 	@deploy/package/release.sh dist $(TARGETS)
 
-up: build ## build, start a local cluster, run the demo
+quick: packages cargo
+	@echo "building (the first time takes up to 35 minutes on two cores)" >&2
+	@$(UP_BUILD) $(addprefix --bin ,$(PROGRAMS))
+	@chaos/tools/link-release.sh "$(UP_DIR)" $(PROGRAMS)
+
+up: quick ## build, start a local cluster, run the demo
 	@case "$(UP_FLAGS)" in *--with-*) chaos/tools/packages.sh history ;; esac
 	@target/release/stratavore up $(UP) $(UP_FLAGS)
 	@chaos/demos/shell.sh target/release/stratavore
@@ -75,42 +84,42 @@ up: build ## build, start a local cluster, run the demo
 demo: ## start the demo runner on a local cluster that is up
 	@chaos/demos/shell.sh target/release/stratavore
 
-stub: build ## install Claude Code and build a stand-in for its model, to follow the tutorial without a key
+stub: quick ## install Claude Code and build a stand-in for its model, to follow the tutorial without a key
 	@chaos/tools/packages.sh npm && chaos/tools/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@chaos/tools/link-release.sh "$(CARGO_TARGET_DIR)/release" stratavore-stub
+	@$(UP_BUILD) --quiet --bin stratavore-stub
+	@chaos/tools/link-release.sh "$(UP_DIR)" stratavore-stub
 
-demo-claude: build ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
+demo-claude: quick ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@chaos/demos/claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@$(UP_BUILD) --quiet --bin stratavore-stub
+	@chaos/demos/claude.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
 
-demo-budget: build ## five projects share three hosts; a budget ends, a limit passes, a session makes room; the bill is compared
+demo-budget: quick ## five projects share three hosts; a budget ends, a limit passes, a session makes room; the bill is compared
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@chaos/demos/budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@$(UP_BUILD) --quiet --bin stratavore-stub
+	@chaos/demos/budget.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
 
-demo-inbox: build ## Claude Code asks, and is answered from the command line, the page and a message
+demo-inbox: quick ## Claude Code asks, and is answered from the command line, the page and a message
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub $(CHAOS)
-	@chaos/demos/inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
-	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
+	@$(UP_BUILD) --quiet --bin stratavore-stub $(CHAOS)
+	@chaos/demos/inbox.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" \
+	  "$(UP_DIR)/stratavore-chaos" "$(CACHE)/agents/bin"
 
-demo-sandbox: build ## Claude Code works unattended in a sandbox, asks before it reaches a new host, finds no key, and outlives its host
+demo-sandbox: quick ## Claude Code works unattended in a sandbox, asks before it reaches a new host, finds no key, and outlives its host
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@chaos/demos/sandbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@$(UP_BUILD) --quiet --bin stratavore-stub
+	@chaos/demos/sandbox.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
 
-demo-workflow: build ## five tasks, one with three attempts, become one branch on hosts that a pool creates, although the leader dies
+demo-workflow: quick ## five tasks, one with three attempts, become one branch on hosts that a pool creates, although the leader dies
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
-	@chaos/demos/workflow.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+	@$(UP_BUILD) --quiet --bin stratavore-stub
+	@chaos/demos/workflow.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-forge: export PATH := $(CACHE)/bin:$(PATH)
-demo-forge: build ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
+demo-forge: quick ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude && chaos/tools/conda.sh gitea
-	@$(RELEASE_BUILD) --quiet $(CHAOS)
-	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" forge
+	@$(UP_BUILD) --quiet $(CHAOS)
+	@"$(UP_DIR)/stratavore-chaos" forge
 
 demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
@@ -118,13 +127,13 @@ demo-install: cargo ## five empty systems get a cluster over ssh, and are upgrad
 	@cargo build --quiet -p stratavore-stub --bin stratavore-stub
 	@chaos/demos/install.sh dist "$(CARGO_TARGET_DIR)/debug/stratavore-stub" "$(CACHE)/agents/bin/claude"
 
-demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
+demo-failover: quick ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
 	@chaos/demos/failover.sh target/release/stratavore
 
-demo-history: build ## launches under dying Postgres and RabbitMQ; then log, tables and messages are compared
+demo-history: quick ## launches under dying Postgres and RabbitMQ; then log, tables and messages are compared
 	@chaos/tools/packages.sh history
-	@$(RELEASE_BUILD) $(CHAOS)
-	@chaos/demos/history.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-chaos"
+	@$(UP_BUILD) $(CHAOS)
+	@chaos/demos/history.sh target/release/stratavore "$(UP_DIR)/stratavore-chaos"
 
 down: ## stop the local cluster and its runners
 	@test -x target/release/stratavore || { echo "error: nothing is built here" >&2; echo "next: make up" >&2; exit 2; }

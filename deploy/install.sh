@@ -35,6 +35,9 @@ case "$verb" in
     for program in "$@"; do
       [ -x "target/release/$program" ] || { say "error: $program is not built"; say "next: make build"; exit 2; }
     done
+    if [[ $(readlink "target/release/$1") == */quick/"$1" ]]; then
+      say "note: these are the programs of make up, which are only lightly optimised; make build gives faster ones"
+    fi
     install -d "$prefix/bin"
     for program in "$@"; do install -m 0755 "target/release/$program" "$prefix/bin/$program"; done
     install -m 0755 "$setup" "$prefix/bin/stratavore-setup-host"
