@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
+use crate::eventually::{SOON, eventually_true};
+
 /// Killing is repeated, because a round can miss a process that is just being forked.
 const KILL_ROUNDS: u32 = 100;
 const KILL_PAUSE: Duration = Duration::from_millis(10);
@@ -150,6 +152,16 @@ pub fn signal(pid: i32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid) {
         rustix::process::kill_process(pid, signal).ok();
     }
+    // One thread receives SIGSTOP and stops the others. Until it gets a core, they go on answering requests.
+    if signal == Signal::STOP {
+        eventually_true("the process to stop", SOON, || !is_alive(pid) || has_stopped_thread(pid));
+    }
+}
+
+fn has_stopped_thread(pid: i32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('T')))
 }
 
 /// Kills all processes that mention `text`, and their descendants.
@@ -239,9 +251,7 @@ mod tests {
         let mut child =
             Command::new("sh").args(["-c", "sleep 1000 & wait"]).env("CHAOS_TAG", &tag).spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
-        crate::eventually::eventually_true("shell and sleep are seen", crate::eventually::SOON, || {
-            family_of(&tag).len() == 2
-        });
+        eventually_true("shell and sleep are seen", SOON, || family_of(&tag).len() == 2);
         assert!(is_alive(pid));
         kill_family_of(&tag);
         child.wait().unwrap();
