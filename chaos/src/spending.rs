@@ -57,6 +57,7 @@ impl SessionFarm {
 
     /// Starts sessions of `light-agent.sh` in project `web`.
     pub fn light(&self, count: usize, rounds: usize, flags: &[&str]) {
+        stratavore_needs::require_programs(&["curl"]);
         self.put("claude", LIGHT);
         let (wanted, program) = (self.light_logins().len() + count, self.path("home/claude"));
         let args = [

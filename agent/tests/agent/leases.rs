@@ -10,7 +10,7 @@ use stratavore_proto::v1::RunnerState::{Running, Terminated};
 use stratavore_proto::v1::node_message::Message as NodeMessageKind;
 use tokio::time::Instant;
 
-use crate::support::{Control, Farm, alive, epoch, run_order, unique_id, until, within};
+use crate::support::{Control, Farm, alive, epoch, lacks_fence, run_order, unique_id, until, within};
 
 /// The lease: long compared with the 3 s that stopping a runner may take and with delays on a busy machine, but shorter than the test
 /// timeout.
@@ -65,6 +65,9 @@ async fn stop_dies_and_keep_lives(since: Instant, stop: &v1::Observation, keep: 
 async fn p11_with_the_agent_killed_stop_dies_by_the_deadline_and_keep_lives() {
     let farm = Farm::joined().await;
     let (agent, _control, stop, keep) = start_stop_and_keep_runners(&farm).await;
+    if lacks_fence(&stop) {
+        return;
+    }
     let since = Instant::now();
     agent.kill().await;
     stop_dies_and_keep_lives(since, &stop, &keep).await;
@@ -82,6 +85,9 @@ async fn p11_with_the_agent_killed_stop_dies_by_the_deadline_and_keep_lives() {
 async fn p5_without_grants_stop_dies_by_the_deadline_and_keep_lives() {
     let farm = Farm::joined().await;
     let (_agent, control, stop, keep) = start_stop_and_keep_runners(&farm).await;
+    if lacks_fence(&stop) {
+        return;
+    }
     let since = Instant::now();
     control.connection.close(0u32.into(), b"cut off");
     stop_dies_and_keep_lives(since, &stop, &keep).await;
@@ -119,6 +125,9 @@ async fn p3_a_fence_kills_the_covered_runners_and_no_others() {
 async fn p13_after_unbounded_grants_the_agent_confirms_when_all_shims_have_a_deadline() {
     let farm = Farm::joined().await;
     let (_agent, mut control, stop, keep) = start_stop_and_keep_runners(&farm).await;
+    if lacks_fence(&stop) {
+        return;
+    }
     control.grants = v1::Grant { unbounded: true, ..Default::default() };
     control.grant_renewals(3).await;
     assert_eq!(control.renewals.last().unwrap().bounded_phase, 0);

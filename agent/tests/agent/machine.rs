@@ -10,7 +10,7 @@ use stratavore_proto::v1::RunnerState::{Running, Terminated};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 
 use crate::full_disk::SmallDisk;
-use crate::support::{Farm, alive, order, program, run_order, stop, unique_id, until, within};
+use crate::support::{Farm, alive, lacks_fence, order, program, run_order, stop, unique_id, until, within};
 
 /// Returns a file, and a script that appends a line to it and then sleeps.
 fn start_counting_script(farm: &Farm) -> (std::path::PathBuf, String) {
@@ -54,6 +54,9 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     until("both commands run", || start_count(&count) + start_count(&other) == 2).await;
     agent.kill().await;
     let (running, gone) = (first.unwrap(), second.unwrap());
+    if lacks_fence(&gone) {
+        return;
+    }
     // Kill one runner's shim while no agent runs, so that nothing records the runner's end.
     let shim = std::fs::read_to_string(farm.runner_dir(&dead, 11).join("shim.json")).unwrap();
     let shim: serde_json::Value = serde_json::from_str(&shim).unwrap();

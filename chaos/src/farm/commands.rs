@@ -14,6 +14,10 @@ impl LocalFarm {
     /// Builds the command `stratavore --context ADMIN …`, with every node as an endpoint.
     #[must_use]
     pub fn cli_command(&self, arguments: &[&str]) -> Command {
+        // Without bubblewrap, such a launch would stay queued until the test gives up.
+        if arguments.windows(2).any(|pair| pair == ["--isolation", "sandbox"]) {
+            stratavore_needs::require_programs(&["bwrap"]);
+        }
         let mut command = self.cli_command_as(&self.admin_context(), &[]);
         if self.nodes.len() > 1 {
             command.arg("--cluster").arg(self.endpoints());

@@ -179,6 +179,15 @@ pub(crate) fn shim_process_count(runner: &str) -> usize {
     lines.filter(|line| String::from_utf8_lossy(line).contains(runner)).count()
 }
 
+/// Reports a weak fence, under which a runner has no deadline and can outlive its shim. The test then returns.
+pub(crate) fn lacks_fence(running: &v1::Observation) -> bool {
+    let is_weak = running.fence == "weak";
+    if is_weak {
+        stratavore_needs::not_tested("fencing a runner needs root or a delegated control group");
+    }
+    is_weak
+}
+
 pub(crate) fn alive(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
