@@ -1,7 +1,7 @@
 //! Runs the scripts in `node/ui/test`, which drive the web page in Chromium.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use stratavore_needs as needs;
@@ -18,14 +18,21 @@ fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
+fn run_script(verb: &str) -> Output {
+    Command::new(in_repository("chaos/tools/page.sh")).arg(verb).output().expect("start chaos/tools/page.sh")
+}
+
+fn current_nodejs() -> Result<(), needs::Missing> {
+    let is_current = run_script("nodejs").status.success();
+    is_current.then_some(()).ok_or_else(|| needs::Missing::not_installed("a current Node.js"))
+}
+
 /// Runs `chaos/tools/page.sh VERB` and checks that it succeeds.
 #[track_caller]
 pub fn tools(verb: &str) {
     needs::require_programs(&["npm"]);
-    let output = Command::new(in_repository("chaos/tools/page.sh"))
-        .arg(verb)
-        .output()
-        .expect("start chaos/tools/page.sh");
+    needs::require(current_nodejs());
+    let output = run_script(verb);
     assert!(
         output.status.success(),
         "chaos/tools/page.sh {verb}: {}",

@@ -25,6 +25,7 @@ attempt ./unpack.sh docker-registry
 for program in actionlint gh gitea ntfy; do attempt ./conda.sh "$program"; done
 for script in agents archives clients github pgvector schemathesis; do attempt "./$script.sh"; done
 for environment in generator "${@:2}"; do attempt ./venv.sh "$environment"; done
+attempt ./page.sh nodejs
 attempt ./page.sh install
 
 if [ "$mode" = required ] && [ "$failed" -gt 0 ]; then

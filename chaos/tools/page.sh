@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The tools of the web page. Building the programs needs none of them: node/ui/dist is in the repository.
 #   chaos/tools/page.sh install   fetch the versions of the lock file into ~/.cache/stratavore, and link them into node/ui
+#   chaos/tools/page.sh nodejs    check that Node.js is new enough to build and test the page
 #   chaos/tools/page.sh build     format the sources, and build node/ui/dist
 #   chaos/tools/page.sh lint      check types and formatting
 #   chaos/tools/page.sh compare   check types, build again, and fail if that differs from node/ui/dist
@@ -8,6 +9,16 @@ set -euo pipefail
 cd "$(dirname "$0")/../../node/ui"
 
 fail() { printf 'error: %s\nnext: %s\n' "$1" "$2" >&2; exit 1; }
+
+# Vite sets these limits. Debian 12 and Ubuntu 24.04 have Node.js 18.
+check_nodejs() {
+  local found major minor
+  found=$(node --version 2>/dev/null) || found=
+  IFS=. read -r major minor _ <<<"${found#v}"
+  ((major == 20 && minor >= 19 || major == 22 && minor >= 12 || major > 22)) ||
+    fail "the tools of the web page need Node.js 20.19, or 22.12 or newer, and PATH has ${found:-none}" \
+      "install a current Node.js from https://nodejs.org, then make again"
+}
 
 install() {
   local tools
@@ -33,9 +44,11 @@ PATH=$PWD/node_modules/.bin:$PATH
 sources=(src test index.html vite.config.js)
 case "${1:-}" in
   install) install ;;
-  build) install && prettier --log-level warn --write "${sources[@]}" && tsc && vite build --logLevel warn ;;
+  nodejs) check_nodejs ;;
+  build) check_nodejs && install && prettier --log-level warn --write "${sources[@]}" && tsc && vite build --logLevel warn ;;
   lint) install && tsc && prettier --log-level warn --check "${sources[@]}" ;;
   compare)
+    check_nodejs
     install
     built=$(mktemp -d)
     trap 'rm -rf "$built"' EXIT
@@ -43,5 +56,5 @@ case "${1:-}" in
     vite build --logLevel warn --emptyOutDir --outDir "$built"
     diff -rq dist "$built" >&2 || fail "node/ui/dist is not what its sources give" "make page, and commit the result"
     ;;
-  *) fail "unknown argument '${1:-}'" "chaos/tools/page.sh install|build|lint|compare" ;;
+  *) fail "unknown argument '${1:-}'" "chaos/tools/page.sh install|nodejs|build|lint|compare" ;;
 esac

@@ -136,6 +136,22 @@ fn root_installs_directly_and_hears_if_that_did_not_help() {
 }
 
 #[test]
+fn a_nodejs_that_is_too_old_for_the_page_is_named_before_it_is_used() {
+    let page = |node: &str, verb: &str| {
+        System::with(&format!("program node '{node}'")).run(&format!("\"${{PACKAGES%/*}}/page.sh\" {verb}"))
+    };
+    for version in ["v20.19.0", "v22.12.0", "v24.0.1"] {
+        page(&format!("echo {version}"), "nodejs").ok();
+    }
+    for verb in ["nodejs", "build", "compare"] {
+        for version in ["v18.20.4", "v20.9.0", "v21.7.3", "v22.11.0"] {
+            page(&format!("echo {version}"), verb).exits(1).says(&[version, "22.12 or newer"]);
+        }
+        page("exit 127", verb).exits(1).says(&["has none"]);
+    }
+}
+
+#[test]
 fn the_copy_for_ci_follows_the_content_of_any_clone_and_keeps_the_times_of_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let script = r#"git init -q a; cd a; echo ignored >.gitignore
