@@ -35,6 +35,8 @@ impl ForgeFarm {
     /// Creates the repository and the project, which has the model's key and no token for git.
     #[must_use]
     pub fn unconnected(farm: SessionFarm, forge: TestForge, files: &[(&str, &str)]) -> Self {
+        // The session of a labelled issue waits for a sandbox.
+        stratavore_needs::require_programs(&["bwrap"]);
         let repo = forge.create_repo("web", files);
         farm.cli(&["new", "web", "--repo", &repo.git_url()]).ok();
         for (name, value) in farm.login() {
