@@ -53,6 +53,7 @@ impl Report<'_> {
 
     pub(crate) fn is_green(&self) -> bool {
         self.count(Outcome::Failed) == 0
+            && self.count(Outcome::Passed) > 0
             && (self.strictness == Strictness::Local || self.count(Outcome::NotTested) == 0)
     }
 
@@ -74,14 +75,19 @@ impl Report<'_> {
 
     fn write_areas(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut areas = BTreeMap::<&str, Vec<f64>>::new();
-        for entry in &self.entries {
+        for entry in self.entries.iter().filter(|entry| entry.outcome() != Outcome::NotTested) {
             let area = self.areas.area_of(&entry.test).unwrap_or("(none)");
             areas.entry(area).or_default().push(entry.first.end.unwrap_or_default().processor_seconds);
         }
         let all = areas.values().flatten().copied().collect();
         writeln!(f, "\nAREA         TESTS  PROCESSOR")?;
         for (area, seconds) in areas.into_iter().chain([("together", all)]) {
-            writeln!(f, "{area:<12} {:>5}  {:>7.0} s", seconds.len(), seconds.iter().sum::<f64>())?;
+            writeln!(
+                f,
+                "{area:<12} {:>5}  {:>7.0} s",
+                seconds.len(),
+                seconds.iter().fold(0.0, |sum, part| sum + part)
+            )?;
         }
         if self.left_out > 0 {
             writeln!(
@@ -138,9 +144,14 @@ impl fmt::Display for Report<'_> {
         self.write_notes(f, NOT_TESTED)?;
         let skipped = self.count(Outcome::NotTested);
         if skipped > 0 {
-            writeln!(f)?;
+            writeln!(
+                f,
+                "\nThe summary of cargo-nextest above counts these as passed. The total below does not."
+            )?;
             if self.strictness == Strictness::Ci {
                 writeln!(f, "error: CI skips nothing, and {skipped} of the tests lacked what they need")?;
+            } else if skipped == self.entries.len() {
+                writeln!(f, "error: none of the selected tests could run")?;
             }
             writeln!(
                 f,
@@ -185,7 +196,8 @@ mod tests {
     fn a_missing_need_passes_only_outside_ci_and_hides_no_failure() {
         let areas = areas();
         for (succeeded, output, green, said) in [
-            (Some(true), "", [true, true], "a                1        2 s"),
+            (Some(true), "", [true, true], "a                2        4 s"),
+            (Some(true), "not tested: why", [true, false], "a                1        2 s"),
             (Some(true), "tested in part: why", [true, true], "tested in part: why\n  x/t"),
             (Some(true), "test t ... not tested: why", [true, false], "not tested: why\n  x/t"),
             (Some(false), "panicked at a.rs:\nnot tested: why", [true, false], "make test-tools"),
@@ -195,12 +207,21 @@ mod tests {
             (None, "not tested: why", [false, false], "taking too long"),
         ] {
             for (strictness, green) in [Strictness::Local, Strictness::Ci].into_iter().zip(green) {
-                let entries = vec![entry("t", record(succeeded, output))];
+                let entries = vec![entry("t", record(succeeded, output)), entry("u", record(Some(true), ""))];
                 let report = Report { areas: &areas, entries, left_out: 0, strictness };
                 assert_eq!(report.is_green(), green, "{report}");
                 assert!(report.to_string().contains(said), "{report}");
             }
         }
+    }
+
+    #[test]
+    fn a_run_that_tested_nothing_fails() {
+        let entries = vec![entry("t", record(Some(true), "not tested: why"))];
+        let report = Report { areas: &areas(), entries, left_out: 0, strictness: Strictness::Local };
+        assert!(!report.is_green());
+        let text = report.to_string();
+        assert!(text.contains("none of the selected") && text.contains("0        0 s"), "{text}");
     }
 
     #[test]
