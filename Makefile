@@ -152,7 +152,7 @@ optional-tools: packages cargo
 test-build: packages cargo
 	$(WITH_ROCKSDB) cargo build --bins $(TESTS) $(BUILD_FLAGS)
 
-test: optional-tools test-build ## the gate; AREA=forge for all tests of an area, ONLY='test(/^top::/)' for a filter of cargo-nextest
+test: optional-tools test-build ## the gate; AREA=forge for all tests of an area, ONLY=kill_tree for tests by name
 	@$(SUITE) --records "$(RECORDS)" $(SELECTION) -- $(TESTS)
 
 test-long: export STRATAVORE_SURVIVAL_ROUNDS ?= 10

@@ -37,7 +37,7 @@ struct Options {
     /// Run everything of these areas, or of `all`.
     #[arg(long, value_delimiter = ',')]
     area: Vec<String>,
-    /// Run the tests that match this filter of cargo-nextest, whatever their tier.
+    /// Run the tests that match this name or filter of cargo-nextest, whatever their tier.
     #[arg(long)]
     only: Option<String>,
     /// Where the output and the times of each test are kept.
@@ -66,7 +66,8 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<ExitCode> {
     let areas = Areas::read(Path::new("chaos/suite/areas.yaml"))?;
-    let mut selection = vec!["-E".to_owned(), areas.filter(&options.area, options.only.as_deref())?];
+    let only = options.only.as_deref().map(nextest::only_filter);
+    let mut selection = vec!["-E".to_owned(), areas.filter(&options.area, only.as_deref())?];
     selection.extend(options.partition.iter().map(|part| format!("--partition={part}")));
     let first = empty_directory(&options.records.join("first"))?;
     let again = empty_directory(&options.records.join("again"))?;

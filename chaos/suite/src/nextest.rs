@@ -50,6 +50,17 @@ pub(crate) fn prefix_filter(prefix: &str) -> String {
     }
 }
 
+/// The filter for what a person has given as `ONLY`: a filter, a name as the report shows it, or a part of a name.
+pub(crate) fn only_filter(only: &str) -> String {
+    if only.contains('(') {
+        only.to_owned()
+    } else if only.contains('/') {
+        prefix_filter(only.trim())
+    } else {
+        format!("test(~{})", only.trim())
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Listing {
@@ -118,5 +129,21 @@ impl<'a> Nextest<'a> {
         let status = command.status().context("cannot start cargo")?;
         ensure!(matches!(status.code(), Some(0 | EXIT_TESTS_FAILED)), "cargo-nextest ended with {status}");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_takes_filters_and_names() {
+        for (only, filter) in [
+            ("test(/^top::/)", "test(/^top::/)"),
+            ("kill_tree ", "test(~kill_tree)"),
+            ("programs/top::it", "(binary_id(=stratavore-chaos::programs) & test(#top::it*))"),
+        ] {
+            assert_eq!(only_filter(only), filter);
+        }
     }
 }
