@@ -9,16 +9,21 @@ mod report;
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser};
 
 use crate::areas::Areas;
-use crate::nextest::Nextest;
+use crate::nextest::{Nextest, Test};
 use crate::record::Record;
 use crate::report::{Entry, Report, Strictness};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Parser)]
 enum Command {
@@ -77,7 +82,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     fs::write(first.join(record::LIST_FILE), serde_json::to_vec(&all)?)?;
     let selected = nextest.list(&selection)?;
     ensure!(!selected.is_empty(), "no test matches\nnext: correct AREA or ONLY");
-    nextest.run(&selection, &first)?;
+    with_progress(&selected, &first, || nextest.run(&selection, &first))?;
 
     let left_out = all.len() - selected.len();
     let entries =
@@ -92,6 +97,23 @@ fn run(options: &Options) -> Result<ExitCode> {
     fs::write(options.records.join("times.tsv"), report.times())?;
     print!("\nThe output and the times of each test are in {}.\n{report}", options.records.display());
     Ok(if report.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// cargo-nextest shows its progress only on a terminal, and a silent log looks like a hang.
+fn with_progress(tests: &[Test], records: &Path, run: impl FnOnce() -> Result<()>) -> Result<()> {
+    if std::io::stderr().is_terminal() {
+        return run();
+    }
+    std::thread::scope(|scope| {
+        let (_running, ended) = mpsc::sync_channel::<()>(0);
+        scope.spawn(move || {
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let count = tests.iter().filter(|test| record::end_path(records, test).exists()).count();
+                eprintln!("{count} of {} tests have ended", tests.len());
+            }
+        });
+        run()
+    })
 }
 
 fn empty_directory(path: &Path) -> Result<PathBuf> {
