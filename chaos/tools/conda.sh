@@ -11,7 +11,7 @@ prefix=$HOME/.cache/stratavore/$program
 if ! command -v micromamba >/dev/null; then
   command -v "$program" >/dev/null && exit
   echo "error: $program is missing" >&2
-  echo "next: put it on PATH, or install micromamba, which fetches it" >&2
+  echo "next: put it on PATH, or install micromamba (https://mamba.readthedocs.io), which fetches it" >&2
   exit 2
 fi
 echo "installing $program $version into $prefix" >&2

@@ -12,7 +12,8 @@ attempt() {
 }
 
 if [ "$mode" = required ]; then
-  attempt ./packages.sh test
+  # Much of the rest would fail without these, and bury the command that installs them.
+  ./packages.sh test
 else
   echo "fetching the tools of the tests, which takes some minutes the first time (see $log)" >&2
   mkdir -p "${log%/*}"

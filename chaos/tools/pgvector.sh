@@ -11,7 +11,7 @@ umask 022
 if ! command -v micromamba >/dev/null; then
   for control in /usr/share/{postgresql*,postgresql/*,pgsql}/extension/vector.control; do [ ! -e "$control" ] || exit 0; done
   echo "error: pgvector is missing" >&2
-  echo "next: install your distribution's package of it, or micromamba, which fetches it" >&2
+  echo "next: install your distribution's package of it, or micromamba (https://mamba.readthedocs.io), which fetches it" >&2
   exit 2
 fi
 echo "installing pgvector $version into $prefix" >&2
