@@ -2,7 +2,6 @@
 //! field of the pulls' notes.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 use stratavore_chaos::binaries::Binaries;
@@ -22,6 +21,7 @@ use stratavore_test_forge::{CiState, TestForge};
 
 use super::sessions::open_as_just_recorded;
 use super::stored::{is_kept, items, shown, use_stub};
+use crate::sandbox::has_overlays;
 
 fn has_sandboxes(farm: &LocalFarm) -> bool {
     let is_offered = automation::offers_sandboxes(farm);
@@ -29,15 +29,6 @@ fn has_sandboxes(farm: &LocalFarm) -> bool {
         eprintln!("not tested: sandboxes need bubblewrap, and root or user namespaces");
     }
     is_offered
-}
-
-fn has_overlays() -> bool {
-    let version = run(Command::new("bwrap").arg("--version")).ok().stdout;
-    let is_new = version.trim().split([' ', '.']).filter_map(|part| part.parse::<u32>().ok()).ge([0, 12]);
-    if !is_new {
-        eprintln!("not tested: the overlays of a stored environment need bubblewrap 0.12");
-    }
-    is_new
 }
 
 #[track_caller]

@@ -258,3 +258,13 @@ impl Farm {
         });
     }
 }
+
+/// With an older bubblewrap a host copies environments.
+pub(crate) fn has_overlays() -> bool {
+    let version = stratavore_chaos::ran::run(Command::new("bwrap").arg("--version")).ok().stdout;
+    let is_new = version.trim().split([' ', '.']).filter_map(|part| part.parse::<u32>().ok()).ge([0, 12]);
+    if !is_new {
+        eprintln!("not tested: the overlays of a stored environment need bubblewrap 0.12");
+    }
+    is_new
+}

@@ -57,7 +57,8 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
         farm.await_session(name, "closed", |session| session["closed"] == true);
         farm.cli(&["logs", name]).ok().stdout
     });
-    assert!(first == second && first.ends_with("\noverlayfs\nsetup\n"), "{first}{second}");
+    let end = if super::has_overlays() { "\noverlayfs\nsetup\n" } else { "\nsetup\n" };
+    assert!(first == second && first.ends_with(end), "{first}{second}");
 }
 
 #[test]
