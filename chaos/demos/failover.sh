@@ -17,12 +17,16 @@ tell() { printf '  %s\n' "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 good() { printf '  \033[32mholds\033[0m: %s\n' "$*"; }
 
-end() {
-  local code=$?
+clean_up() {
   [ -z "$by_hand" ] || kill -9 "$by_hand" 2>/dev/null || true
   [ -z "$frozen" ] || kill -CONT "$frozen" 2>/dev/null || true
   "$stratavore" down --purge >"$own/down.log" 2>&1 || cat "$own/down.log" >&2
   rm -rf "$own"
+}
+
+end() {
+  local code=$?
+  clean_up
   [ "$code" -eq 0 ] || printf 'error: the story did not hold (exit code %s)\nnext: make test\n' "$code" >&2
 }
 trap end EXIT
@@ -58,6 +62,12 @@ grown() { [ -e "$1" ] && [ "$(wc -l <"$1")" -gt "$2" ]; }
 
 say "A cluster: three nodes, two hosts, on this machine"
 "$stratavore" up --nodes 3 --agents 2 2>&1 | sed '/^next:/d; s/^/  /'
+if [[ ! $("$stratavore" hosts -o json) =~ \"(cgroup2|pidns)\" ]]; then
+  echo "error: these hosts cannot fence their runners, so the cluster would never replace one" >&2
+  echo "next: systemd-run --user --scope make demo-failover, or run it as root" >&2
+  trap clean_up EXIT
+  exit 2
+fi
 "$stratavore" new story --path "$own" >/dev/null 2>&1
 "$stratavore" cluster status
 
