@@ -209,6 +209,10 @@ define_event_kinds! {
     SessionChosen = "session.chosen",
     ProfileSet = "profile.set",
     ProfileRemoved = "profile.removed",
+    TaskSucceeded = "session.task_succeeded",
+    /// Its result has any other outcome.
+    TaskFailed = "session.task_failed",
+    TaskAccepted = "session.task_accepted",
 }
 
 impl fmt::Display for EventKind {

@@ -9,6 +9,8 @@ pub mod mailbox; // Messages that wait for a chat or task.
 pub mod overlap;
 pub(crate) mod owner;
 pub mod parking; // Sessions that must give up their host for a while.
+pub mod report;
+pub mod result;
 pub mod start;
 mod state;
 pub mod unsaved;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
-pub use self::state::SessionState;
+pub use self::state::{Mode, SessionState};
 use crate::apply::reply::{Code, Rejected};
 use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
@@ -98,6 +100,15 @@ pub struct SessionSpec {
     /// Its first files are those of other tasks. Only apply sets this.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_predecessors: bool,
+    /// `None` if it was launched before cluster version 8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<Mode>,
+    /// What a coding agent's task is to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prompt: Option<String>,
+    /// A chat with a first message runs as a task if its files name checks, which only its host can see.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub task_if_checked: bool,
 }
 
 impl SessionSpec {
@@ -209,6 +220,8 @@ pub struct Summary {
     pub start: Option<Box<start::Start>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checks: Option<Box<checks::CheckReport>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub report: Option<Box<report::TaskReport>>,
 }
 
 impl Summary {
@@ -221,6 +234,8 @@ impl Summary {
         if !state.is_version_at_least(crate::VERSION_7) {
             (copy.takes_messages, copy.missing, copy.start, copy.checks) = Default::default();
         }
+        copy.report.take_if(|_| !state.is_version_at_least(crate::VERSION_8));
+        copy.report.iter_mut().for_each(|report| report.truncate());
         copy.start.iter_mut().for_each(|start| start.truncate());
         copy.checks.iter_mut().for_each(|checks| checks.truncate());
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
@@ -283,6 +298,9 @@ pub struct SessionRecord {
     /// Whether its last runner has exited with 0, for when that runner's row is gone.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_succeeded: bool,
+    /// Read it with [`Self::result`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<result::TaskResult>>,
 }
 
 impl SessionRecord {
@@ -335,7 +353,8 @@ impl SessionRecord {
             }
             let last_runner = self.runner.and_then(|id| state.runner(id));
             let failed = last_runner.is_some_and(|runner| runner.state == RunnerState::Failed);
-            return if failed || self.summary.state() == SessionState::Failed {
+            let failed = failed || self.summary.state() == SessionState::Failed;
+            return if (failed && !self.is_accepted()) || self.shown_failure().is_some() {
                 SessionState::Failed
             } else {
                 SessionState::Resting
@@ -379,6 +398,7 @@ impl SessionRecord {
             .or_else(|| {
                 self.start_waits_for(state).filter(|_| self.summary.detail.is_empty()).map(Into::into)
             })
+            .or_else(|| self.shown_failure().filter(|_| self.summary.detail.is_empty()).cloned())
             .unwrap_or_else(|| self.summary.detail.clone())
     }
 

@@ -151,6 +151,10 @@ fn connect(
         session.resumed_by =
             Some(from_store.created_by.clone()).filter(|person| *person != session.created_by);
     }
+    if let Some(own) = spec.session.as_mut().filter(|_| spec.command != command) {
+        own.mode = None;
+        own.prompt = None;
+    }
     (spec.command, spec.env, spec.tty, spec.isolation) = (command, env, tty, isolation);
     (spec.image, spec.unattended) = (image, unattended);
     (spec.slots, spec.restart, spec.exemption) = (spec.slots.max(1), RestartPolicy::Never, String::new());

@@ -205,7 +205,11 @@ impl<'task> Launcher<'_, '_, 'task> {
                 "",
             ));
         }
-        if !has_own_tree && (!self.is_awaited || spec.session.is_some()) {
+        let keeps_workspace = spec
+            .session
+            .as_ref()
+            .is_some_and(|session| session.resumes || !state.is_version_at_least(crate::VERSION_8));
+        if !has_own_tree && (!self.is_awaited || keeps_workspace) {
             return Ok(spec);
         }
         let project = require_project(state, &self.task.project)?;

@@ -2,6 +2,7 @@
 //! [`CommandHandler`] there. The commands' encoding in the Raft log is in `raft/src/record/commands.rs`.
 
 // The `commands!` macro does not declare these modules, because rustfmt would then not find their files.
+mod accept_task;
 mod add_channel;
 mod add_policy;
 mod admit_device;
@@ -314,6 +315,7 @@ commands! {
     launch::Launch,
     launch_tasks::LaunchTasks,
     choose_attempt::ChooseAttempt,
+    accept_task::AcceptTask,
     set_profile::SetProfile,
     assign::Assign,
     report::Report,

@@ -205,6 +205,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         // Of other modes only the host can tell, by their arguments.
         summary.takes_messages = is_chat;
         summary.checks = None;
+        summary.report = None;
         mailbox::add_launch_message(tx, &runner);
     }
     let resumed_by = Some(runner.created_by.clone())
@@ -229,6 +230,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         overlaps: Vec::new(),
         step,
         has_succeeded: false,
+        result: None,
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());
@@ -257,7 +259,7 @@ pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, 
     let now = tx.now();
     let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&end.reason.as_str());
     session.has_succeeded = tx.state().is_version_at_least(crate::VERSION_7)
-        && crate::workflow::is_success(end.state, end.exit.as_ref());
+        && super::result::is_good_exit(end.state, end.exit.as_ref());
     session.losses.retain(|at| now.since(*at) < HOST_LOSS_WINDOW_MS);
     session.losses.extend(host_died.then_some(now));
     session.active_at = now;

@@ -1,4 +1,29 @@
-//! The states of a session. Rows and messages hold them as words.
+//! The modes and states of a session. Rows and messages hold them as words.
+
+/// What a session was launched as. A task stays one while it is resumed as a chat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+pub enum Mode {
+    Terminal,
+    /// It ends when its work is done, and then has a [result](super::result).
+    Task,
+    Chat,
+}
+
+impl Mode {
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Terminal => "terminal",
+            Self::Task => "task",
+            Self::Chat => "chat",
+        }
+    }
+
+    #[must_use]
+    pub fn parse(word: &str) -> Option<Self> {
+        [Self::Terminal, Self::Task, Self::Chat].into_iter().find(|mode| mode.as_str() == word)
+    }
+}
 
 /// What a session is doing. docs/concepts/sessions.md explains each state. Programs that cannot know this crate use the type of the same name
 /// in `stratavore_proto`.

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{Attempt, ChoiceRule, Outcome};
+use super::{Attempt, ChoiceRule, Progress};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, Kill, PublishSession, Selector};
@@ -35,46 +35,72 @@ pub(crate) fn check_may_publish(session: &SessionRecord) -> Result<(), Rejected>
     ))
 }
 
-pub(super) fn outcome<'a>(state: &State, name: &str, attempts: &[&'a SessionRecord]) -> Outcome<'a> {
+pub(super) fn progress<'a>(state: &State, name: &str, attempts: &[&'a SessionRecord]) -> Progress<'a> {
     if let Some(chosen) = attempts.iter().find(|attempt| attempt.is_chosen()) {
-        return chosen.outcome(state);
+        return chosen.progress(state);
     }
-    let outcomes = Vec::from_iter(attempts.iter().map(|attempt| attempt.outcome(state)));
+    let outcomes = Vec::from_iter(attempts.iter().map(|attempt| attempt.progress(state)));
     let skipped_because = |attempt: &&SessionRecord| {
         Some(attempt.step.as_ref()?.skipped_because.clone()).filter(|cause| !cause.is_empty())
     };
-    if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Succeeded(_)))
+    if outcomes.iter().any(|outcome| matches!(outcome, Progress::Succeeded(..)))
         && attempts.iter().any(|one| one.attempt().is_some_and(|attempt| attempt.rule == ChoiceRule::Manual))
     {
-        Outcome::Open(" (choose one of its attempts)")
-    } else if outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Failed(_))) {
-        Outcome::Open("")
+        Progress::Open(" (choose one of its attempts)")
+    } else if outcomes.iter().any(|outcome| !matches!(outcome, Progress::Failed(_))) {
+        Progress::Open("")
     } else {
         let failed = || format!("no attempt at {name} has passed; resuming one continues the rest");
-        Outcome::Failed(attempts.iter().find_map(skipped_because).unwrap_or_else(failed))
+        Progress::Failed(attempts.iter().find_map(skipped_because).unwrap_or_else(failed))
     }
 }
 
 /// Chooses an attempt if the task's rule says that it is time.
 pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
     let (state, attempts) = (tx.state(), tx.state().attempts(task));
-    let is_due = match attempts.iter().find_map(|first| first.attempt()).map(|attempt| attempt.rule) {
+    let have_all_ended = !attempts.iter().any(|attempt| matches!(attempt.progress(state), Progress::Open(_)));
+    let rule = attempts.iter().find_map(|first| first.attempt()).map(|attempt| attempt.rule);
+    let is_due = |best: &&SessionRecord| match rule {
         _ if attempts.iter().any(|attempt| attempt.is_chosen()) => false,
-        Some(ChoiceRule::First) => true,
-        Some(ChoiceRule::Best) => {
-            !attempts.iter().any(|attempt| matches!(attempt.outcome(state), Outcome::Open(_)))
-        }
+        // Emptying a test is the fastest way to pass it.
+        Some(ChoiceRule::First) => have_all_ended || best.edited_tests().is_empty(),
+        Some(ChoiceRule::Best) => have_all_ended,
         Some(ChoiceRule::Manual) | None => false,
     };
-    // Checks that pass without any change say little about an attempt.
-    let rank = |attempt: &&SessionRecord| {
-        let summary = &attempt.summary;
-        (summary.files_changed == 0, summary.files_changed, summary.tokens())
-    };
-    if let Some(best) =
-        attempts.into_iter().filter(|attempt| is_due && attempt.is_done(state)).min_by_key(rank)
-    {
+    let best = attempts
+        .iter()
+        .copied()
+        .filter(|attempt| attempt.is_done(state))
+        .min_by_key(|attempt| Rank::of(attempt));
+    if let Some(best) = best.filter(is_due) {
         choose(tx, task, best.id);
+    }
+}
+
+/// The lowest wins. The fields are in the order of their weight.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    has_edited_tests: bool,
+    /// Checks that pass without any change say little about an attempt.
+    has_changed_nothing: bool,
+    /// Without those that only add tests.
+    files: u32,
+    lacks_new_tests: bool,
+    tokens: u64,
+}
+
+impl Rank {
+    fn of(attempt: &SessionRecord) -> Self {
+        let summary = &attempt.summary;
+        let added_tests = summary.report.as_ref().map_or(0, |report| report.added_tests);
+        let files = summary.files_changed.saturating_sub(added_tests);
+        Self {
+            has_edited_tests: !attempt.edited_tests().is_empty(),
+            has_changed_nothing: files == 0,
+            files,
+            lacks_new_tests: added_tests == 0,
+            tokens: summary.tokens(),
+        }
     }
 }
 

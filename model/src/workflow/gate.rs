@@ -4,7 +4,7 @@
 
 use uuid::Uuid;
 
-use super::{Handed, Outcome};
+use super::{Handed, Progress};
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::command::{Command, Launch};
@@ -27,11 +27,11 @@ enum Verdict {
 fn verdict(state: &State, session: &SessionRecord, spec: &RunnerSpec) -> Verdict {
     let (mut awaited, mut handed) = (Vec::new(), Vec::new());
     for predecessor in session.predecessors() {
-        match predecessor.outcome(state) {
-            Outcome::Failed(cause) => return Verdict::Skip(cause),
-            Outcome::Open(remark) => awaited.push(format!("{}{remark}", predecessor.name)),
+        match predecessor.progress(state) {
+            Progress::Failed(cause) => return Verdict::Skip(cause),
+            Progress::Open(remark) => awaited.push(format!("{}{remark}", predecessor.name)),
             // The launch has checked this, but a resume can have changed it (rule W3).
-            Outcome::Succeeded(done)
+            Progress::Succeeded(done, _)
                 if (done.spec.isolation.is_sandboxed() && !spec.isolation.is_sandboxed())
                     || (done.spec.is_guarded() && !spec.is_guarded()) =>
             {
@@ -40,10 +40,10 @@ fn verdict(state: &State, session: &SessionRecord, spec: &RunnerSpec) -> Verdict
                     done.name, session.name
                 ));
             }
-            Outcome::Succeeded(done) => handed.extend(done.resume_point.map(|point| Handed {
+            Progress::Succeeded(done, checkpoint) => handed.extend(done.resume_point.map(|point| Handed {
                 session: done.id,
                 epoch: point.epoch,
-                checkpoint: done.summary.checkpoint.clone(),
+                checkpoint,
             })),
         }
     }

@@ -22,7 +22,8 @@ use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::command::Launch;
 use crate::id::{Epoch, ProjectName, RunnerId, RunnerName};
-use crate::runner::{RunnerRecord, RunnerSpec, RunnerState, Want};
+use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::session::result::Outcome;
 use crate::session::{self, SessionRecord};
 use crate::state::State;
 
@@ -72,7 +73,7 @@ pub struct Predecessor {
     pub handed: Option<Handed>,
 }
 
-/// The run of a predecessor that has succeeded, and the commit of its last checkpoint.
+/// The run of a predecessor that has succeeded, and the checkpoint of its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Handed {
     pub session: Uuid,
@@ -93,10 +94,11 @@ pub struct Attempt {
 
 /// How far a task has got.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Outcome<'a> {
+enum Progress<'a> {
     /// With a remark, if it may stay so without a person.
     Open(&'static str),
-    Succeeded(&'a SessionRecord),
+    /// With the checkpoint to hand on.
+    Succeeded(&'a SessionRecord, String),
     /// Says what has happened, and what helps.
     Failed(String),
 }
@@ -164,11 +166,11 @@ impl Predecessor {
             .map_or_else(|| state.attempts(self.id), |only| vec![only])
     }
 
-    fn outcome<'a>(&self, state: &'a State) -> Outcome<'a> {
+    fn progress<'a>(&self, state: &'a State) -> Progress<'a> {
         match &self.sessions(state)[..] {
-            [] => Outcome::Failed(format!("{} was deleted; launch the task again", self.name)),
-            [only] if only.attempt().is_none() => only.outcome(state),
-            all => attempts::outcome(state, &self.name, all),
+            [] => Progress::Failed(format!("{} was deleted; launch the task again", self.name)),
+            [only] if only.attempt().is_none() => only.progress(state),
+            all => attempts::progress(state, &self.name, all),
         }
     }
 }
@@ -204,7 +206,7 @@ impl SessionRecord {
         let awaited =
             self.predecessors().iter().filter(|_| self.is_held() && self.owning_runner(state).is_some());
         awaited
-            .filter(|one| matches!(one.outcome(state), Outcome::Open(_)))
+            .filter(|one| matches!(one.progress(state), Progress::Open(_)))
             .map(|one| one.name.clone())
             .collect()
     }
@@ -221,46 +223,41 @@ impl SessionRecord {
         })
     }
 
-    /// Whether its last run has ended well, and is stored whole.
+    /// Whether its work can be handed on.
     #[must_use]
     pub fn is_done(&self, state: &State) -> bool {
-        matches!(self.outcome(state), Outcome::Succeeded(_))
+        matches!(self.progress(state), Progress::Succeeded(..))
     }
 
-    fn outcome<'a>(&'a self, state: &State) -> Outcome<'a> {
-        let (name, runner) = (&self.name, self.runner.and_then(|id| state.runner(id)));
-        let skipped_because = self.step.as_ref().map_or("", |step| &step.skipped_because);
-        let failed = |what: &str| {
-            Outcome::Failed(format!("{name} {what}; `stratavore resume {name}` continues the rest"))
-        };
-        if self.owning_runner(state).is_some() {
-            Outcome::Open("")
-        } else if !skipped_because.is_empty() {
-            Outcome::Failed(skipped_because.into())
-        } else if !runner.map_or(self.has_succeeded, has_exited_well) {
-            failed(if runner.is_some_and(|runner| runner.want != Want::Run) {
-                "was stopped"
-            } else {
-                "has failed"
-            })
-        } else if !self.summary.closed || !self.summary.problem.is_empty() {
-            Outcome::Open(" (its host has yet to store its files)")
-        } else if self.summary.checkpoint.is_empty() {
-            failed("has stored no files")
+    fn progress<'a>(&'a self, state: &State) -> Progress<'a> {
+        const STORING: Progress<'_> = Progress::Open(" (its host has yet to store its files)");
+        let name = &self.name;
+        // The text is replicated state.
+        let flag = if state.is_version_at_least(crate::VERSION_8) && self.spec.has_coding_agent() {
+            " --task"
         } else {
-            Outcome::Succeeded(self)
+            ""
+        };
+        let failed = |what: &str| {
+            Progress::Failed(format!("{name} {what}; `stratavore resume {name}{flag}` continues the rest"))
+        };
+        let Some(result) = self.result(state) else {
+            return if self.owning_runner(state).is_some() { Progress::Open("") } else { STORING };
+        };
+        match result.outcome {
+            Outcome::Skipped => Progress::Failed(result.reason.unwrap_or_default()),
+            Outcome::Stopped => failed("was stopped"),
+            Outcome::Failed | Outcome::ChecksFailed => failed("has failed"),
+            Outcome::NeedsAnswer => Progress::Failed(format!(
+                "{name} needs an answer; `stratavore resume {name} -m ANSWER` continues the rest"
+            )),
+            Outcome::Succeeded | Outcome::Accepted | Outcome::Unstored => match result.handed_checkpoint() {
+                Some(checkpoint) => Progress::Succeeded(self, checkpoint.clone()),
+                None if self.summary.problem.is_empty() => failed("has stored no files"),
+                None => STORING,
+            },
         }
     }
-}
-
-/// A program may exit with 0 when it is told to stop, but the exit then has another reason.
-pub(crate) fn is_success(state: RunnerState, exit: Option<&crate::Exit>) -> bool {
-    state == RunnerState::Terminated
-        && exit.is_some_and(|exit| exit.code == Some(0) && exit.reason == "exited")
-}
-
-fn has_exited_well(runner: &RunnerRecord) -> bool {
-    is_success(runner.state, runner.exit.as_deref())
 }
 
 /// The newest session or attempt of the project that has this name, or the one with this id.

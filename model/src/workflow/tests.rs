@@ -2,6 +2,9 @@ use super::{ChoiceRule, Task};
 use crate::command::{ChooseAttempt, CreateSchedule, DeleteSession, FireSchedule, PublishSession};
 use crate::lab::tasks::{FEATURES, contest, task};
 use crate::lab::{Lab, admin};
+use crate::session::Summary;
+use crate::session::report::TaskReport;
+use crate::session::result::Outcome;
 use crate::{Code, Command, EventKind, HostId, Isolation, Millis, RunnerState};
 
 fn farm(tasks: Vec<Task>) -> (Lab, HostId) {
@@ -235,4 +238,101 @@ fn a_schedule_launches_all_of_its_tasks_or_none() {
     lab.finish_task(host, "a", 1);
     lab.resume("a").unwrap();
     assert_eq!(fire(&mut lab, 2), ("still_running".into(), 2));
+}
+
+fn report(summary: &mut Summary) -> &mut TaskReport {
+    summary.report.get_or_insert_default()
+}
+
+fn outcome(lab: &Lab, name: &str) -> Option<Outcome> {
+    lab.session_named(name).result.as_ref().map(|result| result.outcome)
+}
+
+#[test]
+fn w5_a_successor_starts_only_after_a_result_that_a_person_would_call_a_success() {
+    type Change = fn(&mut Summary);
+    let denied: Change = |summary| report(summary).denied.push("Bash: make".into());
+    let blocked: Change = |summary| {
+        report(summary).denied.push("Edit: a".into());
+        report(summary).was_blocked = true;
+    };
+    let asks: Change = |summary| report(summary).answer = "**Which one?**\n\n1. This\n2. That".into();
+    let cases: [(i32, u32, Change, Outcome); 12] = [
+        (0, 0, |_| {}, Outcome::Succeeded),
+        (1, 1, |_| {}, Outcome::Failed),
+        (10, 1, |_| {}, Outcome::Failed),
+        (
+            10,
+            1,
+            |summary| summary.checks.get_or_insert_default().state = "failed".into(),
+            Outcome::ChecksFailed,
+        ),
+        (0, 1, |summary| report(summary).problem = Some("no turn".into()), Outcome::Failed),
+        (0, 0, denied, Outcome::Succeeded),
+        (0, 0, blocked, Outcome::Failed),
+        (0, 1, blocked, Outcome::Succeeded),
+        (0, 0, asks, Outcome::NeedsAnswer),
+        (0, 1, asks, Outcome::Succeeded),
+        (
+            0,
+            0,
+            |summary| report(summary).answer = "A finding. ".repeat(80) + "Shall I mend it?",
+            Outcome::Succeeded,
+        ),
+        (0, 1, |summary| summary.problem = "not stored".into(), Outcome::Unstored),
+    ];
+    for (number, (code, files, change, expected)) in cases.into_iter().enumerate() {
+        let (mut lab, host) = farm(vec![task("a", &[]), task("b", &["a"])]);
+        lab.run_task(host, "a", code);
+        assert_eq!(outcome(&lab, "a"), (code != 0).then_some(Outcome::Failed));
+        lab.store_task_with("a", |summary| {
+            summary.files_changed = files;
+            change(summary);
+        });
+        assert_eq!(outcome(&lab, "a"), Some(expected), "case {number}");
+        assert_eq!(handed(&lab, "b").len(), usize::from(expected.is_success()), "case {number}");
+        assert_eq!(lab.events_of(EventKind::TaskSucceeded), usize::from(expected.is_success()));
+    }
+}
+
+#[test]
+fn w5_later_edits_are_handed_on_only_when_a_person_accepts_them() {
+    let (mut lab, host) = farm(vec![task("a", &[]), task("b", &["a"]), task("c", &["b"])]);
+    assert!(lab.accept("a").unwrap_err().message.contains("no result yet"));
+    lab.finish_task(host, "a", 0);
+    lab.store_task_with("a", |summary| summary.checkpoint = "unchecked".into());
+    lab.launch_tasks(vec![task("late", &["a"])]).unwrap();
+    assert_eq!(handed(&lab, "late"), ["a"]);
+
+    lab.run_task(host, "b", 1);
+    assert!(lab.accept("b").unwrap_err().message.contains("no stored files"));
+    assert!(lab.accept("c").unwrap_err().message.contains("skipped"));
+    lab.store_task("b", 1);
+    lab.store_task_with("b", |summary| summary.checkpoint = "mended".into());
+    lab.accept("b").unwrap();
+    assert_eq!((outcome(&lab, "b"), handed(&lab, "c")), (Some(Outcome::Accepted), vec!["mended".into()]));
+    lab.restart(lab.runner_of("b").id).unwrap();
+    assert_eq!(outcome(&lab, "b"), None);
+}
+
+#[test]
+fn w4_editing_a_test_ranks_last_and_adding_one_costs_nothing() {
+    // Changed files, those of them that add tests, and whether a test was edited.
+    for (rule, attempts, winner) in [
+        (ChoiceRule::Best, [(1, 0, true), (3, 0, false), (2, 0, false)], "part-3"),
+        (ChoiceRule::Best, [(2, 0, false), (5, 3, false), (1, 1, false)], "part-2"),
+        (ChoiceRule::First, [(1, 0, true), (1, 0, true), (9, 0, false)], "part-3"),
+        (ChoiceRule::First, [(2, 0, true), (1, 0, true), (3, 0, true)], "part-2"),
+    ] {
+        let (mut lab, host) = farm(vec![contest("part", &[], rule), task("next", &["part"])]);
+        for (name, (files, added, has_edited)) in ["part-1", "part-2", "part-3"].into_iter().zip(attempts) {
+            lab.run_task(host, name, 0);
+            lab.store_task_with(name, |summary| {
+                summary.files_changed = files;
+                report(summary).added_tests = added;
+                report(summary).edited_tests.extend(has_edited.then(|| "test.sh".into()));
+            });
+        }
+        assert_eq!(handed(&lab, "next"), [winner], "{rule:?} {attempts:?}");
+    }
 }

@@ -1,6 +1,6 @@
 //! Launches tasks, and plays their hosts.
 
-use stratavore_model::command::{JoinSession, LaunchTasks, RecordSessionSummaries, SessionNote};
+use stratavore_model::command::{AcceptTask, JoinSession, LaunchTasks, RecordSessionSummaries, SessionNote};
 use stratavore_model::session::{self, Summary};
 use stratavore_model::workflow::{ChoiceRule, Task};
 use stratavore_model::{
@@ -74,16 +74,21 @@ impl Lab {
 
     /// The host's last report.
     pub(crate) fn store_task(&mut self, name: &str, files_changed: u32) {
+        self.store_task_with(name, |summary| summary.files_changed = files_changed);
+    }
+
+    pub(crate) fn store_task_with(&mut self, name: &str, change: impl FnOnce(&mut Summary)) {
         let (session, point) = (self.session_named(name).id, self.session_named(name).resume_point.unwrap());
-        let summary = Summary {
-            tree: "/t".into(),
-            checkpoint: name.into(),
-            closed: true,
-            files_changed,
-            ..Summary::default()
-        };
+        let mut summary =
+            Summary { tree: "/t".into(), checkpoint: name.into(), closed: true, ..Summary::default() };
+        change(&mut summary);
         let (host, notes) = (point.host, vec![SessionNote { session, epoch: point.epoch, summary }]);
         self.as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes })).unwrap();
+    }
+
+    pub(crate) fn accept(&mut self, name: &str) -> Result<Reply, Rejected> {
+        let session = self.session_named(name).id;
+        self.apply_as_admin(Command::AcceptTask(AcceptTask { session, reason: Some("known".into()) }))
     }
 
     pub(crate) fn finish_task(&mut self, host: HostId, name: &str, code: i32) {

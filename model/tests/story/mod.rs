@@ -79,6 +79,7 @@ pub(crate) fn version_7() -> Lab {
 pub(crate) fn version_8() -> Lab {
     let mut lab = version_7();
     upgrade(&mut lab, 8);
+    workflows::results(&mut lab);
     lab
 }
 

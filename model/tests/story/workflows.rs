@@ -36,3 +36,19 @@ pub(super) fn life(lab: &mut Lab) {
     lab.apply_as_admin(Command::ChooseAttempt(ChooseAttempt { session })).unwrap();
     assert!(lab.runner_of("last").admitted);
 }
+
+/// What version 8 adds: results, a person's acceptance, and the rank of an attempt that edits tests.
+pub(super) fn results(lab: &mut Lab) {
+    let host = joined(lab, "judged");
+    lab.connect_with_features(host, &FEATURES);
+    lab.launch_tasks(vec![task("asks", &[]), contest("rival", &["asks"], ChoiceRule::First)]).unwrap();
+    lab.run_task(host, "asks", 0);
+    lab.store_task_with("asks", |summary| summary.report.get_or_insert_default().answer = "Which?".into());
+    lab.accept("asks").unwrap();
+    lab.run_task(host, "rival-1", 0);
+    lab.store_task_with("rival-1", |summary| {
+        summary.report.get_or_insert_default().edited_tests.push("t".into())
+    });
+    lab.finish_task(host, "rival-2", 0);
+    assert!(lab.session_named("rival-2").is_chosen());
+}

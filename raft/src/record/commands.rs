@@ -56,6 +56,7 @@ commands! {
     Launch { project, ids, name, spec, no_queue }
     LaunchTasks { tasks, ids }
     ChooseAttempt { session }
+    AcceptTask { session, reason }
     SetProfile { project, is_for_cluster, name, description, options }
     Assign { placements }
     Report { host, host_epoch, connection, observations }

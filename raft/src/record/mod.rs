@@ -20,6 +20,7 @@ mod replay;
 mod roundtrip;
 mod rows;
 mod spending;
+mod task;
 
 use bytes::Bytes;
 use prost::Message;

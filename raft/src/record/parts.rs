@@ -103,7 +103,7 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
 });
 message!(model::SessionSpec as SessionSpec {
     id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
-    checks, publishing, guarded, profile, instructions, has_predecessors
+    checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked
 });
 message!(model::workflow::Task as Task { project, name, count, no_queue, spec, after, rivals, rule });
 numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);
@@ -126,7 +126,7 @@ message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start,
-    checks
+    checks, report
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

@@ -46,6 +46,7 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
         resumed_by: None,
         step: None,
         has_succeeded: false,
+        result: None,
     };
     (runner, from_store)
 }

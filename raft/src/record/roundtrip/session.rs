@@ -6,6 +6,7 @@ use model::command::{
     RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote, SetSecret,
 };
 use model::repository::SessionRepository;
+use model::session::result::{Acceptance, Outcome, TaskResult};
 use model::session::start::{Phase, Start};
 use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
@@ -47,6 +48,9 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         profile: "p".into(),
         instructions: "t".into(),
         has_predecessors: true,
+        mode: Some(model::session::Mode::Task),
+        prompt: Some("p".into()),
+        task_if_checked: true,
     })
 }
 
@@ -66,6 +70,18 @@ fn session_record() -> SessionRecord {
     SessionRecord {
         step: Some(Box::new(Step { after, skipped_because: "s".into(), attempt: Some(attempt) })),
         has_succeeded: true,
+        result: Some(Box::new(TaskResult {
+            outcome: Outcome::Accepted,
+            reason: Some("r".into()),
+            epoch: Some(EPOCH),
+            checkpoint: Some("c".into()),
+            acceptance: Some(Acceptance {
+                by: Actor::System,
+                at: Millis(5),
+                reason: None,
+                checkpoint: "d".into(),
+            }),
+        })),
         allowed_hosts: vec!["example.com:443".into()],
         overlaps: vec![model::session::overlap::Overlap {
             other: Some(SESSION_ID),

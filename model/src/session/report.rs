@@ -1,0 +1,67 @@
+//! What a host has seen of a task. The [result](super::result) is decided from it.
+
+use serde::Serialize;
+
+use super::SHORT_TEXT_BYTES_MAX;
+
+/// Every node keeps the answers of all tasks in memory. The conversation has the whole text.
+const ANSWER_BYTES_MAX: usize = 2048;
+const ENTRIES_MAX: usize = 8;
+/// A longer answer that ends with a question is a report with an offer to do more.
+const QUESTION_BYTES_MAX: usize = 600;
+
+/// The API's message of this name describes the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct TaskReport {
+    pub answer: String,
+    pub answer_is_cut: bool,
+    pub problem: Option<String>,
+    pub denied: Vec<String>,
+    pub was_blocked: bool,
+    pub left_running: Vec<String>,
+    pub edited_tests: Vec<String>,
+    pub added_tests: u32,
+    pub rewritten: Vec<String>,
+}
+
+impl TaskReport {
+    pub(super) fn truncate(&mut self) {
+        let shorten = |text: &mut String| text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
+        self.answer_is_cut |= self.answer.len() > ANSWER_BYTES_MAX;
+        self.answer.truncate(self.answer.floor_char_boundary(ANSWER_BYTES_MAX));
+        self.problem.iter_mut().for_each(shorten);
+        for list in [&mut self.denied, &mut self.left_running, &mut self.edited_tests, &mut self.rewritten] {
+            if list.len() > ENTRIES_MAX {
+                let rest = list.split_off(ENTRIES_MAX);
+                list.push(format!("and {} more", rest.len()));
+            }
+            list.iter_mut().for_each(shorten);
+        }
+    }
+
+    /// The question, if the answer is little more than that. A list of options may follow it.
+    pub(super) fn question(&self) -> Option<&str> {
+        let is_option = |line: &&str| {
+            let rest = line.trim_start_matches(|c: char| c.is_ascii_digit());
+            line.is_empty() || ["- ", "* ", ". ", ") "].iter().any(|mark| rest.starts_with(mark))
+        };
+        let last = self.answer.lines().map(str::trim).rfind(|line| is_question(line) || !is_option(line))?;
+        (self.answer.len() <= QUESTION_BYTES_MAX && is_question(last)).then_some(last)
+    }
+
+    pub(super) fn remarks(&self) -> impl Iterator<Item = String> {
+        [
+            ("it has changed existing tests or checks", &self.edited_tests),
+            ("these tool calls were denied", &self.denied),
+            ("this was still running, and was stopped", &self.left_running),
+            ("these files change whenever the checks run", &self.rewritten),
+        ]
+        .into_iter()
+        .filter(|(_, list)| !list.is_empty())
+        .map(|(what, list)| format!("{what}: {}", list.join(", ")))
+    }
+}
+
+pub(super) fn is_question(line: &str) -> bool {
+    line.trim_end_matches(['*', '_', ')', ' ']).ends_with(['?', '？', '؟'])
+}

@@ -1,0 +1,301 @@
+//! A task's *result*: how it has ended, and which files are handed on (rule W5 in docs/internals/protocol.md). `decide` is the only
+//! place that judges a task, and everything that shows or uses a task's success reads [`SessionRecord::result`].
+
+use serde::Serialize;
+
+use super::report::is_question;
+use super::{Mode, SessionRecord, SessionState, Workspace, checks};
+use crate::apply::tx::Tx;
+use crate::event::EventKind;
+use crate::id::Epoch;
+use crate::identity::Actor;
+use crate::runner::{Exit, RunnerRecord, RunnerState, Want};
+use crate::state::State;
+use crate::time::Millis;
+
+/// See docs/concepts/checks.md.
+const CHECKS_FAILED_EXIT_CODE: i32 = 10;
+
+/// docs/concepts/results.md explains each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum Outcome {
+    Succeeded,
+    Accepted,
+    Failed,
+    ChecksFailed,
+    NeedsAnswer,
+    Unstored,
+    Stopped,
+    Skipped,
+}
+
+/// The answer and the checks that belong to it are in the session's summary, which keeps them until the next run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct TaskResult {
+    pub outcome: Outcome,
+    /// Why it has not succeeded by itself.
+    pub reason: Option<String>,
+    /// The run that is judged. `None` if none has begun.
+    pub epoch: Option<Epoch>,
+    /// The files with which that run has ended, and on which its checks ran. Once they are stored, only a person changes the result.
+    pub checkpoint: Option<String>,
+    pub acceptance: Option<Acceptance>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Acceptance {
+    pub by: Actor,
+    pub at: Millis,
+    pub reason: Option<String>,
+    /// The files at that moment. The person may have mended them.
+    pub checkpoint: String,
+}
+
+impl Outcome {
+    pub const ALL: [Self; 8] = [
+        Self::Succeeded,
+        Self::Accepted,
+        Self::Failed,
+        Self::ChecksFailed,
+        Self::NeedsAnswer,
+        Self::Unstored,
+        Self::Stopped,
+        Self::Skipped,
+    ];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Succeeded => "succeeded",
+            Self::Accepted => "accepted",
+            Self::Failed => "failed",
+            Self::ChecksFailed => "checks_failed",
+            Self::NeedsAnswer => "needs_answer",
+            Self::Unstored => "unstored",
+            Self::Stopped => "stopped",
+            Self::Skipped => "skipped",
+        }
+    }
+
+    #[must_use]
+    pub const fn is_success(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Accepted)
+    }
+}
+
+impl TaskResult {
+    /// The files that a successor gets.
+    #[must_use]
+    pub fn handed_checkpoint(&self) -> Option<&String> {
+        self.acceptance.as_ref().map(|acceptance| &acceptance.checkpoint).or(self.checkpoint.as_ref())
+    }
+}
+
+impl SessionRecord {
+    #[must_use]
+    pub fn is_task(&self) -> bool {
+        let is_by_spec = self.spec.session.as_ref().is_some_and(|spec| match spec.mode {
+            Some(mode) => mode == Mode::Task,
+            None => !spec.has_conversation() && !self.spec.command.is_empty(),
+        });
+        is_by_spec || self.summary.task || self.summary.checks.is_some() || self.is_woken()
+    }
+
+    /// Whether the cluster has started its last run, for a pull.
+    #[must_use]
+    pub fn is_woken(&self) -> bool {
+        self.spec.publishing().is_some_and(|publishing| publishing.woken)
+    }
+
+    /// `None` while it runs, and after a good exit until its host has reported. A chat has one too, for the tasks that wait for it.
+    #[must_use]
+    pub fn result(&self, state: &State) -> Option<TaskResult> {
+        if self.owning_runner(state).is_some() {
+            return None;
+        }
+        let runner = self.runner.and_then(|id| state.runner(id));
+        let is_final = |stored: &&TaskResult| {
+            let is_failure_on_record =
+                runner.is_none() && !self.has_succeeded && self.skipped_because().is_none();
+            stored.epoch == self.resume_point.map(|point| point.epoch)
+                && (stored.handed_checkpoint().is_some() || is_failure_on_record)
+        };
+        self.result.as_deref().filter(is_final).cloned().or_else(|| decide(self, runner))
+    }
+
+    /// The result to show to people.
+    #[must_use]
+    pub fn task_result(&self, state: &State) -> Option<TaskResult> {
+        self.is_task().then(|| self.result(state))?
+    }
+
+    #[must_use]
+    pub fn is_accepted(&self) -> bool {
+        self.result.as_ref().is_some_and(|result| result.acceptance.is_some())
+    }
+
+    #[must_use]
+    pub fn edited_tests(&self) -> &[String] {
+        self.summary.report.as_ref().map_or(&[], |report| &report.edited_tests)
+    }
+
+    /// What a person should know beside the outcome and its reason.
+    #[must_use]
+    pub fn remarks(&self, result: &TaskResult) -> Vec<String> {
+        let summary = &self.summary;
+        let mut remarks = Vec::from_iter(summary.report.iter().flat_map(|report| report.remarks()));
+        for check in
+            summary.checks.iter().flat_map(|checks| &checks.results).filter(|check| check.fails_on_base)
+        {
+            remarks.push(format!("`{:.80}` {}, and fails on the base too", check.command, check.failure));
+        }
+        if result.outcome == Outcome::Succeeded {
+            let doubts = [
+                (result.checkpoint.is_none(), "its files exist only in the project's directory"),
+                (result.checkpoint.is_some() && summary.files_changed == 0, "it has changed no file"),
+                (summary.checks.is_none(), "no checks have run"),
+                (is_question(&summary.last_sentence), "it ends with a question"),
+            ];
+            remarks.extend(doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()));
+        }
+        remarks.extend(Some(&summary.missing).filter(|text| !text.is_empty()).cloned());
+        remarks
+    }
+
+    /// The reason of a result for which lists show the session as `failed`.
+    pub(super) fn shown_failure(&self) -> Option<&String> {
+        let result = self.result.as_ref().filter(|_| self.is_task() && self.has_succeeded)?;
+        let is_failure = match result.outcome {
+            Outcome::Failed | Outcome::ChecksFailed => true,
+            // A pull asks the question on the forge and in the inbox.
+            Outcome::NeedsAnswer => self.spec.publishing().is_none(),
+            _ => false,
+        };
+        result.reason.as_ref().filter(|_| is_failure)
+    }
+
+    /// Its newest checkpoint, if its host has stored the whole run.
+    pub(crate) fn stored_checkpoint(&self) -> Option<&String> {
+        let summary = &self.summary;
+        (summary.closed && summary.problem.is_empty() && !summary.checkpoint.is_empty())
+            .then_some(&summary.checkpoint)
+    }
+
+    fn skipped_because(&self) -> Option<&String> {
+        self.step.as_ref().map(|step| &step.skipped_because).filter(|cause| !cause.is_empty())
+    }
+
+    /// Whether the person has its files without the store.
+    fn works_in_place(&self) -> bool {
+        !self.spec.isolation.is_sandboxed()
+            && self.spec.session.as_ref().is_some_and(|spec| {
+                matches!(spec.workspace, Workspace::Auto | Workspace::Path) && spec.repository.is_none()
+            })
+    }
+}
+
+/// A program may exit with 0 when it is told to stop, but the exit then has another reason.
+pub(crate) fn is_good_exit(state: RunnerState, exit: Option<&Exit>) -> bool {
+    state == RunnerState::Terminated
+        && exit.is_some_and(|exit| exit.code == Some(0) && exit.reason == "exited")
+}
+
+/// Judges a session that has no owner. `runner` is its last, unless that row is gone.
+fn decide(session: &SessionRecord, runner: Option<&RunnerRecord>) -> Option<TaskResult> {
+    let has_exited_well =
+        runner.map_or(session.has_succeeded, |runner| is_good_exit(runner.state, runner.exit.as_deref()));
+    let failure = if let Some(cause) = session.skipped_because() {
+        Some((Outcome::Skipped, cause.clone()))
+    } else if !has_exited_well {
+        Some(failure_of_exit(session, runner))
+    } else if session.summary.closed {
+        failure_of_work(session).or_else(|| failure_of_storing(session))
+    } else {
+        return None;
+    };
+    Some(TaskResult {
+        outcome: failure.as_ref().map_or(Outcome::Succeeded, |(outcome, _)| *outcome),
+        reason: failure.map(|(_, reason)| reason),
+        epoch: session.resume_point.map(|point| point.epoch),
+        checkpoint: session.stored_checkpoint().cloned(),
+        acceptance: None,
+    })
+}
+
+fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (Outcome, String) {
+    let summary = &session.summary;
+    let reported = Some(&summary.detail)
+        .filter(|detail| summary.state() == SessionState::Failed && !detail.is_empty())
+        .cloned();
+    let Some(runner) = runner else {
+        return (
+            Outcome::Failed,
+            reported.unwrap_or_else(|| "the cluster has no record of a good end".into()),
+        );
+    };
+    let cause = runner.reason.replace('_', " ");
+    let code = runner.exit.as_ref().filter(|exit| exit.reason == "exited").and_then(|exit| exit.code);
+    if runner.want != Want::Run {
+        return (Outcome::Stopped, format!("it was stopped before it had finished ({cause})"));
+    }
+    let is_for_checks = code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::FAILED;
+    let reason = reported.unwrap_or_else(|| match code {
+        Some(code) => format!("exited with {code}"),
+        None => format!("it has ended before it had finished ({cause})"),
+    });
+    (if is_for_checks { Outcome::ChecksFailed } else { Outcome::Failed }, reason)
+}
+
+/// Coding agents also exit with 0 when they could do nothing.
+fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
+    let summary = &session.summary;
+    let spec = session.spec.session.as_ref().filter(|_| session.is_task())?;
+    let Some(report) = &summary.report else {
+        // A host of an earlier release runs no checks after a chat.
+        let is_unchecked =
+            spec.mode == Some(Mode::Task) && spec.chat && !summary.task && summary.checks.is_none();
+        return is_unchecked.then(|| (Outcome::Failed, "its host is too old to check a chat".into()));
+    };
+    if let Some(problem) = &report.problem {
+        return Some((Outcome::Failed, problem.clone()));
+    }
+    if summary.files_changed > 0 || summary.checkpoint.is_empty() {
+        return None;
+    }
+    if let Some(call) = report.denied.first().filter(|_| report.was_blocked) {
+        return Some((Outcome::Failed, format!("it has changed no file, and was denied {call}")));
+    }
+    report
+        .question()
+        .map(|question| (Outcome::NeedsAnswer, format!("it has changed no file, and asks: {question}")))
+}
+
+fn failure_of_storing(session: &SessionRecord) -> Option<(Outcome, String)> {
+    let problem = &session.summary.problem;
+    let reason = if problem.is_empty() { "it has stored no files" } else { problem };
+    (session.stored_checkpoint().is_none() && !session.works_in_place())
+        .then(|| (Outcome::Unstored, reason.into()))
+}
+
+/// Stores the results of the sessions that the entry has changed.
+pub(crate) fn record(tx: &mut Tx<'_>) {
+    if !tx.state().is_version_at_least(crate::VERSION_8) {
+        return;
+    }
+    for id in std::collections::BTreeSet::from_iter(tx.changed_sessions()) {
+        let Some(session) = tx.state().session(id).filter(|session| !session.deleted) else { continue };
+        let result = session.result(tx.state()).map(Box::new);
+        if result == session.result {
+            continue;
+        }
+        let was_success = session.result.as_ref().map(|result| result.outcome.is_success());
+        let is_success = result.as_ref().map(|result| result.outcome.is_success());
+        let session = SessionRecord { result, ..session.clone() };
+        match is_success.filter(|_| is_success != was_success && session.is_task()) {
+            Some(true) => tx.emit_session_event(EventKind::TaskSucceeded, &session),
+            Some(false) => tx.emit_session_event(EventKind::TaskFailed, &session),
+            None => {}
+        }
+        tx.put(session.into());
+    }
+}

@@ -1,0 +1,21 @@
+//! How a session's mode and a task's result are stored.
+
+use stratavore_model::session::Mode;
+use stratavore_model::session::report::TaskReport;
+use stratavore_model::session::result::{Acceptance, Outcome, TaskResult};
+use stratavore_proto::raft as pb;
+
+use super::RecordError;
+use super::fields::{Field, Stored, message, scalar};
+
+scalar!(Mode as String: |mode: &Self| mode.as_str().to_owned(), |word: String| {
+    Self::parse(&word).ok_or(RecordError::Unknown("mode of a session"))
+});
+scalar!(Outcome as String: |outcome: &Self| outcome.as_str().to_owned(), |word: String| {
+    Self::ALL.into_iter().find(|outcome| outcome.as_str() == word).ok_or(RecordError::Unknown("outcome of a task"))
+});
+message!(TaskReport as TaskReport {
+    answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten
+});
+message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptance });
+message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });
