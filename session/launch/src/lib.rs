@@ -3,6 +3,7 @@
 //! The node calls it for every request that has choices. The command line calls it too, but only to learn which settings to
 //! upload, and in place of nodes that are older than this function.
 
+mod mode;
 mod profile;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use stratavore_proto::v1::{
     Workspace,
 };
 
+pub use self::mode::{continue_from, mode_of};
 pub use self::profile::with_profile;
 pub use self::workflow::{attempts, is_workflow};
 
@@ -81,18 +83,11 @@ pub fn complete(
         choices.agent = ANY_AGENT.into();
     }
     let named = named_kind(&spec, &choices, project)?;
-    if let Some(task) = &choices.task {
-        add_task(&mut spec.command, named, project, task)?;
-    }
     let kind = named.unwrap_or_else(|| implied_kind(&spec, &choices, project));
     if kind == Kind::Command {
         check_plain_command(&spec, &choices)?;
-    } else if spec.command.is_empty() {
-        spec.command = project.command_for(kind);
     }
-    if !choices.model.is_empty() {
-        add_model(&mut spec.command, kind, &choices.model)?;
-    }
+    spec.command = build_command(spec.command, &choices, kind, project)?;
     check_ending(&spec, &choices, kind, project)?;
     workflow::check(&spec, &choices, kind, project)?;
     let has_source =
@@ -110,51 +105,66 @@ pub fn complete(
         }
     }
     if is_session {
-        // Every field is listed, so that a new choice does not compile until it has a meaning.
-        let LaunchChoices {
-            chat,
-            workspace,
-            message,
-            home,
-            origin,
-            branch,
-            inputs,
-            checks,
-            pull_request,
-            agent: _,
-            model: _,
-            task: _,
-            has_agent_settings: _,
-            profile,
-            instructions,
-            // The node takes these out beforehand: they are about several sessions.
-            after: _,
-            attempts: _,
-            choose: _,
-        } = choices;
-        let (id, agent, program) = (String::new(), kind.name().into(), required_program(&spec));
-        // Whether a session starts from the project's repository is decided when the launch is applied.
-        let repository = (!branch.is_empty()).then(|| SessionRepository { branch, ..Default::default() });
-        spec.session = Some(SessionSpec {
-            id,
-            agent,
-            chat,
-            workspace,
-            program,
-            home,
-            message,
-            origin,
-            repository,
-            inputs,
-            checks,
-            publishing: pull_request.then(Publishing::default),
-            guarded: false,
-            profile,
-            instructions,
-        });
+        let mode = mode::of_launch(&spec, &choices, kind, project);
+        spec.session = Some(session_spec(&spec, choices, kind, mode));
     }
     spec.set_on_disconnect(on_disconnect(&spec));
     Ok(spec)
+}
+
+fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mode) -> SessionSpec {
+    // Every field is listed, so that a new choice does not compile until it has a meaning.
+    let LaunchChoices {
+        chat,
+        workspace,
+        message,
+        home,
+        origin,
+        branch,
+        inputs,
+        checks,
+        pull_request,
+        agent: _,
+        model: _,
+        task,
+        task_if_checked,
+        has_agent_settings: _,
+        profile,
+        instructions,
+        // The node takes these out beforehand: they are about several sessions.
+        after: _,
+        attempts: _,
+        choose: _,
+    } = choices;
+    let (id, agent, program) = (String::new(), kind.name().into(), required_program(spec));
+    // Whether a session starts from the project's repository is decided when the launch is applied.
+    let repository = (!branch.is_empty()).then(|| SessionRepository { branch, ..Default::default() });
+    let message = match &task {
+        Some(task) if takes_task_as_message(kind) => format!("{task}\n\n{message}").trim_end().into(),
+        _ => message,
+    };
+    let prompt =
+        task.or_else(|| kind.prompt(&spec.command)).filter(|_| mode == Mode::Task && kind != Kind::Command);
+    SessionSpec {
+        id,
+        agent,
+        chat,
+        workspace,
+        program,
+        home,
+        message,
+        origin,
+        repository,
+        inputs,
+        checks,
+        publishing: pull_request.then(Publishing::default),
+        guarded: false,
+        profile,
+        instructions,
+        mode: mode.name().into(),
+        prompt: prompt.unwrap_or_default(),
+        task_if_checked,
+    }
 }
 
 /// Whether the launch is a plain command in every project, so that [`complete`] can do without the project.
@@ -276,7 +286,7 @@ fn named_kind(
 fn implied_kind(spec: &RunnerSpec, choices: &LaunchChoices, project: ProjectDefaults<'_>) -> Kind {
     if spec.command.is_empty() {
         // Where nothing says what to run, the options and settings of a coding agent ask for one.
-        let wants_agent = is_tuned(spec, choices) || choices.has_agent_settings;
+        let wants_agent = is_tuned(spec, choices) || choices.has_agent_settings || choices.task.is_some();
         return project.kind().unwrap_or(if wants_agent { Kind::DEFAULT_AGENT } else { Kind::Command });
     }
     // A project can turn recognition off.
@@ -304,18 +314,6 @@ fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(),
     }
 }
 
-fn ends_by_itself(
-    spec: &RunnerSpec,
-    choices: &LaunchChoices,
-    kind: Kind,
-    project: ProjectDefaults<'_>,
-) -> bool {
-    match kind {
-        Kind::Command => !spec.command.is_empty() || !project.command.is_empty(),
-        _ => kind.mode(&spec.command, choices.chat, spec.tty) == Mode::Task,
-    }
-}
-
 /// Refuses checks that would never run, and a pull request that could never be made.
 fn check_ending(
     spec: &RunnerSpec,
@@ -332,12 +330,12 @@ fn check_ending(
         });
     }
     let Some(checks) = &choices.checks else { return Ok(()) };
-    let is_task = ends_by_itself(spec, choices, kind, project);
+    let is_task = mode::of_launch(spec, choices, kind, project) == Mode::Task;
     let commands = &checks.commands;
     let (why, next) = if !is_task && !choices.pull_request {
         (
             "they run when a task ends, and this is a chat, a terminal or a shell",
-            "launch a task, such as `-- claude -p PROMPT`, or add --pr",
+            "launch a task, such as with --task PROMPT, or add --pr",
         )
     } else if commands.iter().any(|command| command.trim().is_empty() || command.contains('\0')) {
         ("a command is empty, or has a NUL character", "give a shell command, such as --check 'make test'")
@@ -351,26 +349,51 @@ fn check_ending(
     Err(Refusal { field: "choices.checks", what: "the checks cannot be used", why, next })
 }
 
-/// Appends the task to the command, after the argument that makes a coding agent do it and exit.
-fn add_task(
-    command: &mut Vec<String>,
-    named: Option<Kind>,
+/// The command of every launch: what was typed, or else the project's with its options, and then the model and the task.
+fn build_command(
+    mut command: Vec<String>,
+    choices: &LaunchChoices,
+    kind: Kind,
     project: ProjectDefaults<'_>,
-    task: &str,
-) -> Result<(), Refusal> {
-    if command.is_empty() {
-        let of_project = || project.kind().map(|kind| project.command_for(kind)).unwrap_or_default();
-        *command = named.map_or_else(of_project, Kind::default_command);
+) -> Result<Vec<String>, Refusal> {
+    // The cluster fills in a plain command that gets no arguments.
+    if command.is_empty() && (kind != Kind::Command || choices.task.is_some()) {
+        command = project.command_for(kind);
+        if !choices.model.is_empty() {
+            remove_model(&mut command, kind);
+        }
     }
-    if command.is_empty() {
-        return Err(Refusal {
-            field: "choices.task",
-            what: "a task needs a coding agent or a command",
-            why: "the project has no default command",
-            next: "add --agent claude",
-        });
+    if !choices.model.is_empty() {
+        add_model(&mut command, kind, &choices.model)?;
     }
-    let spellings = recognise_kind(command).coding_agent().map_or(&[][..], |agent| agent.task_arguments);
+    if let Some(task) = &choices.task {
+        add_task(&mut command, kind, task)?;
+    }
+    Ok(command)
+}
+
+fn takes_task_as_message(kind: Kind) -> bool {
+    kind.coding_agent().is_some_and(|agent| agent.task_arguments.is_empty())
+}
+
+/// Appends the task to the command, after the argument that makes a coding agent do it and exit.
+fn add_task(command: &mut Vec<String>, kind: Kind, task: &str) -> Result<(), Refusal> {
+    let refusal = |what, why, next| Err(Refusal { field: "choices.task", what, why, next });
+    if command.is_empty() {
+        return refusal(
+            "a task needs a coding agent or a command",
+            "the project has no default command",
+            "add --agent claude",
+        );
+    }
+    if kind != Kind::Command && task.trim().is_empty() {
+        return refusal("the task is empty", "the coding agent would have nothing to do", "give it a prompt");
+    }
+    if takes_task_as_message(kind) {
+        return Ok(());
+    }
+    let agent = kind.coding_agent().or_else(|| recognise_kind(command).coding_agent());
+    let spellings = agent.map_or(&[][..], |agent| agent.task_arguments);
     if let Some(argument) = spellings.first() {
         if !command.iter().any(|word| spellings.contains(&word.as_str())) {
             command.push((*argument).into());
@@ -386,6 +409,15 @@ fn names_model(command: &[String], kind: Kind) -> bool {
     let spellings = kind.coding_agent().map_or(&[][..], |agent| agent.model_options);
     let mut options = command.iter().take_while(|word| *word != "--");
     options.any(|word| spellings.contains(&word.split('=').next().unwrap_or_default()))
+}
+
+/// A launch's model takes the place of the project's.
+fn remove_model(command: &mut Vec<String>, kind: Kind) {
+    while let Some(at) = (0..command.len()).find(|at| names_model(&command[..=*at], kind)) {
+        if !command.remove(at).contains('=') && at < command.len() {
+            command.remove(at);
+        }
+    }
 }
 
 /// Puts the option for the model directly after the program's name.

@@ -57,7 +57,7 @@ fn a_model_and_a_task_become_the_programs_own_arguments() {
         ("", "claude --model=other", "choices.model"),
         ("acp", "", "choices.model"),
         ("", "make", "choices.model"),
-        ("", "", "choices.task"),
+        ("", "", "claude: claude --model=m -p -- -x"),
     ] {
         let choices = LaunchChoices { model: "m".into(), task: Some("-x".into()), ..agent(named) };
         assert_eq!(meaning(typed(command), choices, NOTHING), expected, "{named} {command}");
@@ -200,4 +200,43 @@ fn a_launch_wins_over_its_profile_and_lists_add_up() {
         own.session.unwrap().checks,
         Some(Checks { commands: vec!["lint".into(), "test".into()], rounds: Some(1) })
     );
+}
+
+#[test]
+fn a_task_keeps_the_options_of_the_project_however_its_agent_is_named() {
+    let limited = ("", "claude --model big --max-turns 3");
+    for (named, model, project, expected) in [
+        ("", "", limited, "claude: claude --model big --max-turns 3 -p -- go"),
+        ("claude", "", limited, "claude: claude --model big --max-turns 3 -p -- go"),
+        ("any", "small", limited, "claude: claude --model=small --max-turns 3 -p -- go"),
+        ("codex", "", limited, "codex: codex exec -- go"),
+        ("", "", ("claude", "wrapper -x"), "claude: wrapper -x -p -- go"),
+        ("", "", NOTHING, "claude: claude -p -- go"),
+        ("acp", "", NOTHING, "acp: opencode acp"),
+        ("command", "", NOTHING, "choices.task"),
+    ] {
+        let choices = LaunchChoices { model: model.into(), task: Some("go".into()), ..agent(named) };
+        assert_eq!(meaning(typed(""), choices, project), expected);
+    }
+}
+
+#[test]
+fn mode_and_prompt_last_through_a_resume_by_a_client_that_drops_them() {
+    let task = || LaunchChoices { task: Some("go".into()), ..agent("") };
+    for (command, choices, resumed_with, expected) in [
+        ("claude -p go", agent(""), None, "task go"),
+        ("codex exec go", agent(""), None, "task go"),
+        ("opencode acp", task(), None, "task go"),
+        ("claude hello", LaunchChoices { chat: true, ..agent("") }, None, "chat "),
+        ("claude", task(), Some("claude"), "chat "),
+        ("claude", agent(""), Some("claude -p more"), "task more"),
+    ] {
+        let first = complete(typed(command), choices, ProjectDefaults::default()).unwrap();
+        let session = SessionSpec { agent: kind_of(&first).name().into(), chat: true, ..Default::default() };
+        let command = resumed_with.map_or_else(|| first.command.clone(), words);
+        let mut next = RunnerSpec { command, session: Some(session), ..Default::default() };
+        continue_from(&mut next, &first);
+        let session = next.session.unwrap();
+        assert_eq!(format!("{} {}", session.mode, session.prompt), expected, "{:?}", first.command);
+    }
 }

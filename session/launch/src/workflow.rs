@@ -1,9 +1,9 @@
 //! The choices that concern several sessions: `after`, `attempts` and `choose`.
 
-use stratavore_adapter::{Kind, recognise_kind};
+use stratavore_adapter::{Kind, Mode, recognise_kind};
 use stratavore_proto::v1::{AttemptChoices, LaunchChoices, RestartPolicy, RunnerSpec, Workspace};
 
-use crate::{ProjectDefaults, Refusal, ends_by_itself};
+use crate::{ProjectDefaults, Refusal, mode};
 
 const ATTEMPTS_MAX: usize = 20;
 
@@ -62,7 +62,8 @@ pub(crate) fn check(
     } else if spec.together {
         ("these sessions start one by one", "leave out --together")
     } else if competes
-        && (!ends_by_itself(spec, choices, kind, project) || spec.restart() == RestartPolicy::Always)
+        && (mode::of_launch(spec, choices, kind, project) != Mode::Task
+            || spec.restart() == RestartPolicy::Always)
     {
         (
             "they are compared when they end, and this would not end by itself",
