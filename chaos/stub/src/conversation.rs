@@ -9,6 +9,8 @@ pub(crate) struct Conversation<'a> {
     pub(crate) message: &'a str,
     /// How many tools the model has called since that message.
     pub(crate) calls: usize,
+    /// A background command has ended since then.
+    pub(crate) is_notified: bool,
     /// The tools that the request offers to the model, each with its namespace.
     pub(crate) tools: Vec<(&'a str, Option<&'a str>)>,
     /// The request asks for JSON output, as a request for a title does.
@@ -19,6 +21,10 @@ pub(crate) struct Conversation<'a> {
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn is_notification(text: &str) -> bool {
+    text.contains("<task-notification>\n<task-id>")
 }
 
 impl<'a> Conversation<'a> {
@@ -39,13 +45,16 @@ impl<'a> Conversation<'a> {
                 words.find(|word| word.starts_with('/') && word.contains("/plans/") && word.ends_with(".md"));
             found.plan_file = plan_file.unwrap_or(found.plan_file);
             // Coding agents add user messages of their own, which are enclosed in tags.
-            let is_generated = |text: &str| text.starts_with('<') && text.ends_with('>');
+            let is_generated =
+                |text: &str| (text.starts_with('<') && text.ends_with('>')) || is_notification(text);
+            let has_notification = texts.clone().filter_map(Value::as_str).any(is_notification);
             if item["role"] == "user"
                 && let Some(text) =
                     texts.filter_map(Value::as_str).map(str::trim).rfind(|text| !is_generated(text))
             {
-                (found.message, found.calls) = (text, 0);
+                (found.message, found.calls, found.is_notified) = (text, 0, false);
             }
+            found.is_notified |= has_notification;
             // Codex passes a task to a sub-agent in this form.
             if let [head, task] = blocks
                 && head["text"].as_str().is_some_and(|text| text.starts_with("Message Type: NEW_TASK"))

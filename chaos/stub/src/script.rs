@@ -28,7 +28,7 @@ pub(crate) struct Call {
 }
 
 /// The steps that call a tool, and so end a response.
-const CALLS: [&str; 6] = ["tool", "run", "agent", "ask", "draft", "plan"];
+const CALLS: [&str; 8] = ["tool", "run", "background", "worktree", "agent", "ask", "draft", "plan"];
 
 pub(crate) fn answer(conversation: &Conversation) -> Answer {
     // A request for a title quotes the script, which must not be run then.
@@ -38,6 +38,12 @@ pub(crate) fn answer(conversation: &Conversation) -> Answer {
     // The prompt of the command line and a first message arrive as two paragraphs. The last one with steps is the script.
     let mut scripts = conversation.message.rsplit("\n\n").map(steps);
     let steps = scripts.find(|steps| !steps.is_empty()).unwrap_or_default();
+    // What follows `pause` is played when the coding agent reports the end of a background command.
+    let steps = match steps.iter().position(|(verb, _)| *verb == "pause") {
+        Some(at) if conversation.is_notified => [&steps[..at], &steps[at + 1..]].concat(),
+        Some(at) => [&steps[..at], &[("say", steps[at].1)]].concat(),
+        None => steps,
+    };
     if steps.is_empty() {
         return Answer { text: format!("Heard: {}", conversation.message), ..Answer::default() };
     }
@@ -59,7 +65,9 @@ fn steps(script: &str) -> Vec<(&str, &str)> {
     script
         .split(" ;; ")
         .filter_map(|step| step.trim().split_once(": "))
-        .filter(|(verb, _)| CALLS.contains(verb) || ["say", "wait", "status", "limit"].contains(verb))
+        .filter(|(verb, _)| {
+            CALLS.contains(verb) || ["say", "pause", "wait", "status", "limit"].contains(verb)
+        })
         // Claude Code reads a plan from its plan file, so a `draft` step first writes that file.
         .flat_map(|step| (step.0 == "plan").then_some(("draft", step.1)).into_iter().chain([step]))
         .collect()
@@ -83,8 +91,12 @@ fn apply_step<'a>(
             answer.refusal =
                 Some((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?));
         }
-        // Claude Code accepts this call even if its list of tools lacks it.
+        // Claude Code accepts these two calls even if its list of tools lacks them.
         "plan" => answer.call = Some(Call { name: "ExitPlanMode".into(), namespace: None, input: json!({}) }),
+        "worktree" => {
+            answer.call =
+                Some(Call { name: "EnterWorktree".into(), namespace: None, input: json!({"name": text}) })
+        }
         _ => {
             let offered = |(name, input): (&str, Value)| {
                 let (_, namespace) = conversation.tools.iter().find(|(tool, _)| *tool == name)?;
@@ -110,6 +122,9 @@ fn tools_for<'a>(verb: &str, text: &'a str, plan_file: &str) -> Vec<(&'a str, Va
                 "// @exec: {{\"yield_time_ms\": 60000}}\ntext((await tools.exec_command({command})).output)"
             );
             vec![("Bash", shell.clone()), ("bash", shell), ("exec_command", command), ("exec", code.into())]
+        }
+        "background" => {
+            vec![("Bash", json!({"command": text, "description": text, "run_in_background": true}))]
         }
         "draft" => vec![("Write", json!({"file_path": plan_file, "content": text}))],
         "agent" => {

@@ -35,6 +35,10 @@ pub(crate) trait Adapter {
     /// terminal is available.
     fn mode(&self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode;
 
+    fn prompt(&self, _command: &[String]) -> Option<String> {
+        None
+    }
+
     /// Whether `plan` gives a task or chat a dialogue. It does not if the user has asked for the program's own output.
     fn has_driver(&self, _command: &[String], _mode: Mode) -> bool {
         true
@@ -151,11 +155,12 @@ pub(crate) struct Host<'a> {
 }
 
 impl Host<'_> {
-    /// Returns the first message to send to the program. It consists of `prompt`, from the command line, followed by
-    /// `start.message`, the message that was given for this run. If the session already has a conversation, `prompt` was sent in
+    /// Returns the first message to send to the program. It consists of the prompt, followed by
+    /// `start.message`, the message that was given for this run. If the session already has a conversation, the prompt was sent in
     /// an earlier run and is left out.
-    pub(crate) fn first_message(&self, prompt: Option<&String>, start: &Start) -> Option<String> {
-        let message = match (prompt.filter(|_| !self.has_conversation), &start.message) {
+    pub(crate) fn first_message(&self, start: &Start) -> Option<String> {
+        let prompt = start.prompt();
+        let message = match (prompt.as_ref().filter(|_| !self.has_conversation), &start.message) {
             (Some(prompt), Some(message)) if prompt != message => Some(format!("{prompt}\n\n{message}")),
             (prompt, message) => prompt.or(message.as_ref()).cloned(),
         };

@@ -19,6 +19,11 @@ pub(crate) trait Dialogue {
     /// Begins a turn with the user's message. Called only after [`Effect::Ready`].
     fn send_message(&mut self, message: &str) -> Vec<Effect>;
 
+    /// Like [`Self::send_message`], for a slash command and what the model must know with it.
+    fn send_command(&mut self, command: &str, notice: &str) -> Vec<Effect> {
+        self.send_message(&format!("{command}\n\n{notice}"))
+    }
+
     /// Replies to a [`Question`]. `request` is the JSON line that asked it. `answers` has one entry for each part of the
     /// question, or is empty if nobody can answer.
     fn answer(&mut self, _request: &Value, _answers: &[String]) -> Vec<Effect> {
@@ -62,6 +67,8 @@ pub(crate) enum Effect {
     SetConversationId(String),
     /// The coding agent is in the middle of a turn. The activity is `Working`, or `Throttled` by the model provider's rate limit.
     Busy(Activity),
+    /// The descriptions of all that the coding agent runs in the background now. It begins a turn by itself when one of them ends.
+    Background(Vec<String>),
     /// Ask the user this question.
     Ask(Question),
     /// Withdraw the question with this id, because it no longer needs an answer.

@@ -10,6 +10,7 @@
 
 mod acp;
 mod adapter;
+pub mod answer;
 mod arguments;
 mod chat_command;
 mod claude;
@@ -27,8 +28,10 @@ pub mod questions;
 mod reader;
 mod run;
 mod status;
+mod stopwatch;
 mod table;
 mod task;
+mod task_facts;
 mod tool_details;
 mod transcript_text;
 
@@ -41,10 +44,12 @@ pub use conversation::Conversation;
 pub use drive::terminal::accept_long_lines;
 pub use home::{Home, HomeFile, Project};
 pub use reader::{Reader, Summary};
-pub use run::{Start, has_own_endpoint_or_proxy, run};
+pub use run::{PROGRAM_MARK_VARIABLE, Start, has_own_endpoint_or_proxy, run};
 pub use status::{Activity, Status, remove_run_state};
+pub use stopwatch::Stopwatch;
 pub use table::{CODING_AGENTS, CodingAgent, how_to_install};
 pub use task::Task;
+pub use task_facts::TaskFacts;
 pub use tool_details::{Edit, ToolDetails};
 pub use transcript_text::TranscriptEntry;
 
@@ -131,6 +136,11 @@ impl Kind {
     /// available.
     pub fn mode(self, command: &[String], wants_chat: bool, has_tty: bool) -> Mode {
         self.adapter().mode(command, wants_chat, has_tty)
+    }
+
+    /// The prompt that a command line has.
+    pub fn prompt(self, command: &[String]) -> Option<String> {
+        self.adapter().prompt(command)
     }
 
     /// Whether a driver exchanges messages with the program. Otherwise the program reads its input itself.

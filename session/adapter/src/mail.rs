@@ -23,6 +23,13 @@ pub const NOTICE_MARK: &str = "[Stratavore] ";
 pub fn quoted(text: &str) -> String {
     Vec::from_iter(text.lines().map(|line| format!("> {line}").trim_end().to_owned())).join("\n")
 }
+
+/// Whether the text begins with a command like `/review`, and not with a path. All that follows becomes the command's argument.
+pub fn is_slash_command(text: &str) -> bool {
+    let name = text.strip_prefix('/').and_then(|rest| rest.split(char::is_whitespace).next());
+    name.is_some_and(|name| !name.is_empty() && !name.contains('/'))
+}
+
 const ASKING_FILE: &str = "run/mail-asking.json";
 const HANDED_FILE: &str = "run/mail-handed.json";
 const TYPED_FILE: &str = "run/mail-typed.jsonl";
@@ -48,7 +55,7 @@ pub struct MailStart {
     pub ids: Vec<String>,
     /// What the model must be told before the next message.
     pub notice: String,
-    /// Lines that were typed into an earlier run, and never sent.
+    /// Lines that were typed into an earlier run and never sent, and messages that need a turn of their own.
     pub queued: Vec<Message>,
 }
 
@@ -133,7 +140,8 @@ pub struct Queue {
 
 impl Queue {
     pub fn new(start: &MailStart) -> Queue {
-        let (waiting, seen) = (start.queued.iter().cloned().collect(), start.ids.iter().cloned().collect());
+        let waiting = start.queued.iter().cloned().collect();
+        let seen = start.ids.iter().chain(start.queued.iter().map(|message| &message.id)).cloned().collect();
         Queue { waiting, seen, start: MailStart { queued: Vec::new(), ..start.clone() }, ..Queue::default() }
     }
 
@@ -149,9 +157,11 @@ impl Queue {
         self.waiting.extend(messages.into_iter().filter(|message| self.seen.insert(message.id.clone())));
     }
 
-    /// Takes the text of the next turn. A task joins all that waits, because those are the lines of one prompt.
+    /// Takes the text of the next turn. A task joins all that waits up to a slash command, because those are the lines of one prompt.
     pub fn take(&mut self, mode: Mode) -> Option<String> {
-        let count = if mode == Mode::Task { self.waiting.len() } else { self.waiting.len().min(1) };
+        let joined =
+            self.waiting.iter().take_while(|message| mode == Mode::Task && !is_slash_command(&message.text));
+        let count = joined.count().max(1).min(self.waiting.len());
         let (ids, texts): (Vec<_>, Vec<_>) =
             self.waiting.drain(..count).map(|Message { id, text }| (id, text)).unzip();
         self.start.ids.extend(ids);
@@ -162,10 +172,16 @@ impl Queue {
     pub fn begin_turn(&mut self, text: String) -> String {
         (self.asking.wants, self.asking.current) = (Wants::Nothing, std::mem::take(&mut self.start.ids));
         // A slash command is recognised only at the beginning of a message.
-        if self.start.notice.is_empty() || text.starts_with('/') {
+        if self.start.notice.is_empty() || is_slash_command(&text) {
             return text;
         }
         format!("{}\n\n{text}", std::mem::take(&mut self.start.notice))
+    }
+
+    /// Takes the notice that [`Self::begin_turn`] could not put before `command`, unless the command would make the model forget it.
+    pub fn take_notice_for(&mut self, command: &str) -> Option<String> {
+        let forgets = matches!(command.split_whitespace().next(), Some("/clear" | "/compact"));
+        (!forgets && !self.start.notice.is_empty()).then(|| std::mem::take(&mut self.start.notice))
     }
 
     pub fn end_turn(&mut self) {

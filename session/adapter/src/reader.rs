@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::mail::NOTICE_MARK;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
-use crate::{Activity, Kind, Status, status};
+use crate::{Activity, Kind, Status, TaskFacts, status};
 
 /// How many threads are tracked. Beyond this number, the thread that has been idle longest is evicted.
 const THREADS_MAX: usize = 128;
@@ -70,6 +70,7 @@ pub(crate) struct Thread {
     pub(crate) model: Option<String>,
     /// The last tool call of the current turn.
     pub(crate) last_tool_call: String,
+    pub(crate) task: TaskFacts,
     /// The time of the newest line, in milliseconds since 1970.
     last_line_ms: u64,
     /// When the newest turn began.
@@ -223,6 +224,20 @@ impl Reader {
             cache_tokens,
             cache_write_tokens,
         }
+    }
+
+    pub fn task_facts(&self) -> TaskFacts {
+        let Some(thread) = self.newest_main_thread(|_| true) else { return TaskFacts::default() };
+        let mut facts = thread.task.clone();
+        let was_never_asked = self.turns == 0 && self.tokens == Tokens::default();
+        let silence = || was_never_asked.then(|| "the model was never asked".into());
+        facts.error = facts.error.or_else(|| thread.error.clone()).or_else(silence);
+        facts
+    }
+
+    /// Background commands end with the run that has started them.
+    pub fn forget_background(&mut self) {
+        self.threads.values_mut().for_each(|thread| thread.task.background.clear());
     }
 
     /// Returns what the coding agent is doing now. This combines `status`, which the coding agent has reported, with what the

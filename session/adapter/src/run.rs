@@ -8,7 +8,7 @@
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, gi
 /// The time limit of [`capture_stdout`]. It is long because the host might be very busy.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Whatever the program starts inherits this variable, and can be found by it after the program has ended.
+pub const PROGRAM_MARK_VARIABLE: &str = "STRATAVORE_PROGRAM";
+
 /// Everything that is needed to start the program of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Start {
@@ -29,6 +32,9 @@ pub struct Start {
     pub mode: Mode,
     /// The command line as the user gave it.
     pub command: Vec<String>,
+    /// What a task is to do. Read it with [`Start::prompt`].
+    #[serde(default)]
+    pub prompt: Option<String>,
     /// The session's id, a UUID.
     pub session: String,
     /// The id of the conversation to resume, as the program assigned it. By default, the newest conversation in `dir` is resumed,
@@ -82,9 +88,17 @@ pub struct Start {
     /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]
     pub hook: Option<PathBuf>,
+    /// The value of [`PROGRAM_MARK_VARIABLE`].
+    #[serde(skip)]
+    pub program_mark: Option<String>,
 }
 
 impl Start {
+    /// What the conversation begins with. A chat, a terminal and a task of an earlier release have it only in their command.
+    pub fn prompt(&self) -> Option<String> {
+        self.prompt.clone().or_else(|| self.kind.prompt(&self.command))
+    }
+
     /// Makes this a run that the cluster has started. Nobody watches, so it is a task with a driver, whatever the command asks for.
     pub fn wake(&mut self) {
         (self.is_woken, self.mode, self.message) = (true, Mode::Task, None);
@@ -121,8 +135,8 @@ impl Start {
 /// process (`exec`).
 ///
 /// An error is also saved in the *status file*, a file in `start.dir` from which Stratavore learns the program's state.
-pub fn run(start: &Start) -> Result<ExitCode> {
-    run_program(start.clone(), &mut UserInput::new(start)).map(ExitCode::from)
+pub fn run(start: &Start) -> Result<u8> {
+    run_program(start.clone(), &mut UserInput::new(start))
 }
 
 pub(crate) fn run_program(start: Start, user_input: &mut UserInput) -> Result<u8> {
@@ -180,6 +194,7 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
         let mut command = Command::new(&program);
         command.args(launch.arguments).envs(launch.env).envs(git::config_env_var(&start, host.env));
         command.envs(adapter.properties().home.map(|(variable, _)| (variable, &start.dir)));
+        command.envs(start.program_mark.as_ref().map(|mark| (PROGRAM_MARK_VARIABLE, mark)));
         if launch.no_stdin {
             command.stdin(Stdio::null());
         }

@@ -26,11 +26,11 @@ impl Task {
 
     /// Whether the run begins with something for the program to do.
     pub fn has_work(&self) -> bool {
-        let Start { kind, command, message, mail, is_woken, .. } = &self.start;
+        let Start { kind, message, mail, is_woken, .. } = &self.start;
         if *kind == Kind::Command {
             return !is_woken;
         }
-        let gets_prompt = !is_woken || kind.mode(command, false, false) == Mode::Task;
+        let gets_prompt = !is_woken || self.start.prompt().is_some();
         message.is_some() || !mail.queued.is_empty() || (gets_prompt && !self.has_conversation())
     }
 

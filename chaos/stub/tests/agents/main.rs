@@ -9,8 +9,6 @@ mod host;
 mod plain;
 mod scripted;
 
-use std::process::ExitCode;
-
 /// `stratavore_adapter::run` needs a process of its own, so the tests start this binary again.
 #[test]
 #[ignore = "not a test: the process inside of a runner"]
@@ -18,7 +16,7 @@ fn runner() {
     let Ok(start) = std::env::var("TEST_START") else { return };
     let code = stratavore_adapter::run(&serde_json::from_str(&start).unwrap()).unwrap_or_else(|error| {
         eprintln!("error: {error}");
-        ExitCode::from(126)
+        126
     });
-    std::process::exit((0..=255).find(|number| ExitCode::from(*number) == code).unwrap().into());
+    std::process::exit(code.into());
 }

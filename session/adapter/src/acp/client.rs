@@ -274,7 +274,13 @@ impl Dialogue for Client {
                 None => RequestPermissionOutcome::Cancelled,
             };
         self.open_requests.retain(|id| *id != request["id"]);
-        vec![Effect::rpc_reply(request, &json!(RequestPermissionResponse::new(outcome)))]
+        let mut effects = vec![Effect::rpc_reply(request, &json!(RequestPermissionResponse::new(outcome)))];
+        if PermissionAnswer::parse(answers) == PermissionAnswer::Deny {
+            let call = &request["params"]["toolCall"];
+            let line = json!({"type": "denied", "text": call["title"], "kind": call["kind"]});
+            effects.push(Effect::AppendToTranscript(TRANSCRIPT_PATH, line));
+        }
+        effects
     }
 
     /// Called periodically during a turn. Shows the complete paragraphs of the agent's text without waiting for the rest.

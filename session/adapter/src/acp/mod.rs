@@ -53,7 +53,10 @@ impl Adapter for Acp {
 
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
         // Start the program like any ordinary command, and add the first message to send to it.
-        Ok(Launch { message: start.message.clone(), ..command::PlainCommand.plan(start, host)? })
+        // A task's prompt comes as a message, except when it is done again.
+        let message =
+            start.message.clone().or_else(|| start.prompt.clone().filter(|_| start.new_conversation));
+        Ok(Launch { message, ..command::PlainCommand.plan(start, host)? })
     }
 
     fn prepare(&self, start: &Start, host: &Host, launch: &mut Launch) -> Result<()> {
@@ -90,6 +93,7 @@ impl Adapter for Acp {
             "usage" => {
                 thread.count_response("", [0, 1, 2, 3].map(|index| line["tokens"][index].as_count()));
             }
+            "denied" => thread.task.deny(line["text"].text(), line["kind"] == "edit"),
             // The end of a turn.
             "end" => {
                 thread.end_turn(line["error"].as_str());
@@ -98,6 +102,7 @@ impl Adapter for Acp {
             role @ ("person" | "agent" | "tool" | "result" | "note") => {
                 if role == "person" {
                     thread.begin_turn();
+                    thread.task.begin_request();
                 }
                 return vec![TranscriptEntry::new(role, line["text"].text())];
             }

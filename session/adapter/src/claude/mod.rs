@@ -8,6 +8,7 @@ mod plan;
 pub(crate) mod receipt;
 mod status;
 mod stream;
+mod task_facts;
 mod tool_details;
 mod transcript;
 
@@ -99,6 +100,10 @@ impl Adapter for Claude {
         adapter::choose_mode(wants_non_interactive, has_prompt, wants_chat, has_tty)
     }
 
+    fn prompt(&self, command: &[String]) -> Option<String> {
+        GRAMMAR.parse(command).positionals.into_iter().next()
+    }
+
     fn has_driver(&self, command: &[String], _mode: Mode) -> bool {
         !GRAMMAR.parse(command).has_option("--output-format --input-format")
     }
@@ -134,6 +139,7 @@ impl Adapter for Claude {
 
     /// Updates `thread`, the state of the conversation, and returns the entries to show to people for this line.
     fn apply_transcript_line(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
+        task_facts::apply_line(&mut thread.task, line);
         transcript::apply_line(thread, line)
     }
 

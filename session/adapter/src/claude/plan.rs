@@ -39,6 +39,7 @@ const OWN_NETWORK_WARNING: &str = "Claude Code has no login, because stored keys
     the endpoint, proxy or certificates from its settings to `-e` or `stratavore secrets set`.";
 
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
+    let start = &keep_slash_command_first(start);
     // `GRAMMAR` describes Claude Code's options. The methods of `user_args` take option names as a space-separated list.
     let mut user_args = GRAMMAR.parse(&start.command);
     let mut launch = Launch::default();
@@ -86,7 +87,7 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
         // The system prompt would quote the newest commits.
         launch.env.push(("CLAUDE_CODE_DISABLE_GIT_INSTRUCTIONS", "1".into()));
     }
-    let message = host.first_message(user_args.positionals.first(), start);
+    let message = host.first_message(start);
     if !uses_pipes {
         // Stratavore reads this log to see when Claude Code is waiting to retry a model request.
         launch.env.push((
@@ -106,6 +107,17 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     launch.env.push(("CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS", "1".into()));
     // `dialogue` implements the protocol that is spoken over the pipes.
     Ok(Launch { dialogue: Some(Box::new(StreamJsonDialogue::default())), message, ..launch })
+}
+
+/// Claude Code knows a slash command only at the beginning of its argument, so the briefing has to go with the instructions.
+fn keep_slash_command_first(start: &Start) -> Start {
+    let mut start = start.clone();
+    let first = start.prompt().or_else(|| start.message.clone());
+    if first.is_some_and(|text| crate::mail::is_slash_command(&text)) {
+        let briefing = std::mem::take(&mut start.briefing);
+        start.instructions = format!("{}\n\n{briefing}", start.instructions).trim().into();
+    }
+    start
 }
 
 /// Reads a JSON object from a file. Returns an empty object if the file is missing or invalid.

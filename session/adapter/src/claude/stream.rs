@@ -34,6 +34,12 @@ impl Dialogue for StreamJsonDialogue {
         vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": message}}))]
     }
 
+    /// Claude Code looks for the command in the last block, and gives the model the others as they are.
+    fn send_command(&mut self, command: &str, notice: &str) -> Vec<Effect> {
+        let content = [notice, command].map(|text| json!({"type": "text", "text": text}));
+        vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": content}}))]
+    }
+
     fn interrupt(&mut self) -> Vec<Effect> {
         let request = json!({"subtype": "interrupt"});
         vec![Effect::send(&json!({"type": "control_request", "request_id": "interrupt", "request": request}))]
@@ -73,6 +79,10 @@ impl Dialogue for StreamJsonDialogue {
                 self.blocked =
                     Some(format!("A hook has blocked the message, so the model did not get it: {reason}"));
                 Vec::new()
+            }
+            ("system", "background_tasks_changed") => {
+                let describe = |task: &Value| transcript_text::one_line(task["description"].text());
+                vec![Effect::Background(line["tasks"].list().iter().map(describe).collect())]
             }
             ("conversation_reset", _) => vec![Effect::note("A new conversation begins.")],
             // A message with an error is skipped, because the `result` line repeats the error.

@@ -12,7 +12,7 @@ use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 /// The model name in messages that Claude Code generates itself.
 const SYNTHETIC_MODEL: &str = "<synthetic>";
 /// The start of the message that Claude Code writes when the user interrupts a turn.
-const INTERRUPTED_PREFIX: &str = "[Request interrupted";
+pub(super) const INTERRUPTED_PREFIX: &str = "[Request interrupted";
 
 /// Applies one line to `thread`, and returns the entries to show for that line. Claude Code marks the lines of sub-agents with
 /// `isSidechain`.
@@ -139,10 +139,7 @@ pub(super) fn message_entries(line: &Value) -> Vec<TranscriptEntry> {
 /// The entry for a message with the role `user`. Claude Code generates many such messages itself, and marks them with an XML-like
 /// tag.
 fn user_entry(text: &str) -> TranscriptEntry {
-    let tag_content = |tag: &str| {
-        let rest = text.split_once(&format!("<{tag}>")).map_or("", |(_, rest)| rest);
-        rest.split_once(&format!("</{tag}>")).map_or(rest, |(inner, _)| inner)
-    };
+    let tag_content = |tag: &str| tag_content(text, tag);
     match text.strip_prefix('<').and_then(|rest| rest.split('>').next()) {
         Some("command-name" | "command-message") => TranscriptEntry::new(
             "person",
@@ -158,4 +155,9 @@ fn user_entry(text: &str) -> TranscriptEntry {
         _ if text.starts_with(INTERRUPTED_PREFIX) => TranscriptEntry::note("Interrupted."),
         _ => TranscriptEntry::new("person", text),
     }
+}
+
+pub(super) fn tag_content<'a>(text: &'a str, tag: &str) -> &'a str {
+    let rest = text.split_once(&format!("<{tag}>")).map_or("", |(_, rest)| rest);
+    rest.split_once(&format!("</{tag}>")).map_or(rest, |(inner, _)| inner)
 }

@@ -106,6 +106,13 @@ impl Adapter for Codex {
         )
     }
 
+    /// The first positional argument after the subcommand. A `-` stands for stdin.
+    fn prompt(&self, command: &[String]) -> Option<String> {
+        let arguments = GRAMMAR.parse(command);
+        let at = usize::from(arguments.has_subcommand(0, EXEC_SUBCOMMANDS));
+        arguments.positionals.into_iter().nth(at).filter(|prompt| prompt != "-")
+    }
+
     fn has_driver(&self, command: &[String], mode: Mode) -> bool {
         mode == Mode::Chat || !GRAMMAR.parse(command).has_option("--json --experimental-json")
     }

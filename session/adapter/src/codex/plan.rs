@@ -33,14 +33,8 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Launch {
         user_args.remove_options(NO_APPROVALS);
         user_args.options.extend(GRAMMAR.parse(&["codex".into(), NO_APPROVALS.into()]).options);
     }
-    // The prompt is the first positional argument, not counting the subcommand `exec`. A `-` stands for stdin and is not a
-    // prompt.
-    let typed_prompt = user_args
-        .positionals
-        .get(usize::from(user_args.has_subcommand(0, EXEC_SUBCOMMANDS)))
-        .filter(|prompt| *prompt != "-");
     // `message` is the first message that Codex is to receive after this start.
-    let mut launch = Launch { message: host.first_message(typed_prompt, start), ..Launch::default() };
+    let mut launch = Launch { message: host.first_message(start), ..Launch::default() };
     if host.has_conversation {
         // Images given with `-i` are attached to the first prompt, which an earlier run has already sent.
         user_args.remove_options("-i --image");

@@ -7,6 +7,7 @@
 //! are also posted to the inbox.
 
 mod asking;
+mod background;
 mod lines;
 pub(crate) mod terminal;
 
@@ -25,8 +26,11 @@ use crate::ChatCommand;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::mail::Mail;
 use crate::questions::asker::Asker;
-use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, status, transcript_text};
+use crate::{
+    Activity, Kind, Mode, Start, Status, Stopwatch, TranscriptEntry, files, status, transcript_text,
+};
 use asking::PendingQuestion;
+use background::Background;
 use lines::Lines;
 
 /// How often [`Dialogue::tick`] is called during a turn.
@@ -102,6 +106,7 @@ struct Driver<'a> {
     is_cancelling: bool,
     /// Whether the last message has been sent. The program's stdin is then closed once `unsent` is empty.
     is_closing: bool,
+    background: Background,
 }
 
 /// Runs the program to its end, and returns the exit code. The program stays in our process group, so that signals to the
@@ -130,13 +135,15 @@ pub(crate) fn drive(
         has_sent_message: false,
         is_cancelling: false,
         is_closing: false,
+        background: Background::default(),
     };
     let exited_by_itself = driver.run_event_loop(&mut child);
     child.kill().ok();
     let exit = child.wait()?;
     // A signal gives 128 plus its number, as in a shell. If the program had to be killed here, its exit status is ignored.
+    let exited_by_itself = exited_by_itself?;
     let code =
-        if exited_by_itself? { exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0)) } else { 0 };
+        if exited_by_itself { exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0)) } else { 0 };
     let has_failed = |driver: &Driver| matches!(driver.status.activity, Activity::Failed { .. });
     // A program that is not ready has exited during its startup or in the middle of a turn.
     if !has_failed(&driver) && (code != 0 || !driver.is_ready) {
@@ -144,7 +151,12 @@ pub(crate) fn drive(
             "The program ended early ({exit}). Its last output may say why."
         ))]);
     }
+    // In the Agent Client Protocol it is the client that ends the program.
+    if !exited_by_itself && !has_failed(&driver) && start.kind != Kind::Acp {
+        driver.report_kill();
+    }
     driver.questions.clear();
+    driver.background = Background::default();
     driver.save_status();
     // After a failure the exit code is at least 1, even if the program exited with 0.
     Ok(u8::try_from(code).unwrap_or(1).max(has_failed(&driver).into()))
@@ -165,7 +177,8 @@ impl Driver<'_> {
         let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         child.stdin.iter().try_for_each(|pipe| rustix::io::ioctl_fionbio(pipe, true))?;
         let (stdin, mut program_output) = (io::stdin(), Lines::default());
-        let (mut last_tick, mut last_active) = (Instant::now(), Instant::now());
+        let mut last_tick = Instant::now();
+        let mut last_active = Stopwatch::start();
         self.step_dialogue(|dialogue| dialogue.begin());
         while last_active.elapsed() < EXIT_TIMEOUT {
             self.send_answers_and_next_message();
@@ -201,7 +214,7 @@ impl Driver<'_> {
             if has_input {
                 self.user_input.lines.read(&stdin).into_iter().for_each(|line| self.on_input_line(line));
             }
-            let is_finished = self.is_closing && self.is_ready;
+            let is_finished = self.is_closing && self.is_ready && !self.waits_for_background();
             if has_output {
                 program_output.read(&stdout).iter().for_each(|line| self.on_output_line(line));
             } else if has_exited {
@@ -213,7 +226,7 @@ impl Driver<'_> {
             }
             // `last_active` stops advancing once the program should exit, and so `EXIT_TIMEOUT` begins to run.
             if !(is_finished || has_exited || program_output.has_ended) {
-                last_active = Instant::now();
+                last_active = Stopwatch::start();
             }
         }
         Ok(child.try_wait()?.is_some())
@@ -333,18 +346,48 @@ impl Driver<'_> {
             return;
         }
         let (mail, is_task) = (&mut self.user_input.mail, self.start.mode == Mode::Task);
+        // A later turn would hide the failure. Its message waits for a resume.
+        if is_task && matches!(self.status.activity, Activity::Failed { .. }) {
+            self.is_closing = true;
+            return;
+        }
         if let Some(message) = self.first_message.take().or_else(|| mail.queue.take(self.start.mode)) {
             let message = mail.queue.begin_turn(message);
-            print(self.start, TranscriptEntry::person(&message));
+            // A chat has later messages for the notice, and a task may have none.
+            let notice = is_task.then(|| mail.queue.take_notice_for(&message)).flatten();
+            notice.iter().chain([&message]).for_each(|text| print(self.start, TranscriptEntry::person(text)));
             (self.is_ready, self.has_sent_message, self.is_closing) =
                 (false, true, self.dialogue.takes_one_message());
             self.status.activity = Activity::Working;
-            self.step_dialogue(|dialogue| dialogue.send_message(&message));
+            self.step_dialogue(|dialogue| match &notice {
+                Some(notice) => dialogue.send_command(&message, notice),
+                None => dialogue.send_message(&message),
+            });
+        } else if is_task && self.background.is_awaited() {
+            mail.ask(false);
+            self.background.announce().iter().for_each(|text| print(self.start, TranscriptEntry::note(text)));
         } else if mail.ask(self.user_input.lines.has_ended || (is_task && self.has_sent_message)) {
             self.is_closing = true;
             if is_task && !self.has_sent_message {
                 self.fail("The task has no prompt. Give one as an argument or on stdin.");
             }
+        }
+    }
+
+    fn waits_for_background(&self) -> bool {
+        self.start.mode == Mode::Task
+            && self.status.activity == Activity::Idle
+            && !self.background.running.is_empty()
+    }
+
+    fn report_kill(&mut self) {
+        let mut text = String::from("The program did not end after its last turn, and was killed.");
+        if !self.background.running.is_empty() {
+            text += &format!(" It was still running: {}.", self.background.running.join(", "));
+        }
+        match self.start.mode {
+            Mode::Task => self.fail(&text),
+            Mode::Chat | Mode::Terminal => print(self.start, TranscriptEntry::note(&text)),
         }
     }
 
@@ -379,6 +422,7 @@ impl Driver<'_> {
                 )),
                 Effect::SetConversationId(id) => self.status.own_id = Some(id),
                 Effect::Busy(activity) => (self.is_ready, self.status.activity) = (false, activity),
+                Effect::Background(running) => self.background = Background::new(running),
                 Effect::Ask(question) => self.questions.push_back(PendingQuestion::new(question)),
                 Effect::Withdraw(id) => self.questions.retain(|question| question.id != id),
                 // `Ready` ends a turn. It carries the error if the turn has failed.
@@ -408,6 +452,9 @@ impl Driver<'_> {
     fn save_status(&mut self) {
         self.user_input.mail.save();
         let mut status = self.status.clone();
+        if self.waits_for_background() {
+            status.activity = Activity::Working;
+        }
         if let Some(part) = self.current_question_part() {
             status.activity = Activity::Waiting { what: part.summary.clone() };
         }
