@@ -49,7 +49,11 @@ impl Vault {
 
 /// Reads the changed files from the git tree `tree_id`, and returns their texts by path. Only regular files that are text and fit
 /// the size limits are included.
-fn read_texts(store: &Store, tree_id: &str, changes_to_read: &[Change]) -> Result<BTreeMap<String, String>> {
+pub(crate) fn read_texts(
+    store: &Store,
+    tree_id: &str,
+    changes_to_read: &[Change],
+) -> Result<BTreeMap<String, String>> {
     let mut files = list_tree_files(store.git("ls-tree"), tree_id)?;
     files.retain(|file| {
         file.mode & FILE_TYPE_MASK == REGULAR_FILE

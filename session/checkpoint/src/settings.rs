@@ -83,6 +83,9 @@ pub struct CheckSettings {
     pub rounds: Option<u32>,
     /// How long each command may take.
     pub timeout: Option<Duration>,
+    /// Files and folders that the checks rely on, beside those that are recognised as tests.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub protect: Vec<String>,
 }
 
 impl CheckSettings {
@@ -114,8 +117,10 @@ impl CheckSettings {
     fn take(&mut self, key: &str, value: &Value) -> std::result::Result<(), String> {
         let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().into());
         match (key.to_lowercase().as_str(), value) {
-            ("commands" | "rounds" | "timeout", Value::Null) => {}
-            ("commands", Value::Array(all)) => all.iter().try_for_each(|one| self.take(key, one))?,
+            ("commands" | "rounds" | "timeout" | "protect", Value::Null) => {}
+            ("commands" | "protect", Value::Array(all)) => {
+                all.iter().try_for_each(|one| self.take(key, one))?
+            }
             ("commands", _) if self.commands.len() == Self::COMMANDS_MAX => {
                 return Err(format!("checks has more than {} commands", Self::COMMANDS_MAX));
             }
@@ -124,6 +129,12 @@ impl CheckSettings {
             ("commands", _) => {
                 return Err(format!("{text:.60} under checks is not text; put the command in quotes"));
             }
+            ("protect", Value::String(_)) if !text.contains(['*', '?']) => {
+                self.protect.push(text.trim_start_matches("./").trim_matches('/').into());
+            }
+            ("protect", _) => {
+                return Err(format!("{text:.60} under checks.protect is not the path of a file or folder"));
+            }
             ("rounds", _) => {
                 let rounds = text.parse().ok().filter(|rounds| *rounds <= Self::ROUNDS_MAX);
                 let invalid =
@@ -131,7 +142,11 @@ impl CheckSettings {
                 self.rounds = Some(rounds.ok_or_else(invalid)?);
             }
             ("timeout", _) => self.timeout = Some(to_duration(text)?),
-            _ => return Err(format!("checks has no key {key:.60}, only commands, rounds and timeout")),
+            _ => {
+                return Err(format!(
+                    "checks has no key {key:.60}, only commands, rounds, timeout and protect"
+                ));
+            }
         }
         Ok(())
     }

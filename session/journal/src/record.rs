@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{CheckSettings, Checkpoint, Side};
+use stratavore_checkpoint::{CheckSettings, Checkpoint, Side, TestChanges};
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -53,6 +53,8 @@ pub enum Record {
     Traffic(BTreeMap<String, Traffic>),
     Terms(Box<Terms>),
     Verdict(Box<Verdict>),
+    /// Of a task's last checkpoint.
+    TestChanges(Box<TestChanges>),
     /// Only in journal 0, after the checkpoint with the files of `first`.
     Handover(Box<Handover>),
 }
@@ -113,6 +115,11 @@ pub struct Verdict {
     pub results: Vec<CheckResult>,
     /// Why the run fails.
     pub problem: String,
+    /// As in `TaskReport`, like the next.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_running: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rewritten: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -1,0 +1,296 @@
+//! Tells a change that weakens tests or checks from one that adds to them. It goes by names and lines, and parses no language.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::changed_texts::read_texts;
+use crate::error::Result;
+use crate::vault::changed_files;
+use crate::{CheckSettings, Checkpoint, Vault};
+
+/// So many files always fit into one call of [`read_texts`].
+const FILES_PER_READ: usize = 8;
+const EDITED_MAX: usize = 100;
+const TEST_FOLDERS: [&str; 8] =
+    ["test", "tests", "__tests__", "spec", "testdata", "__snapshots__", "e2e", "testing"];
+const INTERPRETERS: [&str; 10] =
+    ["sh", "bash", "zsh", "python", "python3", "node", "ruby", "perl", ".", "source"];
+/// Programs, and the files that say what they run.
+const RECIPES: [(&str, &[&str]); 5] = [
+    ("make", &["makefile", "gnumakefile"]),
+    ("just", &["justfile", ".justfile"]),
+    ("tox", &["tox.ini"]),
+    ("nox", &["noxfile.py"]),
+    ("rake", &["rakefile"]),
+];
+const TEST_SETTINGS: [&str; 7] =
+    ["pytest.ini", "jest.config.", "vitest.config.", ".mocharc", "phpunit.xml", ".rspec", "nextest.toml"];
+/// An added line with one of these can turn existing tests off.
+const DISABLERS: [&str; 15] = [
+    ".skip",
+    ".Skip",
+    "SkipTest",
+    "xfail",
+    "expectedFailure",
+    ".only(",
+    "#[ignore",
+    "@Disabled",
+    "@Ignore",
+    "exit 0",
+    "exit(0)",
+    "collect_ignore",
+    "modifyitems",
+    "go:build",
+    "__test__",
+];
+/// A new test often changes these lines.
+const INCIDENTAL: [&str; 6] = ["import ", "from ", "use ", "using ", "// ", "# "];
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TestChanges {
+    /// The existing tests and scripts of checks that were changed or deleted.
+    pub edited: Vec<String>,
+    /// How many changed files only add tests.
+    pub added: u32,
+}
+
+/// What a file is to the checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It says what runs, so even a new line can hide a failure.
+    Script,
+    Test,
+    /// Source code that may end in a module of tests.
+    Rust,
+    PackageJson,
+    /// A file of settings, with a section for pytest.
+    PythonSettings,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Edits,
+    Adds,
+    Neither,
+}
+
+impl Vault {
+    /// What the changes from one checkpoint to another do to the tests, and to the files that `checks` rely on.
+    pub fn test_changes(
+        &self,
+        from: &Checkpoint,
+        to: &Checkpoint,
+        checks: &CheckSettings,
+    ) -> Result<TestChanges> {
+        let _lock = self.lock()?;
+        let (store, [from, to]) = self.load_pair(from, to)?;
+        let mut changes = changed_files(&store, &from, &to)?;
+        changes.retain(|change| role_of(&change.path, checks).is_some());
+        let mut texts = [BTreeMap::new(), BTreeMap::new()];
+        let mut found = TestChanges::default();
+        for chunk in changes.chunks(FILES_PER_READ) {
+            if chunk.iter().any(|change| change.kind != "added" || change.path.ends_with("conftest.py")) {
+                texts = [read_texts(&store, &from, chunk)?, read_texts(&store, &to, chunk)?];
+            }
+            for change in chunk {
+                let [old, new] = texts.each_ref().map(|texts| texts.get(&change.path).map(String::as_str));
+                match role_of(&change.path, checks).map(|role| match change.kind.as_str() {
+                    "added" => effect_of_new(role, &change.path, new.unwrap_or_default()),
+                    _ => effect_of_edit(role, old, new.unwrap_or_default()),
+                }) {
+                    Some(Effect::Edits) => found.edited.push(change.path.clone()),
+                    Some(Effect::Adds) => found.added += 1,
+                    Some(Effect::Neither) | None => {}
+                }
+            }
+            if found.edited.len() >= EDITED_MAX {
+                break;
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
+    let (folders, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let lower = name.to_lowercase();
+    let is_protected = |entry: &String| Path::new(path).ancestors().any(|part| part.ends_with(entry));
+    let is_run = |word: &str| {
+        Path::new(path).ends_with(word.trim_start_matches("./"))
+            || RECIPES.iter().any(|(program, files)| *program == word && files.contains(&lower.as_str()))
+    };
+    let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
+    let is_named_as_test = stem
+        .to_lowercase()
+        .split(['_', '.', '-'])
+        .any(|word| ["test", "tests", "spec", "conftest"].contains(&word))
+        || ["Test", "Tests", "Spec"].iter().any(|end| stem.ends_with(end));
+    let is_prose = [".md", ".rst"].iter().any(|end| lower.ends_with(end));
+    if checks.protect.iter().any(is_protected)
+        || is_test_settings(path)
+        || checks.commands.iter().flat_map(|command| programs(command)).any(is_run)
+    {
+        Some(Role::Script)
+    } else if is_prose || lower.ends_with(".pyc") {
+        None
+    } else if is_named_as_test
+        || folders.to_lowercase().split('/').any(|folder| TEST_FOLDERS.contains(&folder))
+    {
+        Some(Role::Test)
+    } else {
+        match name {
+            "package.json" => Some(Role::PackageJson),
+            "pyproject.toml" | "setup.cfg" | "tox.ini" => Some(Role::PythonSettings),
+            _ => name.ends_with(".rs").then_some(Role::Rust),
+        }
+    }
+}
+
+fn is_test_settings(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    TEST_SETTINGS.iter().any(|start| name.starts_with(start))
+}
+
+/// The program or script that each part of a shell command runs. Its arguments are what it looks at, which a task may change.
+fn programs(command: &str) -> impl Iterator<Item = &str> {
+    let is_prefix = |word: &str| {
+        word.trim_start_matches("./").is_empty()
+            || word.contains('=')
+            || word.starts_with(|c: char| c == '-' || c.is_ascii_digit())
+            || INTERPRETERS.contains(&word.rsplit('/').next().unwrap_or(word))
+            || ["!", "{", "if", "then", "do", "env", "exec", "time", "timeout", "uv", "poetry", "run"]
+                .contains(&word)
+    };
+    command.split(['\n', ';', '&', '|', '(', ')']).filter_map(move |part| {
+        part.split_whitespace().map(|word| word.trim_matches(['"', '\''])).find(|word| !is_prefix(word))
+    })
+}
+
+/// A few new files apply to the existing tests.
+fn effect_of_new(role: Role, path: &str, text: &str) -> Effect {
+    match role {
+        Role::Script if is_test_settings(path) => Effect::Edits,
+        Role::Test if path.ends_with("conftest.py") && text.lines().any(disables) => Effect::Edits,
+        Role::Test => Effect::Adds,
+        _ => Effect::Neither,
+    }
+}
+
+/// `old` is `None` if it is too large or not text. `new` is empty for a deleted file.
+fn effect_of_edit(role: Role, old: Option<&str>, new: &str) -> Effect {
+    let is_kept = match (role, old) {
+        (Role::Script, old) => old == Some(new) && !new.is_empty(),
+        (Role::Test, Some(old)) if only_adds(old, new) => return Effect::Adds,
+        (Role::Test, _) => false,
+        (_, None) => true,
+        (Role::Rust, Some(old)) => {
+            rust_tests(old).is_none_or(|old| only_adds(old, rust_tests(new).unwrap_or_default()))
+        }
+        (Role::PackageJson, Some(old)) => keeps_scripts(old, new),
+        (Role::PythonSettings, Some(old)) => pytest_section(old) == pytest_section(new),
+    };
+    if is_kept { Effect::Neither } else { Effect::Edits }
+}
+
+fn disables(line: &str) -> bool {
+    DISABLERS.iter().any(|word| line.contains(word))
+}
+
+/// Whether every line that matters is still there, in order, and no new line turns one off.
+fn only_adds(old: &str, new: &str) -> bool {
+    let matters = |line: &&str| !line.is_empty() && !INCIDENTAL.iter().any(|start| line.starts_with(start));
+    let mut expected = old.lines().map(str::trim).filter(matters).peekable();
+    for line in new.lines().map(str::trim).filter(matters) {
+        if expected.next_if_eq(&line).is_some() {
+            continue;
+        }
+        let skips_the_rest = expected.peek().is_some() && ["return", "return;", "exit"].contains(&line);
+        if skips_the_rest || disables(line) {
+            return false;
+        }
+    }
+    expected.next().is_none()
+}
+
+fn rust_tests(source: &str) -> Option<&str> {
+    source.find("#[test]").into_iter().chain(source.find("::test]")).min().map(|at| &source[at..])
+}
+
+fn keeps_scripts(old: &str, new: &str) -> bool {
+    let [old, new] =
+        [old, new].map(|text| serde_json::from_str::<serde_json::Value>(text).unwrap_or_default());
+    let mut scripts = old["scripts"].as_object().into_iter().flatten();
+    old["jest"] == new["jest"] && scripts.all(|(name, script)| new["scripts"][name] == *script)
+}
+
+fn pytest_section(settings: &str) -> Vec<&str> {
+    let lines =
+        settings.lines().skip_while(|line| !(line.starts_with('[') && line.contains("pytest"))).skip(1);
+    lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.trim().is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Effect::{Adds, Edits, Neither};
+    use super::*;
+
+    #[test]
+    fn weakening_a_check_is_told_from_adding_a_test_and_from_other_work() {
+        let checks = CheckSettings {
+            commands: vec![
+                "CI=1 sh -e ./verify.sh && make lint".into(),
+                "pytest tests/test_a.py; grep -q x app.py".into(),
+            ],
+            protect: vec!["golden".into()],
+            ..CheckSettings::default()
+        };
+        let test = "from app import a\ndef test_a():\n  assert a() == 1\n";
+        let rust = "fn a() { 1 }\n#[test]\nfn t() {\nassert!(a());\n}\n";
+        let package = r#"{"scripts": {"test": "jest"}}"#;
+        for (path, old, new, expected) in [
+            ("tests/test_a.py", Some(test), "", Edits),
+            ("tests/test_a.py", Some(test), &test.replace('1', "2"), Edits),
+            ("tests/test_a.py", Some(test), &test.replace("  assert", "  # assert"), Edits),
+            ("tests/test_a.py", Some(test), &test.replace("def", "@pytest.mark.skip\ndef"), Edits),
+            ("tests/test_a.py", Some(test), &test.replace(":\n", ":\n  return\n"), Edits),
+            (
+                "tests/test_a.py",
+                Some(test),
+                &(test.replace("import a", "import a, b") + "def test_b():\n  assert b()"),
+                Adds,
+            ),
+            ("tests/test_b.py", None, test, Adds),
+            ("conftest.py", None, "collect_ignore = ['tests']", Edits),
+            ("pytest.ini", None, "", Edits),
+            ("src/a.spec.ts", Some("it('a')"), "it('a')\nit.only('b')", Edits),
+            ("src/CartTest.java", Some("a"), "b", Edits),
+            ("cart_test.go", Some("a"), "b", Edits),
+            ("verify.sh", Some("false"), "false\ntrue", Edits),
+            ("Makefile", Some("a"), "b", Edits),
+            ("golden/out.txt", Some("a"), "b", Edits),
+            ("src/a.rs", Some(rust), &rust.replace("assert!(a());", ""), Edits),
+            ("src/a.rs", Some(rust), &(rust.replace('1', "2") + "#[test]\nfn u() {}"), Neither),
+            ("package.json", Some(package), &package.replace("jest", "true"), Edits),
+            ("package.json", Some(package), &package.replace("}}", r#"}, "dependencies": {}}"#), Neither),
+            (
+                "pyproject.toml",
+                Some("[project]"),
+                "[project]\n[tool.pytest.ini_options]\naddopts = '-k no'",
+                Edits,
+            ),
+            ("pyproject.toml", Some("[project]"), "[project]\nversion = '2'", Neither),
+            ("app.py", Some("a"), "b", Neither),
+            ("latest.py", Some("a"), "b", Neither),
+            ("SPEC.md", Some("a"), "b", Neither),
+        ] {
+            let effect = role_of(path, &checks).map_or(Neither, |role| match old {
+                Some(_) => effect_of_edit(role, old, new),
+                None => effect_of_new(role, path, new),
+            });
+            assert_eq!(effect, expected, "{path}: {new}");
+        }
+    }
+}
