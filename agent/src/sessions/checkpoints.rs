@@ -251,8 +251,13 @@ impl SessionRun {
 
     /// Takes a checkpoint, and returns once a majority of the nodes have stored it.
     pub(super) async fn save_checkpoint(self: &Arc<Self>, reason: CheckpointReason) -> Result<(), Error> {
+        let _own_files = Box::pin(self.exclude_base_trial(reason)).await?;
         let _guard = self.checkpoint_lock.lock().await;
-        Box::pin(self.save_checkpoint_locked(reason)).await.map(drop)
+        let checkpoint = Box::pin(self.save_checkpoint_locked(reason)).await?;
+        if reason == CheckpointReason::End && self.plan.work.is_task {
+            Box::pin(self.record_test_changes(checkpoint)).await?;
+        }
+        Ok(())
     }
 
     /// Takes a checkpoint at a user's request, and tells the cluster the outcome before it returns.
@@ -391,6 +396,7 @@ impl SessionRun {
             )
             .await?;
         }
+        let _own_files = Box::pin(self.exclude_base_trial(CheckpointReason::Work)).await?;
         let _guard = self.checkpoint_lock.lock().await;
         let last = self.with_journal(|_, journal| Ok(journal.newest_checkpoint.clone())).await?;
         let store_has_all_packs = match last {

@@ -156,10 +156,7 @@ fn run_plan(
     }
     // A session of `Kind::Command` runs a plain command instead of a coding agent, so it needs no hook.
     start.hook = (start.kind != Kind::Command).then(hook_program_path).flatten();
-    if work.follows(&launched) {
-        return steward.run(start).map(ExitCode::from).map_err(|error| error.to_string());
-    }
-    stratavore_adapter::run(&start).map_err(|error| error.to_string())
+    steward.run(start).map(ExitCode::from).map_err(|error| error.to_string())
 }
 
 /// A path by which the coding agent can run this binary as a hook, to report the questions that it asks the user. If the runner

@@ -35,6 +35,7 @@ pub mod sandboxes;
 mod session_dir;
 mod session_run;
 pub(crate) mod start_log;
+mod task_files;
 mod terms;
 mod upkeep;
 pub mod work;

@@ -25,13 +25,14 @@ use stratavore_adapter::mail::{self, Handed, Outbox};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{
-    Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, PackDir, RemoteBranch, Settings,
-    SharedHistory, Side, Vault,
+    CheckSettings, Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, PackDir, RemoteBranch,
+    Settings, SharedHistory, Side, TestChanges, Vault,
 };
 use stratavore_journal::Terms;
 
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
+use super::task_files::{end_base_trial, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::work::Git;
 use super::worker::{Confinement, Outcome, Workers};
@@ -117,6 +118,8 @@ jobs! {
     LONG_TIMEOUT import(vault: PathBuf, checkpoint: Checkpoint) -> ();
     LONG_TIMEOUT merge(vault: PathBuf, first: (String, Checkpoint), sides: Vec<Side>, tree: PathBuf) -> Vec<String>;
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
+    LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings) -> TestChanges;
+    LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
 

@@ -136,9 +136,14 @@ impl RunPlan {
     ) -> Self {
         // `spec.agent` names the coding agent.
         let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
+        // Nodes of earlier releases send no mode.
+        let launched_as = Mode::parse(&spec.mode).filter(|_| kind != Kind::Command);
+        let launched_as = launched_as.unwrap_or_else(|| kind.mode(&request.command, spec.chat, request.tty));
         let mut start = Start {
             kind,
-            mode: if spec.chat { Mode::Chat } else { kind.mode(&request.command, spec.chat, request.tty) },
+            mode: if spec.chat { Mode::Chat } else { launched_as },
+            prompt: Some(spec.prompt.clone()).filter(|prompt| !prompt.is_empty()),
+            program_mark: None,
             command: request.command.clone(),
             session: spec.id.clone(),
             own_id: None,
@@ -173,6 +178,7 @@ impl RunPlan {
             workspace: spec.workspace,
             home: spec.home.clone(),
             port,
+            work: Work::new(spec, &start),
             start,
             person: String::new(),
             account: None,
@@ -182,7 +188,6 @@ impl RunPlan {
                 variables: names.filter(|name| !request.secrets.contains(name)).collect(),
                 ..Recipe::default()
             },
-            work: Work::new(spec),
             steps: Steps::default(),
             start_log: StartLog::new(epoch),
             parts: Vec::new(),

@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::core::task_report::Expectations;
 use super::core::{Action, Collected, Event, Look, Process, Run, Settings};
 use super::egress::RecordedTraffic;
 use super::journal::{Journal, SECRET_BYTES_MIN, redact, redact_record};
@@ -88,6 +89,11 @@ impl SessionRun {
                 checkpoint_ms: u64::from(sessions.config.checkpoint_seconds.max(1)) * 1000,
                 takes_messages: start.mail.is_on,
                 has_verdict: plan.work.follows(start),
+                task: plan.work.is_task.then(|| Expectations {
+                    has_checks: plan.work.has_check_commands() && plan.work.publishing.is_none(),
+                    has_request: start.kind != Kind::Command && !start.is_woken,
+                    has_ended_before: plan.finished_with.is_some(),
+                }),
                 first_ids: start.mail.ids.clone(),
                 summary: SessionSummary {
                     tree: plan
@@ -276,8 +282,8 @@ impl SessionRun {
             let has_ended = runner_state(sessions, plan).is_none();
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
             journal.queue(run.run_dir().and_then(|dir| run.traffic.lock().next_record(&dir, has_ended)));
-            let verdict =
-                plan.work.follows(&plan.start).then(|| super::terms::read_verdict(session_dir, secrets).ok());
+            let verdict = (plan.work.is_task || plan.work.follows(&plan.start))
+                .then(|| super::terms::read_verdict(session_dir, secrets).ok());
             let verdict = verdict.flatten().filter(|verdict| *verdict != journal.verdict);
             journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
             let caught_up = journal.catch_up(session_dir, plan, secrets);

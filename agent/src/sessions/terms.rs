@@ -110,7 +110,7 @@ pub(super) async fn settle(
         Some(earlier) if trusted.is_empty() && earlier.problem.is_none() => earlier,
         earlier => renew(earlier, run_blocking(move || owner.read_terms(tree, trusted)).await?),
     };
-    if let Some(why) = work.terms.problem.as_ref().filter(|_| work.follows(&plan.start)) {
+    if let Some(why) = work.terms.problem.as_ref().filter(|_| work.is_task) {
         progress.note(format!("the checks will fail, because {NAME} is invalid: {why}"));
     }
     Ok(work)
@@ -178,7 +178,11 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
     let mut verdict: Verdict = serde_json::from_reader(BufReader::new(file.take(FILE_BYTES_MAX)))?;
     verdict.results.truncate(RESULTS_MAX);
     let texts = verdict.results.iter_mut().flat_map(|result| [&mut result.command, &mut result.failure]);
-    for text in texts.chain([&mut verdict.state, &mut verdict.problem]) {
+    let lists = [&mut verdict.left_running, &mut verdict.rewritten].into_iter().flat_map(|list| {
+        list.truncate(RESULTS_MAX);
+        list
+    });
+    for text in texts.chain(lists).chain([&mut verdict.state, &mut verdict.problem]) {
         *text = format!("{:.300}", redact(secrets, std::mem::take(text)).replace(char::is_control, " "));
     }
     Ok(verdict)
@@ -210,8 +214,13 @@ impl SessionRun {
             return Err(Error::Transient("the session is working".into()));
         }
         // One argument holds at most 128 KiB.
-        let mut start =
-            Start { command: Vec::new(), message: None, mail: Default::default(), ..plan.start.clone() };
+        let mut start = Start {
+            command: Vec::new(),
+            message: None,
+            prompt: None,
+            mail: Default::default(),
+            ..plan.start.clone()
+        };
         if plan.sandbox.is_some() {
             (start.tree, start.dir) = (workspace(&plan.project), AGENT_HOME.into());
         }

@@ -189,7 +189,7 @@ impl Sessions {
             };
             let is_old = now_ms().saturating_sub(ended_ms) > u64::from(self.config.retain_days) * DAY_MS;
             let result = if is_old || Disk::new(self.registry.data_dir().root()).bytes_to_free() > 0 {
-                self.evict(&session_dir).await
+                Box::pin(self.evict(&session_dir)).await
             } else if !is_stored {
                 self.upload_missing_runs(&session_dir).await
             } else {
@@ -227,7 +227,7 @@ impl Sessions {
                 && plan.parts.iter().all(is_stored)
                 && is_stored(&Point { epoch: plan.epoch, offset: journal_length })
                 && (!last_epoch_per_tree.contains(&plan.epoch)
-                    || self.has_stored_packs(session_dir, &plan).await?)
+                    || Box::pin(self.has_stored_packs(session_dir, &plan)).await?)
             {
                 continue;
             }
@@ -241,7 +241,7 @@ impl Sessions {
             {
                 adjusted_plan.start.tree.clear();
             }
-            let session_run = SessionRun::load(self, session_dir, adjusted_plan).await?;
+            let session_run = Box::pin(SessionRun::load(self, session_dir, adjusted_plan)).await?;
             if plan.stored || !session_run.plan.has_tree() {
                 Box::pin(session_run.upload_missing()).await?;
             } else if !Box::pin(session_run.carry_out(&CancellationToken::new())).await {

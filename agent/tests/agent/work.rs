@@ -226,6 +226,91 @@ fn g6_checks_need_changes_and_are_compared_with_the_base() {
 }
 
 #[test]
+fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_excuses_a_check() {
+    for (checks, state) in [
+        // As an editable install does.
+        (&["grep -qx 1 TREE/a"][..], "failed"),
+        (&["cp a built", "grep -qx 1 built"], "failed"),
+        (&["git diff --quiet HEAD"], "failed"),
+        (&["no-such-program"], "failed"),
+        (&["no-such-program || exit 2"], "failed"),
+        (&["echo '/usr/bin/python3: No module named pytest'; false"], "failed"),
+        (&["kill -9 $$"], "failed"),
+        (&["test -e new || { touch litter; echo 9 >a; }; false"], "fails_on_base"),
+    ] {
+        let mut world = World::new("echo built >.gitignore; echo old >gone");
+        let tree = world.start.tree.to_str().unwrap();
+        world.work.terms.checks.commands = checks.iter().map(|check| check.replace("TREE", tree)).collect();
+        world.session("echo 2 >a; touch new private; rm gone; echo private >>.gitignore");
+        assert_eq!(world.run().1.state, state, "{checks:?}");
+        assert_eq!(
+            world.session("git status -s; git branch --show-current; rm -f built; ls; cat a"),
+            "pr a b new private 2"
+        );
+    }
+}
+
+#[test]
+fn g6_a_death_during_the_trial_on_the_base_loses_no_file() {
+    let mut world = World::new(":");
+    world.work.terms.checks.commands = vec!["test -e new || cp -a . ../at-death; false".into()];
+    let before = world.session("echo 2 >a; git add a; echo 3 >a; touch new; git status -sb");
+    world.run();
+    assert_eq!(world.sh(".", "rm -r tree; mv at-death tree; ls tree"), "a");
+    world.begin();
+    assert_eq!((world.session("git status -sb"), world.session("cat a")), (before, "3".into()));
+}
+
+#[test]
+fn w5_work_in_a_worktree_is_checked_and_published() {
+    let mut world = World::new(":");
+    world.work.terms.checks.commands = vec!["! grep broken a".into()];
+    world.work.publishing.as_mut().unwrap().pushed.clear();
+    world.session("git reset -q --hard main; git worktree add -q .claude/worktrees/w");
+    for (content, state) in [("broken", "failed"), ("mended", "passed")] {
+        world.session(&format!("echo {content} >.claude/worktrees/w/a"));
+        assert_eq!(
+            (world.run().1.state.as_str(), world.session("git show HEAD:a").as_str()),
+            (state, content)
+        );
+    }
+}
+
+#[test]
+fn w5_files_that_a_check_rewrites_are_checked_again() {
+    for (second, state, rewritten) in
+        [("grep -q 2 a || echo 2 >a", "failed", 0), ("echo >>b", "passed", 1), ("touch log", "passed", 0)]
+    {
+        let mut world = World::new(":");
+        world.work.checks = vec!["grep -q 1 a".into(), second.into()];
+        let verdict = world.run().1;
+        assert_eq!((verdict.state.as_str(), verdict.rewritten.len()), (state, rewritten), "{second}");
+    }
+}
+
+#[test]
+fn a_check_of_several_lines_ends_at_the_first_that_fails() {
+    for (command, passes) in [
+        ("false\necho ok", false),
+        ("! true\necho ok", false),
+        ("false && true\necho ok", false),
+        ("false # a comment\r\n\r\necho ok", false),
+        ("for a in 1; do\n false\n true\ndone", false),
+        ("if true\necho ok", false),
+        ("# a comment\ncd /tmp\nA=1\ntest $PWD$A = /tmp1", true),
+        ("false ||\n true\ntest a = \\\n a", true),
+        ("if false; then\n false\nfi\n! false", true),
+        ("grep -c . <<END | grep -x 2\na\nb\nEND\ntrue", true),
+        ("test 'a\nb' = \"$(printf 'a\\nb')\"\nsleep 9 &\ntrue", true),
+        ("set +e\nfalse\ntest $? = 1", true),
+        ("false; true", true),
+    ] {
+        let found = checks::run(command, "/".as_ref(), Duration::from_mins(1), &[]);
+        assert_eq!(found.result.failure.is_empty(), passes, "{command:?}: {found:?}");
+    }
+}
+
+#[test]
 fn a_check_is_bounded_in_time_and_output() {
     let run =
         |command, ms| checks::run(command, "/".as_ref(), Duration::from_millis(ms), &["zzzzzzzzzz".into()]);
@@ -265,7 +350,7 @@ fn g6_failures_go_back_for_some_rounds_unless_the_base_has_them_or_nothing_can_b
     for (finding, round, state) in [
         (failing.clone(), 2, "fixing"),
         (failing, 3, "failed"),
-        (old, 0, "passed"),
+        (old, 0, "fails_on_base"),
         (unreadable, 0, "failed"),
     ] {
         let (verdict, message) = judge(&[finding], round, 3);

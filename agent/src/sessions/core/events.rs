@@ -6,6 +6,7 @@ use stratavore_journal::CheckpointReason;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{Exit, MailCall, SessionStart, SessionSummary};
 
+use super::task_report::Expectations;
 use super::{Collected, Entry, JournalFacts};
 
 #[derive(Debug, Clone, Default)]
@@ -17,6 +18,8 @@ pub struct Settings {
     pub takes_messages: bool,
     /// Whether checks or a commit follow the program.
     pub has_verdict: bool,
+    /// `None` unless the session is a task.
+    pub task: Option<Expectations>,
     /// The messages that the program is started with.
     pub first_ids: Vec<String>,
     /// The summary before anything is observed. With `closed`, the run has ended before and only its storing is repeated.

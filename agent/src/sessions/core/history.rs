@@ -1,14 +1,15 @@
 //! What a session's journals say, folded from their records.
 
+use stratavore_adapter::answer::{Answer, ROUND_MARK};
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
+use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::{
     CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Terms, Totals,
     Verdict,
 };
-use stratavore_proto::v1::SessionSummary;
+use stratavore_proto::v1::{SessionSummary, TaskReport};
 
 use super::Messages;
-use super::verdict::ROUND_MARK;
 
 #[derive(Debug, Clone)]
 pub struct History {
@@ -18,6 +19,10 @@ pub struct History {
     pub turns: u32,
     /// The number of turns that ended in earlier runs.
     pub turns_before: u32,
+    pub answer: Answer,
+    /// The files that the session has begun with.
+    pub first_checkpoint: Option<Checkpoint>,
+    pub test_changes: TestChanges,
     pub newest_checkpoint: Option<CheckpointRecord>,
     /// The newest checkpoint that the next one does not replace. Only those taken automatically within a turn are replaced.
     pub permanent_checkpoint: Option<CheckpointRecord>,
@@ -76,6 +81,7 @@ pub struct JournalFacts {
     /// The fields of the summary that follow from the journal.
     pub summary: SessionSummary,
     pub(super) verdict: Verdict,
+    pub(super) task: TaskReport,
     pub(super) checkpointed_turn: u32,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
@@ -94,6 +100,9 @@ impl History {
             reader: Reader::new(kind),
             turns: 0,
             turns_before: 0,
+            answer: Answer::default(),
+            first_checkpoint: None,
+            test_changes: TestChanges::default(),
             newest_checkpoint: None,
             permanent_checkpoint: None,
             previous_run: None,
@@ -133,6 +142,7 @@ impl History {
             Record::Turn(turns) => self.turns = turns,
             Record::Checkpoint(checkpoint) => {
                 if checkpoint.why != CheckpointReason::Work {
+                    self.first_checkpoint.get_or_insert_with(|| checkpoint.checkpoint.clone());
                     self.permanent_checkpoint = Some((*checkpoint).clone());
                 }
                 (self.newest_checkpoint, self.is_merge_due) = (Some(*checkpoint), false);
@@ -151,6 +161,7 @@ impl History {
             Record::FilesStored(are_stored) => self.run.are_files_stored = are_stored,
             Record::Opened(_) => {
                 self.run.records_messages = true;
+                self.reader.forget_background();
                 self.messages.unrecorded.clear();
             }
             Record::Pinned(pinned) => self.pinned = Some(*pinned),
@@ -159,12 +170,14 @@ impl History {
                 self.rounds_used = if *verdict == Verdict::default() { 0 } else { self.rounds_used };
                 self.verdict = *verdict;
             }
+            Record::TestChanges(changes) => self.test_changes = *changes,
             Record::Said { .. } | Record::Traffic(_) => {}
         }
     }
 
     fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
         let entries = self.reader.read(file, text.as_bytes());
+        entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
         for entry in entries.iter().filter(|entry| entry.role == "person") {
             self.messages.see(&entry.text);
             self.rounds_used += u32::from(entry.text.lines().any(|line| line.starts_with(ROUND_MARK)));
@@ -254,6 +267,7 @@ impl History {
             length,
             summary,
             verdict: self.verdict.clone(),
+            task: super::task_report::of_history(self),
             checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
             in_turn: conversation.in_turn,
             has_ended_turn: self.turns > self.turns_before,

@@ -13,6 +13,7 @@ mod messages;
 pub mod opening;
 mod postman;
 mod run;
+pub mod task_report;
 #[cfg(test)]
 mod tests;
 pub mod verdict;

@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use stratavore_adapter::Mode;
-use stratavore_adapter::mail::{MailStart, Message, NOTICE_MARK};
+use stratavore_adapter::mail::{MailStart, Message, NOTICE_MARK, is_slash_command};
 use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record};
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
@@ -21,6 +21,9 @@ const REPEATED_NOTE: &str =
     "a message is given again, since the transcript lacks it; the model is told that it might have begun it";
 const REPEATED_TEXT: &str = "The user's next message might have reached you before: the session was stopped before this \
     conversation recorded it. Check whether some or all of its work is done already, before you repeat anything.";
+const BACKGROUND_TEXT: &str = "The commands that you ran in the background were stopped with the session. Run again what you still need.";
+const RETRY_TEXT: &str = "Continue the task. It has failed, and has been started again with the files as you left them. End with your \
+    whole report on the task.";
 const CHECK_FILES_TEXT: &str = "Your last changes to files may be missing: check them.";
 
 /// What the host has found while it prepared the run.
@@ -34,6 +37,7 @@ pub struct Circumstances {
     pub takes_messages: bool,
     /// The message of `launch` or `resume -m`.
     pub launch_message: Option<String>,
+    pub prompt: Option<String>,
     /// The runner's earlier epochs that the cluster knows to have exited by themselves. `None` if the node does not say.
     pub known_exits: Option<Vec<u64>>,
     pub after_lack_of_memory: bool,
@@ -210,6 +214,7 @@ impl Circumstances {
         let (launch_message, losses) = (self.unsent_launch_message(history), self.losses(history));
         // Only a chat can wait for a person's next message.
         let must_redo = self.mode != Mode::Chat && losses.iter().any(|loss| loss.is_certain);
+        let awaits_background = self.awaits_background(history);
         let coming: Vec<_> =
             given.iter().chain(&launch_message).map(|message| &message.id).chain(waiting).collect();
         let repetition = self.repetition(history, &coming);
@@ -234,7 +239,12 @@ impl Circumstances {
             return opening;
         }
         if has_model {
-            self.add_own_messages(&mut opening, history, must_redo);
+            self.add_own_messages(&mut opening, history, must_redo || awaits_background);
+            let hint = awaits_background.then(|| {
+                self.own_message("background", MessageSource::Hint, format!("{NOTICE_MARK}{BACKGROUND_TEXT}"))
+            });
+            let retry = self.retry(history);
+            opening.write(history, hint.into_iter().chain(retry));
         }
         opening.write(history, repetition);
         // The person says what comes next.
@@ -255,6 +265,33 @@ impl Circumstances {
         }
         self.compose(&mut opening, history, sent);
         opening
+    }
+
+    fn own_message(&self, name: &str, source: MessageSource, text: String) -> Record {
+        Record::Message(MessageRecord {
+            id: format!("{name}-{}", self.epoch),
+            text,
+            source,
+            about: String::new(),
+        })
+    }
+
+    /// Whether a task was stopped between two turns, while it waited for commands in the background.
+    fn awaits_background(&self, history: &History) -> bool {
+        self.mode == Mode::Task
+            && history.previous_run.as_ref().is_some_and(|run| !run.exited_by_itself)
+            && !history.reader.task_facts().background.is_empty()
+    }
+
+    /// A failed task goes on in its conversation. In a new one, the model would repeat its work on files that have it already.
+    fn retry(&self, history: &History) -> Option<Record> {
+        let code = self.previous_run(history)?.ending?.code?;
+        let is_due = self.mode == Mode::Task
+            && code != 0
+            && !self.is_woken
+            && self.is_wanted_restart(history)
+            && history.messages.pending().all(|record| record.source != MessageSource::Continue);
+        is_due.then(|| self.own_message("retry", MessageSource::Continue, RETRY_TEXT.into()))
     }
 
     /// Records the request to continue an interrupted turn, and what else the model should know about the interruption.
@@ -297,14 +334,7 @@ impl Circumstances {
                     record.text == *text || (record.source == source && source == MessageSource::Continue)
                 })
             };
-            let record = text.filter(|text| !is_said(text)).map(|text| {
-                Record::Message(MessageRecord {
-                    id: format!("{name}-{}", self.epoch),
-                    text,
-                    source,
-                    about: String::new(),
-                })
-            });
+            let record = text.filter(|text| !is_said(text)).map(|text| self.own_message(name, source, text));
             opening.write(history, record);
         }
     }
@@ -329,6 +359,11 @@ impl Circumstances {
             first.extend(typed);
         }
         first.extend(sent);
+        if self.takes_messages {
+            let begins = history.reader.summary().own_id.is_none() || opening.is_new_conversation;
+            let later = first.split_off(joinable_count(self.prompt.as_deref().filter(|_| begins), &first));
+            opening.mail.queued.splice(..0, later);
+        }
         // A driver can put a notice before a later message. Elsewhere it would take a turn of its own.
         if self.takes_messages {
             opening.mail.notice = join(&notices);
@@ -339,6 +374,16 @@ impl Circumstances {
         }
         opening.message = (!first.is_empty()).then(|| join(&first));
         opening.mail.ids = first.into_iter().map(|message| message.id).collect();
+    }
+}
+
+/// How many of the messages can share a turn with each other, and with the prompt. A slash command needs a turn of its own.
+fn joinable_count(prompt: Option<&str>, messages: &[Message]) -> usize {
+    let plain = messages.iter().take_while(|message| !is_slash_command(&message.text)).count();
+    match prompt {
+        Some(prompt) if is_slash_command(prompt) => 0,
+        Some(_) => plain,
+        None => plain.max(1).min(messages.len()),
     }
 }
 

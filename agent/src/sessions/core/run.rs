@@ -206,7 +206,7 @@ impl Run {
             SessionState::Idle if !has_ended && self.settings.has_verdict => {
                 (SessionState::Working, &self.look.detail)
             }
-            SessionState::Running if !has_ended && checks.is_some() => {
+            SessionState::Running | SessionState::Idle if !has_ended && checks.is_some() => {
                 (SessionState::Working, &self.look.detail)
             }
             state => (state, &self.look.detail),
@@ -215,6 +215,7 @@ impl Run {
             activity: state.as_activity().into(),
             detail: detail.clone(),
             checks,
+            report: self.settings.task.filter(|_| has_ended).map(|task| task.report(&self.journal)),
             until_ms: self.look.until_ms,
             attached: self.look.is_attached && self.look.process == Process::Running,
             problem: self.problem(now_ms).into(),

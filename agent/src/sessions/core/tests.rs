@@ -206,3 +206,28 @@ fn a_run_whose_last_checkpoint_is_refused_closes_with_the_reason_and_not_as_stor
         Some((true, "not stored: full".into()))
     );
 }
+
+#[test]
+fn a_restart_continues_a_failed_task_and_repeats_one_that_has_succeeded() {
+    for (code, is_new) in [(0, true), (1, false), (10, false)] {
+        let mut history = after_one_turn();
+        end(&mut history, false, Ending { code: Some(code), ..Ending::default() });
+        let opening = start(&mut history, 2, |found| found.known_exits = Some(vec![1]));
+        assert_eq!((opening.is_new_conversation, opening.message.is_none()), (is_new, is_new), "{code}");
+    }
+}
+
+#[test]
+fn a_task_whose_host_dies_while_it_waits_for_the_background_goes_on() {
+    let began = json!({"type": "user", "sessionId": "c", "toolUseResult": {"backgroundTaskId": "b1"}});
+    let ended = json!({"type": "queue-operation", "content": "<task-id>b1</task-id>"});
+    for (lines, goes_on) in [(vec![&began], true), (vec![&began, &ended], false)] {
+        let mut history = after_one_turn();
+        lines.iter().for_each(|line| drop(history.add_line("projects/p/c.jsonl", 0, line.to_string())));
+        let opening = start(&mut history, 2, |_| {});
+        assert_eq!(
+            (opening.message.is_some(), opening.mail.notice.contains("background")),
+            (goes_on, goes_on)
+        );
+    }
+}

@@ -1,5 +1,6 @@
 //! What follows from the results of a task's checks, and the words for the model, for people and for commits.
 
+use stratavore_adapter::answer::ROUND_MARK;
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::v1;
 
@@ -10,9 +11,8 @@ pub(crate) const DEFAULT_ROUNDS: u32 = 3;
 pub(crate) const RUNNING: &str = "running";
 const FIXING: &str = "fixing";
 const PASSED: &str = "passed";
+const FAILS_ON_BASE: &str = "fails_on_base";
 pub(crate) const FAILED: &str = "failed";
-/// Rounds are counted by this line in the transcript, so the count is right wherever a resume point cuts a journal.
-pub(super) const ROUND_MARK: &str = "[Stratavore] The task is not done, because a check has failed.";
 /// The output that one message quotes, shared by its failures.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
 const SUBJECT_CHARS_MAX: usize = 72;
@@ -22,11 +22,17 @@ pub struct Finding {
     pub result: CheckResult,
     /// `None` if there is nothing that the model could do.
     pub output: Option<String>,
+    /// The check has run to its end, and has failed. One that lacks a program or was cut off says nothing about the files.
+    pub is_conclusive: bool,
 }
 
 impl Finding {
     pub fn new(command: &str, failure: String, output: Option<String>) -> Self {
-        Self { result: CheckResult { command: command.into(), failure, fails_on_base: false }, output }
+        Self {
+            result: CheckResult { command: command.into(), failure, fails_on_base: false },
+            output,
+            is_conclusive: false,
+        }
     }
 }
 
@@ -35,11 +41,22 @@ pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<
     let counts = |found: &&Finding| !found.result.failure.is_empty() && !found.result.fails_on_base;
     let failed = Vec::from_iter(findings.iter().filter(counts));
     let results = findings.iter().map(|found| found.result.clone()).collect();
-    let verdict = |state: &str, round, problem| Verdict { state: state.into(), round, results, problem };
-    let Some(Finding { result: first, .. }) = failed.first() else {
-        return (verdict(if findings.is_empty() { "" } else { PASSED }, round, String::new()), None);
+    let verdict = |state: &str, round, problem| Verdict {
+        state: state.into(),
+        round,
+        results,
+        problem,
+        ..Verdict::default()
     };
-    let quote = |Finding { result, output }: &Finding| {
+    let Some(Finding { result: first, .. }) = failed.first() else {
+        let state = match findings {
+            [] => "",
+            _ if findings.iter().any(|found| found.result.fails_on_base) => FAILS_ON_BASE,
+            _ => PASSED,
+        };
+        return (verdict(state, round, String::new()), None);
+    };
+    let quote = |Finding { result, output, .. }: &Finding| {
         let output = output.as_deref()?.trim_end();
         let from = output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX / failed.len()));
         let label = if output.is_empty() { "It printed nothing." } else { "The end of its output:\n\n" };
@@ -62,13 +79,12 @@ pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckRepo
     let to_proto =
         |CheckResult { command, failure, fails_on_base }| v1::CheckResult { command, failure, fails_on_base };
     let state = verdict.state.as_str();
-    (matches!(state, PASSED | FAILED) || (matches!(state, RUNNING | FIXING) && !has_ended)).then(|| {
-        v1::CheckReport {
+    (matches!(state, PASSED | FAILED | FAILS_ON_BASE) || (matches!(state, RUNNING | FIXING) && !has_ended))
+        .then(|| v1::CheckReport {
             state: state.into(),
             round: verdict.round,
             results: verdict.results.iter().cloned().map(to_proto).collect(),
-        }
-    })
+        })
 }
 
 /// One short line in which a forge finds no mention, no reference and no order to skip CI.

@@ -313,6 +313,7 @@ impl Preparation<'_> {
     async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
         let work = terms::settle(self.progress, (self.session_dir, &self.plan), journal.terms.clone());
         self.plan.work = Box::pin(work).await?;
+        self.plan.work.settle_mode(&mut self.plan.start);
         if let Some(conflicts) = self.conflicts.take() {
             self.plan.work.terms.conflicts = conflicts;
         }
@@ -461,6 +462,7 @@ impl Preparation<'_> {
             mode: start.mode,
             takes_messages: start.kind.has_driver(&start.command, start.mode),
             launch_message: start.message.clone(),
+            prompt: start.prompt(),
             known_exits: self.plan.known_exits.clone(),
             after_lack_of_memory: self.plan.after_lack_of_memory,
             is_woken: start.is_woken,
@@ -487,7 +489,7 @@ impl Preparation<'_> {
         }
         let begins = summary.own_id.is_none() || opening.is_new_conversation;
         let start = &mut self.plan.start;
-        let was_task = start.mode == Mode::Chat && start.kind.mode(&start.command, false, true) == Mode::Task;
+        let was_task = start.mode == Mode::Chat && self.plan.work.is_task;
         if was_task && journal.turns > 0 && opening.message.is_none() {
             self.gateway
                 .status_writer

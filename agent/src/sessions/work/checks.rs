@@ -3,17 +3,17 @@
 use std::io::{self, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
-use stratavore_adapter::TranscriptEntry;
+use stratavore_adapter::{Stopwatch, TranscriptEntry};
 
-use super::git::Git;
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::journal::redact;
 
+const SHELL: &str = "/bin/sh";
 const TAIL_BYTES: usize = 32 << 10;
 /// The most that a pipe holds.
 const PIPE_BYTES: u64 = 1 << 20;
@@ -21,25 +21,47 @@ const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
 pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> Finding {
     let mut tail = Vec::new();
-    let failure =
-        wait_for(command, dir, timeout, &mut tail).unwrap_or_else(|error| format!("cannot be run ({error})"));
+    let exit = wait_for(&stop_at_first_failure(command), dir, timeout, &mut tail);
     // The cut can have gone through a secret.
     let is_cut = tail.len() == TAIL_BYTES;
     let rests = secrets.iter().flat_map(|secret| (0..secret.len()).map(|at| &secret.as_bytes()[at..]));
     let from = rests.filter(|rest| is_cut && tail.starts_with(rest)).map(<[u8]>::len).max().unwrap_or(0);
     let output =
         TranscriptEntry::person(&redact(secrets, String::from_utf8_lossy(&tail[from..]).into())).text;
-    Finding::new(&redact(secrets, command.into()), failure, Some(redact(secrets, output)))
+    let mut is_conclusive = false;
+    let failure = match exit.map(|exit| exit.map(|exit| (exit.code(), exit.signal()))) {
+        Err(error) => format!("cannot be run ({error})"),
+        Ok(None) => format!("did not end within {}", humantime::format_duration(timeout)),
+        Ok(Some((None, signal))) => format!("was ended by signal {}", signal.unwrap_or(0)),
+        Ok(Some((Some(0), _))) => String::new(),
+        Ok(Some((Some(code), _))) if lacks_program(code, &output) => {
+            format!("exited with {code}, and seems to lack a program")
+        }
+        Ok(Some((Some(code), _))) => {
+            is_conclusive = true;
+            format!("exited with {code}")
+        }
+    };
+    Finding {
+        is_conclusive,
+        ..Finding::new(&redact(secrets, command.into()), failure, Some(redact(secrets, output)))
+    }
 }
 
-/// Returns how the command has failed, or nothing.
-fn wait_for(command: &str, dir: &Path, timeout: Duration, tail: &mut Vec<u8>) -> io::Result<String> {
+/// Returns `None` if the time has run out.
+fn wait_for(
+    command: &str,
+    dir: &Path,
+    timeout: Duration,
+    tail: &mut Vec<u8>,
+) -> io::Result<Option<ExitStatus>> {
     // The writer stays open here, so only the command's exit ends the wait, and no process that it has left behind prolongs it.
     let (output, writer) = io::pipe()?;
     rustix::io::ioctl_fionbio(&output, true)?;
-    let mut shell = Command::new("/bin/sh");
+    let mut shell = Command::new(SHELL);
     shell.args(["-c", command]).current_dir(dir).process_group(0).stdin(Stdio::null());
-    let (mut child, began) = (shell.stdout(writer.try_clone()?).stderr(writer).spawn()?, Instant::now());
+    let mut child = shell.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    let mut began = Stopwatch::start();
     let exit = loop {
         let exit = child.try_wait()?;
         (&output).take(PIPE_BYTES).read_to_end(tail).ok();
@@ -51,24 +73,49 @@ fn wait_for(command: &str, dir: &Path, timeout: Duration, tail: &mut Vec<u8>) ->
     };
     kill_process_group(Pid::from_child(&child), Signal::KILL).ok();
     child.kill().and_then(|()| child.wait())?;
-    Ok(match exit.map(|exit| (exit.code(), exit.signal())) {
-        None => format!("did not end within {}", humantime::format_duration(timeout)),
-        Some((Some(0), _)) => String::new(),
-        Some((Some(code), _)) => format!("exited with {code}"),
-        Some((None, signal)) => format!("was ended by signal {}", signal.unwrap_or(0)),
-    })
+    Ok(exit)
 }
 
-/// Makes `copy` the tree at `commit`, with the ignored files that checks need. In the tree itself a checkpoint could store that
-/// state, and through links a build would leave its products for the wrong sources.
-pub(super) fn copy_at(tree: &Path, commit: &str, copy: &Path) -> io::Result<()> {
-    let copied = Command::new("cp").args(["-aT", "--reflink=auto"]).args([tree, copy]).output()?;
-    if !copied.status.success() {
-        return Err(io::Error::other(format!("{:.200}", String::from_utf8_lossy(&copied.stderr))));
+/// Makes a command of several lines end at the first that fails, unless it says `set +e`. `set -e` alone would
+/// go on after `! a` and `a && b`.
+fn stop_at_first_failure(command: &str) -> String {
+    const LINE_END: &str = "stratavore_line_end";
+    if !command.trim().contains('\n') {
+        return command.into();
     }
-    let git = Git(copy);
-    super::guard::unmask(git)?;
-    git.run("clean -qfd", &[])?;
-    git.run("update-index -q --unmerged --refresh", &[]).ok();
-    git.run("reset -q --hard", &[commit]).map(drop)
+    // The shell knows best whether a line goes on in the next.
+    let is_complete = |lines: &str| {
+        let mut shell = Command::new(SHELL);
+        shell.args(["-nc", &format!("{{ :\n{lines}}}")]).stdin(Stdio::null()).stderr(Stdio::null());
+        shell.status().is_ok_and(|exit| exit.success())
+    };
+    // On the command's own lines, so that the shell's messages have the right numbers.
+    let mut script = format!("{LINE_END}() {{ return $?; }}; set -e; ");
+    let mut open = String::new();
+    for line in command.lines() {
+        open += &format!("{line}\n");
+        if is_complete(&open) {
+            script += &format!("{}{LINE_END}; ", std::mem::take(&mut open));
+        }
+    }
+    script + &open
+}
+
+/// Whether the check has failed for lack of a program, which may have been called through make, npm or Python.
+fn lacks_program(code: i32, output: &str) -> bool {
+    let says_so = |line: &str| {
+        [
+            "command not found",
+            "Error 127",
+            "executable file not found",
+            "no such command",
+            "Missing script:",
+            "Failed to spawn",
+        ]
+        .iter()
+        .any(|words| line.contains(words))
+            || line.ends_with(": not found")
+            || line.split_once(": No module named ").is_some_and(|(program, _)| program.contains("python"))
+    };
+    [126, 127].contains(&code) || output.lines().any(says_so)
 }

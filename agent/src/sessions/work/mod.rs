@@ -1,17 +1,19 @@
 //! What a session's entry point does around its program: it merges before, and checks and commits after. All of it runs inside the
 //! session, with its rights and limits. The host agent's part is in [`super::terms`].
 
+pub(super) mod base_trial;
 mod branch;
 pub mod checks;
 mod git;
 mod guard;
+mod leftovers;
+mod round;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::mail::NOTICE_MARK;
@@ -27,10 +29,8 @@ use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COM
 use super::journal::{SECRET_BYTES_MIN, redact};
 use crate::isolation::say;
 
-/// These two are in the folder of the private home that each run begins without.
+/// In the folder of the private home that each run begins without.
 pub const VERDICT_FILE: &str = "run/verdict.json";
-const BASE_COPY: &str = "run/base";
-const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
 /// The exit code of [`commit_main`] if conflicts are left.
 const CONFLICTS_LEFT: u8 = 3;
 const HOW_TO_RESOLVE: &str = "Resolve the conflicts, and keep the intent of both sides. Remove the markers; where a file has none, choose \
@@ -40,6 +40,10 @@ const HOW_TO_RESOLVE: &str = "Resolve the conflicts, and keep the intent of both
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Work {
+    /// Whether the session gets a result. This run can still be a chat.
+    pub is_task: bool,
+    /// See [`v1::LaunchChoices::task_if_checked`].
+    pub task_if_checked: bool,
     /// Those of the launch, like `rounds`.
     pub checks: Vec<String>,
     pub rounds: Option<u32>,
@@ -94,9 +98,13 @@ impl From<v1::Publishing> for Publishing {
 }
 
 impl Work {
-    pub(super) fn new(spec: &v1::SessionSpec) -> Self {
+    pub(super) fn new(spec: &v1::SessionSpec, start: &Start) -> Self {
         let v1::Checks { commands, rounds } = spec.checks.clone().unwrap_or_default();
         Self {
+            is_task: start.mode == Mode::Task
+                || spec.mode == Mode::Task.name()
+                || (start.kind == Kind::Command && !start.command.is_empty()),
+            task_if_checked: spec.task_if_checked,
             checks: commands,
             rounds,
             publishing: spec.publishing.clone().map(Into::into),
@@ -104,18 +112,39 @@ impl Work {
         }
     }
 
+    /// Call it once the terms are known.
+    pub(super) fn settle_mode(&mut self, start: &mut Start) {
+        if self.task_if_checked && self.has_check_commands() {
+            self.is_task = true;
+            if start.message.is_some() {
+                start.mode = Mode::Task;
+            }
+        }
+    }
+
+    pub(super) fn has_check_commands(&self) -> bool {
+        !self.checks.is_empty() || !self.terms.checks.commands.is_empty() || self.terms.problem.is_some()
+    }
+
     fn has_checks(&self) -> bool {
-        !self.checks.is_empty()
-            || !self.terms.checks.commands.is_empty()
-            || self.terms.problem.is_some()
-            || !self.terms.conflicts.is_empty()
+        self.has_check_commands() || !self.terms.conflicts.is_empty()
+    }
+
+    fn checks_of_project(&self) -> impl Iterator<Item = &String> {
+        self.terms.checks.commands.iter().filter(|command| !self.checks.contains(command))
     }
 
     /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.
     pub(super) fn follows(&self, start: &Start) -> bool {
         match start.kind {
             Kind::Command => self.publishing.is_some() || (self.has_checks() && !start.command.is_empty()),
-            _ => start.mode == Mode::Task && (self.publishing.is_some() || self.has_checks()),
+            // Without a driver the program would replace this process, and nobody would see what it leaves running.
+            kind => {
+                start.mode == Mode::Task
+                    && (self.publishing.is_some()
+                        || self.has_checks()
+                        || !kind.has_driver(&start.command, start.mode))
+            }
         }
     }
 }
@@ -129,8 +158,13 @@ pub struct Steward<'a> {
     secrets: Vec<String>,
     /// Why the last merge has failed.
     merge_problem: Option<io::Error>,
-    /// By commit and command.
-    fails_on_base: BTreeMap<(String, String), bool>,
+    /// By commit, for the first of the project's checks.
+    fails_on_base: BTreeMap<String, Vec<bool>>,
+    /// `None` if what the program leaves running is meant to run.
+    program_mark: Option<String>,
+    /// As in [`Verdict`], like the next.
+    left_running: BTreeSet<String>,
+    rewritten: Vec<String>,
 }
 
 impl<'a> Steward<'a> {
@@ -139,7 +173,18 @@ impl<'a> Steward<'a> {
         let guard = trusted.map(|commit| Guard::new(Git(&start.tree), commit)).transpose()?;
         let secrets = start.secrets.iter().filter_map(|name| std::env::var(name).ok());
         let secrets = secrets.filter(|value| value.len() >= SECRET_BYTES_MIN).collect();
-        Ok(Self { work, start, guard, secrets, merge_problem: None, fails_on_base: BTreeMap::new() })
+        Ok(Self {
+            work,
+            start,
+            guard,
+            secrets,
+            merge_problem: None,
+            fails_on_base: BTreeMap::new(),
+            program_mark: (work.is_task && start.kind != Kind::Command)
+                .then(|| uuid::Uuid::new_v4().to_string()),
+            left_running: BTreeSet::new(),
+            rewritten: Vec::new(),
+        })
     }
 
     fn branch(&self) -> Option<Branch<'_>> {
@@ -160,6 +205,7 @@ impl<'a> Steward<'a> {
     /// Makes the tree ready for the program, and returns what the model should know. After an error the program must not start.
     pub fn begin(&mut self, carry: &[String]) -> io::Result<Vec<String>> {
         if self.guard.is_some() || self.work.publishing.is_some() {
+            base_trial::recover(Git(&self.start.tree))?;
             branch::recover(Git(&self.start.tree))?;
         }
         self.branch().map_or(Ok(()), |branch| branch.keep_private(carry))?;
@@ -189,9 +235,23 @@ impl<'a> Steward<'a> {
         Ok(notes)
     }
 
-    /// Runs the task with its checks and its commit. `start` has the notices. Returns the exit code.
-    pub fn run(mut self, start: Start) -> io::Result<u8> {
-        let mut task = Task::new(start);
+    /// Runs the program, and then whatever follows it. `start` has the notices. Returns the exit code.
+    pub fn run(mut self, mut start: Start) -> io::Result<u8> {
+        start.program_mark.clone_from(&self.program_mark);
+        if self.work.follows(self.start) {
+            return self.run_rounds(Task::new(start));
+        }
+        let code = stratavore_adapter::run(&start).map_err(io::Error::other)?;
+        self.stop_leftovers();
+        if code != 0 || !self.work.is_task || !self.work.has_checks() {
+            return Ok(code);
+        }
+        // A person has gone on with the task in a chat, and has ended that.
+        let findings = self.examine(0)?;
+        Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
+    }
+
+    fn run_rounds(mut self, mut task: Task) -> io::Result<u8> {
         let mut verdict = Verdict { round: self.work.rounds_used, ..Verdict::default() };
         let rounds = self.work.rounds.or(self.work.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS);
         let (mut has_work, mut has_conflicts) = (task.has_work(), !self.conflicts().is_empty());
@@ -199,8 +259,10 @@ impl<'a> Steward<'a> {
         let mut message = (has_conflicts && !has_work && verdict.round == 0 && task.takes_messages())
             .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
         loop {
+            let mut stopped = None;
             if std::mem::take(&mut has_work) || message.is_some() {
                 let code = task.run(message).map_err(io::Error::other)?;
+                stopped = self.stop_leftovers();
                 if code != 0 {
                     return Ok(code);
                 }
@@ -209,32 +271,60 @@ impl<'a> Steward<'a> {
                     self.merge_and_mask()?.iter().for_each(|note| say(note));
                 }
             }
-            let conflicts = self.conflicts();
-            has_conflicts = !conflicts.is_empty();
-            let findings = if has_conflicts {
-                let failure = format!("has left conflicts in {}", names(&conflicts));
-                vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]
-            } else {
-                self.unmerged_predecessors()
-                    .map_or_else(|| self.check(verdict.round), |finding| vec![finding])
-            };
+            let findings = self.examine(verdict.round)?;
+            has_conflicts = !self.conflicts().is_empty();
             (verdict, message) =
                 verdict::judge(&findings, verdict.round, if task.takes_messages() { rounds } else { 0 });
-            if message.is_some() {
+            if let Some(message) = &mut message {
+                message.extend(stopped.map(|note| format!("\n\n{NOTICE_MARK}Note that {note}.")));
                 self.save(&verdict);
             }
             message = message.or_else(|| task.last_call());
             if message.is_none() {
-                let outputs = findings
-                    .iter()
-                    .filter(|found| !found.result.failure.is_empty())
-                    .flat_map(|found| &found.output);
-                outputs
-                    .filter(|text| !text.is_empty())
-                    .for_each(|text| drop(writeln!(io::stderr(), "{text}")));
-                return Ok(self.end(verdict));
+                return Ok(self.end(verdict, &findings));
             }
         }
+    }
+
+    /// Returns what the person has been told.
+    fn stop_leftovers(&mut self) -> Option<String> {
+        let stopped =
+            Some(leftovers::stop(self.program_mark.as_ref()?)).filter(|stopped| !stopped.is_empty())?;
+        let note = format!(
+            "this was still running, and was stopped: {:.1000}",
+            redact(&self.secrets, stopped.join(", "))
+        );
+        say(&note);
+        self.left_running
+            .extend(stopped.into_iter().map(|name| format!("{:.300}", redact(&self.secrets, name))));
+        self.save(&Verdict::default());
+        Some(note)
+    }
+
+    /// The top of the tree, or the linked worktree that has the work.
+    fn work_directory(&self) -> io::Result<PathBuf> {
+        stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.first_commit.as_deref())
+            .map_err(io::Error::other)
+    }
+
+    /// All that stands between the work and its success. Conflicts come first, since no check could pass with them.
+    fn examine(&mut self, round: u32) -> io::Result<Vec<Finding>> {
+        if let Some(branch) = self.branch() {
+            match self.work_directory().and_then(|dir| branch.take_in_worktree(&dir, &|| self.subject())) {
+                Ok(None) => {}
+                Ok(Some(path)) => {
+                    say(&format!("the work in {path} was merged into the session's branch"));
+                    self.guard.as_ref().map(Guard::mask).transpose()?;
+                }
+                Err(error) => self.merge_problem = Some(error),
+            }
+        }
+        let conflicts = self.conflicts();
+        if !conflicts.is_empty() {
+            let failure = format!("has left conflicts in {}", names(&conflicts));
+            return Ok(vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]);
+        }
+        self.unmerged_predecessors().map_or_else(|| self.check(round), |finding| Ok(vec![finding]))
     }
 
     /// The conflicts between the task's predecessors that are still there.
@@ -254,7 +344,10 @@ impl<'a> Steward<'a> {
         })
     }
 
-    fn end(mut self, mut verdict: Verdict) -> u8 {
+    fn end(mut self, mut verdict: Verdict, findings: &[Finding]) -> u8 {
+        let outputs =
+            findings.iter().filter(|found| !found.result.failure.is_empty()).flat_map(|found| &found.output);
+        outputs.filter(|text| !text.is_empty()).for_each(|text| drop(writeln!(io::stderr(), "{text}")));
         let mut code = if verdict.state == verdict::FAILED { CHECKS_FAILED } else { 0 };
         let unmerged =
             self.merge_problem.take().map(|error| format!("new commits cannot be merged: {error}"));
@@ -273,54 +366,13 @@ impl<'a> Steward<'a> {
         code
     }
 
-    fn check(&mut self, round: u32) -> Vec<Finding> {
-        let (Work { terms, checks: given, .. }, start) = (self.work, self.start);
-        if !self.work.has_checks() || self.branch().is_some_and(|branch| !branch.has_changes()) {
-            return Vec::new();
-        }
-        self.save(&Verdict { state: verdict::RUNNING.into(), round, ..Verdict::default() });
-        let unreadable =
-            |why| Finding::new(stratavore_settings::project::NAME, format!("is invalid: {why}"), None);
-        let mut findings = Vec::from_iter(terms.problem.as_ref().map(unreadable));
-        for command in terms.checks.commands.iter().filter(|command| !given.contains(command)).chain(given) {
-            say(&redact(&self.secrets, format!("checking: {command}")));
-            // A check of the launch says what the task is to achieve, so it is expected to fail on the base.
-            let is_given = given.contains(command);
-            let dir = if is_given { start.working_dir() } else { start.tree.clone() };
-            let mut found = checks::run(command, &dir, self.timeout(), &self.secrets);
-            let result = &mut found.result;
-            result.fails_on_base = !result.failure.is_empty() && !is_given && self.check_base(command);
-            let outcome = if result.failure.is_empty() { "has passed" } else { &result.failure };
-            say(&format!(
-                "the check {outcome}{}",
-                if result.fails_on_base { ", and fails on the base too" } else { "" }
-            ));
-            findings.push(found);
-        }
-        findings
-    }
-
-    fn timeout(&self) -> Duration {
-        self.work.terms.checks.timeout.unwrap_or(DEFAULT_TIMEOUT)
-    }
-
-    /// Whether the command is known to fail without the session's changes (rule G6).
-    fn check_base(&mut self, command: &str) -> bool {
-        let Some(commit) = self.branch().and_then(|branch| branch.fork_point()) else { return false };
-        let (copy, timeout) = (self.start.dir.join(BASE_COPY), self.timeout());
-        *self.fails_on_base.entry((commit.clone(), command.into())).or_insert_with(|| {
-            let copied = checks::copy_at(&self.start.tree, &commit, &copy);
-            let copied =
-                copied.inspect_err(|error| say(&format!("the check cannot be tried on the base: {error}")));
-            let fails =
-                copied.is_ok() && !checks::run(command, &copy, timeout, &[]).result.failure.is_empty();
-            super::force_remove_dir(&copy).ok();
-            fails
-        })
-    }
-
     /// On a full disk only the exit code says the result.
     fn save(&self, verdict: &Verdict) {
+        let verdict = &Verdict {
+            left_running: self.left_running.iter().cloned().collect(),
+            rewritten: self.rewritten.clone(),
+            ..verdict.clone()
+        };
         let file = self.start.dir.join(VERDICT_FILE);
         let (new, json) = (file.with_extension("new"), serde_json::to_vec(verdict).unwrap_or_default());
         fs::create_dir_all(file.with_file_name(""))

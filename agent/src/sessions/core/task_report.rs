@@ -1,0 +1,54 @@
+//! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
+
+use stratavore_proto::v1::TaskReport;
+
+use super::{History, JournalFacts, verdict};
+
+/// More than the cluster keeps, so that it sees that an answer is cut.
+const ANSWER_BYTES_MAX: usize = 4096;
+
+/// What the run of a task has to show.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Expectations {
+    pub has_checks: bool,
+    /// A person has asked a model for something. The cluster also wakes a session just to commit.
+    pub has_request: bool,
+    /// The run only repeats the exit code of an earlier one.
+    pub has_ended_before: bool,
+}
+
+/// The part that follows from the journal.
+pub(super) fn of_history(history: &History) -> TaskReport {
+    let facts = history.reader.task_facts();
+    let answer = history.answer.text().unwrap_or_default();
+    TaskReport {
+        answer: answer[..answer.floor_char_boundary(ANSWER_BYTES_MAX)].into(),
+        answer_is_cut: answer.len() > ANSWER_BYTES_MAX,
+        was_blocked: facts.was_blocked(),
+        problem: facts.error,
+        denied: facts.denied.into(),
+        left_running: history.verdict.left_running.iter().cloned().chain(facts.timed_out).collect(),
+        edited_tests: history.test_changes.edited.clone(),
+        added_tests: history.test_changes.added,
+        rewritten: history.verdict.rewritten.clone(),
+    }
+}
+
+impl Expectations {
+    pub(super) fn report(self, journal: &JournalFacts) -> TaskReport {
+        let summary = &journal.summary;
+        let problem = if self.has_checks && verdict::report(&journal.verdict, true).is_none() {
+            Some("its checks have not run".into())
+        // A model is asked to make up for lost files, and a plain command must not run twice.
+        } else if self.has_ended_before && summary.own_id.is_empty() && !summary.missing.is_empty() {
+            Some("its last files were lost with its host".into())
+        } else {
+            journal.task.problem.clone().filter(|_| self.has_request)
+        };
+        TaskReport {
+            problem,
+            was_blocked: journal.task.was_blocked && self.has_request,
+            ..journal.task.clone()
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! What a task adds to its host's checkpoints: none is taken while the tree has the base's files, and the last one is compared with
+//! the first for edited tests.
+
+use std::fs::{File, TryLockError};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use stratavore_checkpoint::{CheckSettings, Checkpoint, TestChanges, Vault};
+use stratavore_journal::{CheckpointReason, Record};
+
+use super::owner::Access;
+use super::start_log::Progress;
+use super::work::{Git, base_trial};
+use super::{Error, SessionRun, run_blocking};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a person's command waits for a trial on the base.
+const ASKED_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A job.
+pub(super) fn test_changes(
+    vault: PathBuf,
+    [first, last]: [Checkpoint; 2],
+    checks: CheckSettings,
+) -> Result<TestChanges, Error> {
+    Ok(Vault::open(&vault)?.test_changes(&first, &last, &checks)?)
+}
+
+/// A job.
+pub(super) fn end_base_trial(tree: PathBuf) -> Result<(), Error> {
+    Ok(base_trial::recover(Git(&tree))?)
+}
+
+impl SessionRun {
+    /// Returns when the tree has the session's own files. It keeps them until the returned file is closed.
+    pub(super) async fn exclude_base_trial(
+        self: &Arc<Self>,
+        reason: CheckpointReason,
+    ) -> Result<Option<File>, Error> {
+        if self.plan.work.publishing.is_none() || self.plan.work.terms.checks.commands.is_empty() {
+            return Ok(None);
+        }
+        let dir = self.session_dir.clone();
+        let open = move || {
+            Ok(dir.owner.open(&dir.coding_agent_home().join(base_trial::LOCK_FILE), Access::Append)?)
+        };
+        let lock = run_blocking(open).await?;
+        let began = Instant::now();
+        while let Err(error) = lock.try_lock_shared() {
+            match error {
+                TryLockError::Error(error) => return Err(error.into()),
+                TryLockError::WouldBlock
+                    if reason == CheckpointReason::Asked && began.elapsed() > ASKED_TIMEOUT =>
+                {
+                    return Err(Error::Transient("a failed check is being tried on the base".into()));
+                }
+                TryLockError::WouldBlock => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+        // The session may have been stopped in the middle of a trial.
+        let _alone = self.checkpoint_lock.lock().await;
+        let run = Arc::clone(self);
+        run_blocking(move || run.session_dir.owner.end_base_trial(run.work_tree().into())).await?;
+        Ok(Some(lock))
+    }
+
+    /// Records what the session has done to the tests. If that cannot be found out, it is marked as if it had edited them.
+    pub(super) async fn record_test_changes(self: &Arc<Self>, last: Checkpoint) -> Result<(), Error> {
+        let first = self.with_journal(|_, journal| Ok(journal.first_checkpoint.clone())).await?;
+        let changes = match first.filter(|first| first.tree != last.tree) {
+            None => TestChanges::default(),
+            Some(first) => Box::pin(self.compare_tests(first, last)).await.unwrap_or_else(|error| {
+                TestChanges { edited: vec![format!("(not known: {error})")], added: 0 }
+            }),
+        };
+        self.with_journal(|_, journal| {
+            journal.queue((journal.test_changes != changes).then(|| Record::TestChanges(changes.into())));
+            journal.sync()
+        })
+        .await
+    }
+
+    async fn compare_tests(&self, first: Checkpoint, last: Checkpoint) -> Result<TestChanges, Error> {
+        let mut checks = self.plan.work.terms.checks.clone();
+        checks.commands.extend_from_slice(&self.plan.work.checks);
+        let dir = self.session_dir.clone();
+        let pair = [first.clone(), last];
+        let compare = move || dir.owner.test_changes(dir.vault_dir(), pair, checks);
+        if let Ok(changes) = self.sessions.run_tree_job(compare.clone()).await {
+            return Ok(changes);
+        }
+        // The session has begun on another host.
+        let dir = self.session_dir.clone();
+        let import = move |checkpoint| dir.owner.import(dir.vault_dir(), checkpoint);
+        let progress = Progress::unseen(&self.sessions, &self.gateway);
+        self.sessions
+            .with_downloaded_packs(&progress, (&self.session_dir, &self.plan), first, import)
+            .await?;
+        self.sessions.run_tree_job(compare).await
+    }
+}
