@@ -7,9 +7,12 @@ use std::process::ExitCode;
 use clap::Args;
 use stratavore_adapter::{Kind, Mode};
 use stratavore_journal::Point;
-use stratavore_proto::v1::{LaunchRunnersRequest, Session, SessionOrigin, SessionSpec, Workspace};
+use stratavore_proto::v1::{
+    LaunchRunnersRequest, RunnerSpec, Session, SessionOrigin, SessionSpec, Workspace,
+};
 use uuid::Uuid;
 
+use super::shared::chat::Sender;
 use super::{attach, launch, new};
 use crate::app::App;
 use crate::args::isolation::IsolationArgs;
@@ -34,9 +37,12 @@ pub(crate) struct ResumeOptions {
     #[arg(short = 'm', long, value_name = "TEXT")]
     message: Option<String>,
     /// Chat in lines of text instead of showing the coding agent's own screen. This is the default for a session that ran as a
-    /// task, unless --message is given.
+    /// task, unless --task or --message is given.
     #[arg(long)]
     chat: bool,
+    /// Continue as a task: the coding agent is told why it has not succeeded, and the checks run when it is done.
+    #[arg(long, conflicts_with = "chat")]
+    task: bool,
     /// Set an environment variable, in addition to those that the session already has.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var)]
     env: Vec<(String, String)>,
@@ -139,17 +145,18 @@ fn should_attach(app: &App, options: &ResumeOptions) -> bool {
     !options.detach && launch::is_interactive_output(app)
 }
 
-/// Resumes a session as a chat without a terminal, and does not print the new runner. If `no_queue` is set and the runner would
-/// have to wait for quota or for a host, the call fails instead.
-pub(super) async fn resume_as_chat(
-    app: &App,
-    name: &str,
-    message: Option<&str>,
-    no_queue: bool,
-) -> Result<()> {
+/// Resumes a session without a terminal, and does not print the new runner.
+pub(super) async fn resume_for(app: &App, name: &str, message: Option<&str>, sender: Sender) -> Result<()> {
     let session = session::get_or_adopt(app, name).await?;
-    let options =
-        ResumeOptions { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
+    let task = sender == Sender::Model && session.result.is_some();
+    let no_queue = sender == Sender::Model;
+    let options = ResumeOptions {
+        message: message.map(String::from),
+        chat: !task,
+        task,
+        detach: true,
+        ..Default::default()
+    };
     let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(&session) };
     let mut request = LaunchRunnersRequest {
         no_queue,
@@ -169,12 +176,53 @@ async fn launch_runner(
     let operation =
         format!("{} {}", if session_spec.id.is_empty() { "fork" } else { "resume" }, session.name);
     let request = Box::pin(build_request(app, session, session_spec, options)).await?;
-    launch::print_or_attach(
-        app,
-        launch::send(app, &operation, options.request_id, &request).await?,
-        should_attach(app, options),
-    )
-    .await
+    let launched = launch::send(app, &operation, options.request_id, &request).await?;
+    let is_chat =
+        request.spec.and_then(|spec| spec.session).is_some_and(|own| own.chat && own.message.is_empty());
+    if is_chat && session.result.is_some() && !options.chat {
+        view::print_message(
+            "this task goes on as a chat; Ctrl-D ends that, runs the checks and decides the result again. With --task it would go on by itself",
+        );
+    }
+    launch::print_or_attach(app, launched, should_attach(app, options)).await
+}
+
+/// Says whether the new run is a task or a chat, and what it begins with.
+fn with_mode(
+    session: &Session,
+    spec: &RunnerSpec,
+    mut own: SessionSpec,
+    options: &ResumeOptions,
+) -> SessionSpec {
+    if options.task {
+        own.mode = Mode::Task.name().into();
+    }
+    let mut continued = RunnerSpec { session: Some(own), ..spec.clone() };
+    stratavore_launch::continue_from(&mut continued, &session.spec.clone().unwrap_or_default());
+    let is_task = stratavore_launch::mode_of(&continued) == Mode::Task;
+    let mut own = continued.session.unwrap_or_default();
+    // The coding agent has no id for the conversation until that has begun.
+    let has_begun = !session::latest_report(session).own_id.is_empty();
+    let message = options
+        .message
+        .clone()
+        .or_else(|| (options.task && has_begun).then(|| continuation(session, &own.prompt)));
+    // A task that has already begun and gets no new message has nothing to do, so it is resumed as a chat.
+    own.chat = options.chat || if is_task { message.is_none() && has_begun } else { own.chat };
+    own.task_if_checked &= !options.chat;
+    own.message = message.unwrap_or_default();
+    own
+}
+
+fn continuation(session: &Session, prompt: &str) -> String {
+    // A slash command can fail before the model has seen it.
+    if session::latest_report(session).turns == 0 && stratavore_adapter::mail::is_slash_command(prompt) {
+        return prompt.into();
+    }
+    let result = session.result.as_ref().filter(|result| !result.reason.is_empty());
+    let reason =
+        result.map(|result| format!(" It has not succeeded ({}).", result.reason)).unwrap_or_default();
+    format!("Continue the task.{reason} End with your whole report on the task.")
 }
 
 /// Builds the launch request. It starts from `session.spec`, the settings of the session's last runner, and makes the changes
@@ -214,17 +262,9 @@ async fn build_request(
         spec.command.clone_from(&options.command);
         session_spec.chat = false;
     }
-    // Find out whether `spec.command` would run as a task if no chat were requested.
-    let wants_chat = false;
-    let is_task = kind != Kind::Command && kind.mode(&spec.command, wants_chat, spec.tty) == Mode::Task;
-    // `own_id` is the coding agent's own id for the conversation. It is empty until the conversation has begun.
-    let has_begun = !session::latest_report(session).own_id.is_empty();
-    // A task that has already begun and gets no new message has nothing to do, so it is resumed as a chat.
-    session_spec.chat =
-        options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
+    session_spec = with_mode(session, &spec, session_spec, options);
     // `program` names the executable that a host must have installed to be given this session.
-    (session_spec.message, session_spec.program) =
-        (options.message.clone().unwrap_or_default(), stratavore_launch::required_program(&spec));
+    session_spec.program = stratavore_launch::required_program(&spec);
     // `home` names the stored copy of the user's personal settings for the coding agent.
     if !has_settings(app, &session.project, &session_spec.home).await {
         match upload_settings(

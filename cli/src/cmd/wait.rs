@@ -1,27 +1,34 @@
 //! `stratavore wait`, which waits until a runner ends or reaches a given state.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
-use stratavore_proto::v1::{Runner, RunnerFilter};
+use stratavore_proto::v1::{Attempt, ListAttemptsRequest, ListAttemptsResponse, Runner, RunnerFilter};
 
 use super::describe;
+use super::shared::chat;
 use super::watch::RunnerChanges;
 use crate::app::App;
 use crate::args::State;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
-use crate::view;
+use crate::{session, view};
+
+/// See [`Runner::outcome`].
+const STORING: &str = "storing";
+const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CHOICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WaitArgs {
-    /// Name, id or unique id prefix.
+    /// Name, id or unique id prefix, or the name of a task with several attempts.
     #[arg(value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: String,
     /// Wait for this state. By default, wait until the runner ends.
     #[arg(long = "for", value_name = "STATE", value_enum, ignore_case = true)]
     pub(crate) state: Option<State>,
-    /// Exit with the runner's exit code, or with 128 + N if signal N killed it.
+    /// Exit with the runner's exit code, or with 128 + N if signal N killed it. For a task, it is 0 only after a success.
     #[arg(long)]
     pub(crate) propagate_exit: bool,
 }
@@ -42,20 +49,98 @@ enum WaitOutcome {
 pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     let wanted = args.state;
     let max_wait = app.globals.timeout;
-    let mut runner = describe::fetch_runner(app, &args.runner).await?.runner.unwrap_or_default();
+    let named =
+        describe::fetch_runner(app, &args.runner).await.map(|answer| answer.runner.unwrap_or_default());
+    let task = Box::pin(newer_attempts(app, &args.runner, &named)).await?;
+    let mut runner =
+        if task.is_some() { Runner { name: args.runner.clone(), ..Runner::default() } } else { named? };
+    let waited = Box::pin(async {
+        if let Some(attempt) = task {
+            runner = await_choice(app, attempt).await?;
+        }
+        watch_until(app, &mut runner, wanted).await?;
+        // A task's result needs its host's last report, which changes nothing in the runner's row.
+        while runner.outcome == STORING && (wanted.is_none() || args.propagate_exit) {
+            tokio::time::sleep(RESULT_POLL_INTERVAL).await;
+            runner = describe::fetch_runner(app, &runner.id).await?.runner.unwrap_or_default();
+            watch_until(app, &mut runner, wanted).await?;
+        }
+        Result::Ok(())
+    });
     match max_wait {
-        None => watch_until(app, &mut runner, wanted).await?,
-        Some(max_wait) => match tokio::time::timeout(max_wait, watch_until(app, &mut runner, wanted)).await {
-            Ok(result) => result?,
-            Err(_) => return Err(timeout_failure(&runner, wanted, max_wait)),
-        },
+        None => waited.await?,
+        Some(max_wait) => {
+            let in_time = tokio::time::timeout(max_wait, waited).await;
+            in_time.map_err(|_| timeout_failure(&runner, wanted, max_wait))??;
+        }
     }
     if wait_outcome(&runner, wanted) != WaitOutcome::Reached {
         return Err(unreachable_state_failure(&runner, wanted));
     }
     let verbose = false;
     view::runner::print(app.output(), std::slice::from_ref(&runner), verbose)?;
+    Box::pin(announce_result(app, &runner)).await;
     if args.propagate_exit { Ok(propagated_exit_code(&runner)) } else { OK }
+}
+
+/// The id of an attempt, if `name` means a task with several of them and not the runner that was found.
+async fn newer_attempts(app: &App, name: &str, found: &Result<Runner>) -> Result<Option<String>> {
+    let newer_than = match found {
+        Ok(runner) if view::runner::is_ended(runner) && !runner.outcome.is_empty() => {
+            runner.created_at_unix_ms
+        }
+        Err(failure) if failure.exit_status() == Exit::NotFound => 0,
+        _ => return Ok(None),
+    };
+    let task = session::attempts(app, ListAttemptsRequest { session: name.into(), count_lines: false }).await;
+    let task = task.ok().filter(|task| task.name.eq_ignore_ascii_case(name));
+    let Some(first) = task.and_then(|task| task.attempts.into_iter().next()) else { return Ok(None) };
+    Ok((session::get(app, &first.session).await?.created_at_unix_ms > newer_than).then_some(first.session))
+}
+
+async fn await_choice(app: &App, attempt: String) -> Result<Runner> {
+    let request = ListAttemptsRequest { session: attempt, count_lines: false };
+    loop {
+        match session::attempts(app, request.clone()).await {
+            Ok(ref task) if let Some(attempt) = deciding_attempt(task)? => {
+                let runner = session::get(app, &attempt.session).await?.runner;
+                return Ok(describe::fetch_runner(app, &runner).await?.runner.unwrap_or_default());
+            }
+            Err(failure) if !chat::is_transient(&failure) => return Err(failure),
+            _ => tokio::time::sleep(CHOICE_POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// The chosen attempt, or the first if all have failed. `None` while that is open.
+fn deciding_attempt(task: &ListAttemptsResponse) -> Result<Option<&Attempt>> {
+    let chosen = task.attempts.iter().find(|attempt| attempt.chosen);
+    if chosen.is_some() || task.attempts.iter().any(|attempt| attempt.outcome.is_empty()) {
+        return Ok(chosen);
+    }
+    let next = format!("stratavore sessions attempts {}", task.name);
+    if task.attempts.iter().any(|attempt| attempt.succeeded) {
+        return Err(Failure::new(Exit::Conflict, format!("{} has no result yet", task.name))
+            .cause("all attempts have ended, and a person has to choose one")
+            .advise(next));
+    }
+    view::print_message(&format!("no attempt at {} has succeeded; `{next}` compares them", task.name));
+    Ok(task.attempts.first())
+}
+
+async fn announce_result(app: &App, runner: &Runner) {
+    match runner.outcome.as_str() {
+        "" | STORING => {}
+        "unknown" => view::print_message(&format!(
+            "{} has no result yet, because its host has not stored its files; next: stratavore hosts",
+            runner.name
+        )),
+        outcome => match session::get(app, &runner.id).await {
+            Ok(session) if session.runner == runner.id => view::result::announce(&session),
+            // Viewers may not read sessions.
+            _ => view::print_message(&format!("{}: {}", runner.name, outcome.replace('_', " "))),
+        },
+    }
 }
 
 /// Keeps `runner` up to date until it reaches the state `wanted` or ends. If `wanted` is `None`, this waits until the runner
@@ -88,9 +173,11 @@ fn wait_outcome(runner: &Runner, wanted: Option<State>) -> WaitOutcome {
 }
 
 /// Returns the runner's exit code, or 128 plus the number of the signal that killed it. Returns 1 if there is neither, for
-/// example because the runner never started.
+/// example because the runner never started. A task's result overrules that.
 fn propagated_exit_code(runner: &Runner) -> ExitCode {
     let code = match runner.exit.as_ref().map(|exit| (exit.code, exit.signal)) {
+        _ if ["succeeded", "accepted"].contains(&runner.outcome.as_str()) => 0,
+        Some((Some(0), None)) if !runner.outcome.is_empty() => i32::from(Exit::Generic.code()),
         Some((_, Some(signal))) => 128 + signal,
         Some((Some(code), None)) => code,
         _ => i32::from(Exit::Generic.code()),
@@ -98,13 +185,18 @@ fn propagated_exit_code(runner: &Runner) -> ExitCode {
     ExitCode::from(u8::try_from(code & 0xff).unwrap_or(u8::MAX))
 }
 
-fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: std::time::Duration) -> Failure {
+fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: Duration) -> Failure {
     let name = &runner.name;
     let unmet_condition = wanted.map_or_else(
         || "has not ended".to_owned(),
         |state| format!("is not {}", view::runner::state_word(state.to_proto())),
     );
-    let state = view::runner::state_word(runner.state());
+    if runner.id.is_empty() {
+        return Failure::new(Exit::Timeout, format!("timed out: {name} {unmet_condition}"))
+            .cause("none of its attempts is chosen yet")
+            .advise(format!("stratavore sessions attempts {name}"));
+    }
+    let state = if runner.outcome == STORING { STORING } else { view::runner::state_word(runner.state()) };
     let reason_suffix =
         if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
     Failure::new(Exit::Timeout, format!("timed out: {name} {unmet_condition}"))

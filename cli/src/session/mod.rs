@@ -12,7 +12,8 @@ pub(crate) mod tunnel;
 use stratavore_adapter::Kind;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
-    AdoptSessionRequest, GetSessionRequest, ListSessionsRequest, Session, SessionSpec, SessionSummary,
+    AdoptSessionRequest, GetSessionRequest, ListAttemptsRequest, ListAttemptsResponse, ListSessionsRequest,
+    Session, SessionSpec, SessionSummary,
 };
 
 use crate::app::App;
@@ -58,6 +59,11 @@ pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<
         }
         request.page_token = page.next_page_token;
     }
+}
+
+pub(crate) async fn attempts(app: &App, request: ListAttemptsRequest) -> Result<ListAttemptsResponse> {
+    let call = async |channel| client::workflows(channel).list_attempts(request.clone()).await;
+    Box::pin(app.client()?.read(&format!("list the attempts at {}", request.session), call)).await
 }
 
 /// Returns the session-specific part of the settings with which the session was launched.

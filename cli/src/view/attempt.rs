@@ -6,7 +6,7 @@ use stratavore_proto::v1::{Attempt, ListAttemptsResponse};
 use super::json::non_empty;
 use super::session::abbreviated_count;
 use super::spending::format_dollars;
-use super::style::{BAD, GOOD, QUIET};
+use super::style::{BAD, CAUTION, GOOD, QUIET};
 use super::table::{Cell, Table};
 use crate::args::Output;
 use crate::errors::Result;
@@ -28,6 +28,8 @@ struct AttemptJson<'a> {
     tokens: u64,
     micro_usd: u64,
     chosen: bool,
+    outcome: Option<String>,
+    edited_tests: &'a [String],
 }
 
 pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
@@ -47,6 +49,8 @@ pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
         tokens: attempt.tokens,
         micro_usd: attempt.micro_usd,
         chosen: attempt.chosen,
+        outcome: non_empty(&attempt.outcome),
+        edited_tests: &attempt.edited_tests,
     });
     super::print_list(output, "AttemptList", items.collect(), || {
         let mut table = Table::new(&[
@@ -66,10 +70,14 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         rounds => format!(", {rounds} fixes"),
     };
     let checks = match attempt.checks.as_str() {
+        "" if !attempt.edited_tests.is_empty() => Cell::styled(CAUTION, "edited"),
+        "passed" if !attempt.edited_tests.is_empty() => {
+            Cell::styled(CAUTION, format!("passed, edited{fixes}"))
+        }
         "" => nothing(),
         "passed" => Cell::styled(GOOD, format!("passed{fixes}")),
         "failed" => Cell::styled(BAD, format!("failed{fixes}")),
-        other => other.into(),
+        other => super::work::check_state(other).into(),
     };
     let lines =
         attempt.lines_added.zip(attempt.lines_removed).map(|(added, removed)| format!("+{added} -{removed}"));
@@ -77,7 +85,10 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         attempt.name.as_str().into(),
         attempt.agent.as_str().into(),
         non_empty(&attempt.model).map_or_else(nothing, Cell::from),
-        attempt.state.as_str().into(),
+        match attempt.outcome.as_str() {
+            "" | "checks_failed" => attempt.state.as_str().into(),
+            outcome => outcome.replace('_', " ").into(),
+        },
         checks,
         attempt.files_changed.to_string().into(),
         lines.map_or_else(nothing, Cell::from),

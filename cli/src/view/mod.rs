@@ -20,6 +20,7 @@ pub(crate) mod pool;
 pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod quota;
+pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod schedule;
 pub(crate) mod session;

@@ -3,11 +3,13 @@
 //! Text that comes from a coding agent is untrusted, so it is filtered before it reaches the terminal.
 
 use serde::Serialize;
+use stratavore_adapter::Mode;
 use stratavore_journal::progress::format_size;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{Ranking, Session};
 
 use super::json::{self, Object, non_empty};
+use super::result::{self, ResultJson};
 use super::start::Beginning;
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table, format_fields};
@@ -35,6 +37,9 @@ pub(crate) struct SessionJson {
     live: bool,
     host: Option<String>,
     command: Option<Vec<String>>,
+    mode: Option<&'static str>,
+    prompt: Option<String>,
+    result: Option<ResultJson>,
     /// The id that the coding agent itself gave the conversation.
     own_id: Option<String>,
     title: Option<String>,
@@ -119,6 +124,12 @@ impl From<&Session> for SessionJson {
             live: session.live,
             host: non_empty(&session.host),
             command: session.spec.as_ref().map(|spec| spec.command.clone()),
+            mode: session
+                .spec
+                .as_ref()
+                .map(|spec| if report.task { Mode::Task } else { stratavore_launch::mode_of(spec) }.name()),
+            prompt: non_empty(&session_spec.prompt),
+            result: session.result.as_ref().map(ResultJson::from),
             own_id: non_empty(&report.own_id),
             title: non_empty(&report.title),
             model: non_empty(&report.model),
@@ -167,6 +178,7 @@ pub(crate) struct BriefSessionJson {
     tokens: TokensJson,
     created_by: String,
     parent_runner: Option<String>,
+    result: Option<ResultJson>,
 }
 
 impl From<&Session> for BriefSessionJson {
@@ -186,6 +198,7 @@ impl From<&Session> for BriefSessionJson {
             tokens: all.tokens,
             created_by: all.created_by,
             parent_runner: all.parent_runner,
+            result: all.result,
         }
     }
 }
@@ -401,12 +414,13 @@ pub(crate) fn details_text(session: &Session) -> String {
     format_fields(
         &rows
             .into_iter()
+            .chain(result::rows(session))
             .chain(work::rows(session))
             .chain(Beginning::new(session.spec.as_ref(), report.start).rows())
             .filter(|(_, text)| !text.is_empty())
             .map(|(name, text)| (name, text.into()))
             .collect::<Vec<_>>(),
-    )
+    ) + &result::answer_text(session).unwrap_or_default()
 }
 
 /// Formats a conversation for reading. `with_turn_headings` puts a heading before each turn.

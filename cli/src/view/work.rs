@@ -26,7 +26,7 @@ struct ChecksJson {
 }
 
 #[derive(Debug, Serialize)]
-struct CheckJson {
+pub(super) struct CheckJson {
     command: String,
     failure: Option<String>,
     fails_on_base: bool,
@@ -42,17 +42,12 @@ pub(crate) struct OverlapJson {
 
 impl From<&Session> for WorkJson {
     fn from(session: &Session) -> Self {
-        let result = |CheckResult { command, failure, fails_on_base }| CheckJson {
-            command,
-            failure: non_empty(&failure),
-            fails_on_base,
-        };
         Self {
             pull: session.pull.as_ref().map(PullJson::from),
             checks: checks(session).cloned().map(|CheckReport { state, round, results }| ChecksJson {
                 state,
                 round,
-                results: results.into_iter().map(result).collect(),
+                results: results.into_iter().map(CheckJson::from).collect(),
             }),
             overlaps: session.overlaps.iter().map(OverlapJson::from).collect(),
             profile: non_empty(&crate::session::session_launch_settings(session).profile),
@@ -62,6 +57,17 @@ impl From<&Session> for WorkJson {
             chosen: session.chosen,
         }
     }
+}
+
+impl From<CheckResult> for CheckJson {
+    fn from(CheckResult { command, failure, fails_on_base }: CheckResult) -> Self {
+        Self { command, failure: non_empty(&failure), fails_on_base }
+    }
+}
+
+/// A state of [`CheckReport`], to follow the word "checks".
+pub(super) fn check_state(state: &str) -> &str {
+    if state == "fails_on_base" { "fail on the base too" } else { state }
 }
 
 impl From<&Overlap> for OverlapJson {
@@ -98,8 +104,15 @@ pub(crate) fn brief(session: &Session) -> String {
         _ => format!("#{number} {state}"),
     }));
     // A pull's state already says that all is well.
+    let result = session.result.as_ref();
+    let outcome = result
+        .map(|result| result.outcome.as_str())
+        .filter(|outcome| pull.is_none() && *outcome != "checks_failed");
+    words.extend(outcome.map(|outcome| outcome.replace('_', " ")));
     let checks = checks(session).filter(|checks| pull.is_none() || checks.state != "passed");
-    words.extend(checks.map(|checks| format!("checks {}", checks.state)));
+    words.extend(checks.map(|checks| format!("checks {}", check_state(&checks.state))));
+    let report = result.and_then(|result| result.report.as_ref());
+    words.extend(report.filter(|report| !report.edited_tests.is_empty()).map(|_| "edited tests".into()));
     if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {
         words.extend(non_empty(&pull.ci).filter(|ci| ci != "passed").map(|ci| format!("CI {ci}")));
         words.extend(non_empty(&pull.review.replace('_', " ")));
@@ -118,6 +131,7 @@ pub(super) fn why_stuck(session: &Session) -> String {
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
     let CheckReport { state: outcome, round, results } = checks(session).cloned().unwrap_or_default();
+    let outcome = check_state(&outcome).to_owned();
     let mut rows = vec![
         ("profile", crate::session::session_launch_settings(session).profile),
         ("after", session.after.join(", ")),

@@ -39,6 +39,9 @@ pub struct Session {
     pub is_guarded: bool,
     pub has_model: bool,
     pub checks: Option<CheckReport>,
+    pub edited_tests: Vec<String>,
+    /// A person has accepted its failed task.
+    pub is_accepted: bool,
     /// Of all the pull's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
 }
@@ -109,7 +112,8 @@ impl Session {
     /// Changes whenever the session may have new work to publish.
     pub(crate) fn stage(&self) -> String {
         let runner = self.runner.as_ref().map_or("", RunnerId::as_str);
-        format!("{runner} {} {}", self.turns, if self.is_live { "live" } else { "ended" })
+        let end = if self.is_accepted { "accepted" } else { "ended" };
+        format!("{runner} {} {}", self.turns, if self.is_live { "live" } else { end })
     }
 }
 

@@ -156,7 +156,9 @@ impl Pull {
             }
             None => {}
         }
-        if let Some(report) = session.checks.as_ref().filter(|report| report.state == checks::FAILED) {
+        if let Some(report) =
+            session.checks.as_ref().filter(|report| report.state == checks::FAILED && !session.is_accepted)
+        {
             self.block(ObstacleKind::Unfinished, &words::checks_failed(report), "");
         }
     }

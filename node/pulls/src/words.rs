@@ -266,11 +266,18 @@ pub(crate) fn checks(session: &Session) -> String {
         )
     };
     let lines = Vec::from_iter(session.checks.iter().flat_map(|report| &report.results).map(line));
-    if lines.is_empty() {
+    let checks = if lines.is_empty() {
         "No checks were run.".into()
     } else {
         format!("**Checks**\n\n{}", lines.join("\n"))
-    }
+    };
+    let edited = inert_line(&session.edited_tests.join(", "));
+    let edited = (!session.edited_tests.is_empty())
+        .then(|| format!("This changes existing tests or checks: {edited}"));
+    let accepted = session
+        .is_accepted
+        .then(|| "The task has not succeeded, and a person has accepted it as it is.".into());
+    paragraphs([checks, edited.unwrap_or_default(), accepted.unwrap_or_default()])
 }
 
 pub(crate) fn reply(answer: &str, commit: Option<&str>) -> String {

@@ -179,7 +179,7 @@ impl<P: RequiredPermission> Authorized<P> {
             let Some(spec) = &mut runner.spec else { continue };
             spec.env.clear();
             spec.session.iter_mut().for_each(|session| {
-                (session.message, session.origin, session.instructions) = Default::default()
+                (session.message, session.prompt, session.origin, session.instructions) = Default::default()
             });
         }
     }

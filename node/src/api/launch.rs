@@ -1,14 +1,14 @@
 //! Turns the choices of a launch request into a complete spec, and lists the coding agents that it can name.
 
-use stratavore_adapter::Kind;
+use stratavore_adapter::{Kind, Mode};
 use stratavore_launch::{ProjectDefaults, Refusal};
 use stratavore_model::state::query;
-use stratavore_model::{ProjectName, Rejected};
+use stratavore_model::{ProjectName, Rejected, VERSION_8};
 use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate, Read};
-use crate::convert::{id, profile, project};
+use crate::convert::{id, profile, project, runner, session};
 use crate::error::ApiError;
 
 pub(crate) fn rejected(refusal: Refusal) -> Rejected {
@@ -16,6 +16,23 @@ pub(crate) fn rejected(refusal: Refusal) -> Rejected {
 }
 
 impl Api {
+    /// Gives a session that is resumed or forked the mode and the prompt that it had, whatever the client knows of those.
+    pub(super) async fn complete_mode(&self, request: &mut v1::LaunchRunnersRequest) -> Result<(), ApiError> {
+        let Some(spec) = &mut request.spec else { return Ok(()) };
+        let Some(session) = &spec.session else { return Ok(()) };
+        if session.agent == Kind::Acp.name() && session.mode == Mode::Task.name() {
+            self.check_cluster_version(VERSION_8, "a task for a coding agent that uses ACP").await?;
+        }
+        let source = session.id.parse().ok().or_else(|| session.origin.as_ref()?.scope.parse().ok());
+        self.raft.read(|state| {
+            if let Some(source) = source.and_then(|id| state.session(id)) {
+                stratavore_launch::continue_from(spec, &runner::spec_to_proto(&source.spec));
+            }
+            session::fit_mode_to_version(state, spec);
+        });
+        Ok(())
+    }
+
     /// Replaces the choices of `request`, if it has any, by what they mean in the project as it is now, or as one of `creates`
     /// would make it.
     pub(super) async fn complete_launch(

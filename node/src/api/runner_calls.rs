@@ -103,7 +103,13 @@ impl RunnerCaller {
         spec.priority = spec.priority.min(self.runner.spec.priority).min(0);
         // Always launch a chat, since in a terminal any input could answer a question.
         (spec.tty, spec.no_stdin, spec.god) = (false, false, String::new());
-        spec.session.iter_mut().for_each(|session| session.chat = true);
+        if let Some(session) = &mut spec.session {
+            session.chat = true;
+            // Checks run without a permission prompt, and the caller may have written them.
+            session.task_if_checked = false;
+            session.mode = stratavore_adapter::Mode::Chat.name().into();
+            session.prompt.clear();
+        }
         Ok(spec)
     }
 

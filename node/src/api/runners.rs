@@ -156,6 +156,7 @@ impl Api {
                 .await?;
         }
         self.choose_isolation(request).await?;
+        Box::pin(self.complete_mode(request)).await?;
         if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
             if session.repository.is_some() {
                 self.check_cluster_version(VERSION_7, "--branch").await?;

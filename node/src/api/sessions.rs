@@ -25,6 +25,7 @@ use uuid::Uuid;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::similar::asks_for_similar;
+use crate::api::workflows::resolve_task;
 use crate::convert::session::parse_session_id;
 use crate::error::ApiError;
 use crate::persons::session_for;
@@ -155,7 +156,7 @@ impl Api {
             resolve(state, &request.session).is_ok_and(|row| is_final_report_imminent(row, state))
         })
         .await;
-        let row = match self.raft.read(|state| resolve(state, &request.session).cloned()) {
+        let row = match self.raft.read(|state| resolve_task(state, &caller, &request.session).cloned()) {
             Err(error) if error.code == Code::SessionNotFound => {
                 self.lookup_found_session(&request.session).await?.ok_or(error)?
             }

@@ -1,15 +1,17 @@
 //! `WorkflowService`: launches tasks that wait for each other or compete, and compares attempts.
 
-use stratavore_model::command::{ChooseAttempt, LaunchTasks};
+use stratavore_model::command::{AcceptTask, ChooseAttempt, LaunchTasks};
 use stratavore_model::workflow::{self, ChoiceRule, Task, attempts};
-use stratavore_model::{Command, Rejected, SessionRecord, State, VERSION_7, session, spending};
+use stratavore_model::{
+    Code, Command, Rejected, SessionRecord, State, VERSION_7, VERSION_8, limits, session, spending,
+};
 use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::launch::rejected;
 use crate::api::runners::launch_response;
-use crate::convert::command;
+use crate::convert::{command, result};
 use crate::error::ApiError;
 
 const LAUNCHES_MAX: usize = stratavore_model::command::LAUNCH_COUNT_MAX;
@@ -23,6 +25,44 @@ pub(super) fn is_workflow(launch: &v1::LaunchRunnersRequest) -> bool {
 pub(super) fn launch_command(tasks: Vec<Task>) -> Result<Command, Rejected> {
     let ids = command::runner_ids(tasks.iter().map(Task::runner_count).sum())?;
     Ok(Command::LaunchTasks(LaunchTasks { tasks, ids }))
+}
+
+/// A prompt is also the last word of its command. The largest launches fit into an entry of the log only with that one copy.
+fn drop_repeated_prompts(tasks: &mut [Task]) {
+    if tasks.iter().flat_map(Task::specs).map(limits::spec_bytes).sum::<usize>() <= limits::SPEC_BYTES_MAX / 2
+    {
+        return;
+    }
+    for spec in tasks.iter_mut().flat_map(|task| task.rivals.iter_mut().chain([&mut task.spec])) {
+        if let Some(session) = &mut spec.session {
+            session.prompt.take_if(|prompt| spec.command.contains(prompt));
+        }
+    }
+}
+
+/// Like [`session::resolve`], but the name of a task with several attempts stands for the chosen one.
+pub(super) fn resolve_task<'a>(
+    state: &'a State,
+    caller: &Authorized<Operate>,
+    text: &str,
+) -> Result<&'a SessionRecord, Rejected> {
+    // A session's id is the usual case, and needs no search.
+    let is_name = text.parse::<uuid::Uuid>().is_err();
+    let is_visible = |session: &SessionRecord| caller.is_allowed(state, Some(&session.project));
+    let named = is_name.then(|| workflow::named(state, text, is_visible));
+    let Some(task) =
+        named.flatten().and_then(SessionRecord::attempt).filter(|task| task.name.eq_ignore_ascii_case(text))
+    else {
+        return session::resolve(state, text);
+    };
+    state.attempts(task.task).into_iter().find(|attempt| attempt.is_chosen()).ok_or_else(|| {
+        let message = format!("none of the attempts at {} is chosen", task.name);
+        Rejected::new(
+            Code::SessionNotFound,
+            message,
+            format!("name one; `stratavore sessions attempts {}` lists them", task.name),
+        )
+    })
 }
 
 fn parse_rule(text: &str) -> Result<ChoiceRule, Rejected> {
@@ -56,6 +96,8 @@ fn attempt_to_proto(record: &SessionRecord, state: &State) -> v1::Attempt {
         tokens: usage.tokens().max(summary.tokens()),
         micro_usd: usage.micro_usd,
         chosen: record.is_chosen(),
+        outcome: result::outcome(record, state).unwrap_or_default().into(),
+        edited_tests: record.edited_tests().into(),
         session: id,
     }
 }
@@ -110,6 +152,7 @@ impl Api {
             tasks.push(Box::pin(self.prepare_task(caller, launch, creates, &mut notes)).await?);
         }
         LaunchTasks::check(&tasks)?;
+        drop_repeated_prompts(&mut tasks);
         notes.sort();
         notes.dedup();
         Ok((tasks, notes))
@@ -207,6 +250,23 @@ impl Api {
             attempts,
             notes,
         })
+    }
+
+    pub(crate) async fn accept_task(
+        &self,
+        caller: Authorized<Operate>,
+        request: v1::AcceptTaskRequest,
+    ) -> Result<v1::AcceptTaskResponse, ApiError> {
+        self.prepare_read(None).await?;
+        self.check_cluster_version(VERSION_8, "accepting a task").await?;
+        let session =
+            self.raft.read(|state| resolve_task(state, &caller, &request.session).map(|found| found.id))?;
+        let reason = Some(request.reason).filter(|reason| !reason.is_empty());
+        let command = Command::AcceptTask(AcceptTask { session, reason });
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(v1::AcceptTaskResponse {})
+        })
+        .await
     }
 
     pub(crate) async fn choose_attempt(

@@ -17,6 +17,7 @@ pub(crate) mod pool;
 pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod repository;
+pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod sandbox;
 pub(crate) mod session;

@@ -29,6 +29,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     v1::Runner {
         activity: live_session.map(|session| session.shown_state(state).as_str().into()).unwrap_or_default(),
         activity_detail: live_session.map(|session| session.detail(state)).unwrap_or_default(),
+        outcome: super::result::outcome_of_runner(record, state).unwrap_or_default().into(),
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),

@@ -8,7 +8,7 @@ use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-use crate::convert::{forge, id, repository, runner};
+use crate::convert::{forge, id, repository, result, runner};
 
 /// Generates the functions that convert a summary from and to its API message. The listed fields have the same name in both
 /// types.
@@ -20,13 +20,14 @@ macro_rules! summary {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
             let start = message.start.map(start_from_proto).map(Box::new);
             let checks = message.checks.map(forge::report_from_proto).map(Box::new);
-            Summary { has_side_data: message.apart, start, checks, $($field: message.$field),* }
+            let report = message.report.map(result::report_from_proto).map(Box::new);
+            Summary { has_side_data: message.apart, start, checks, report, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
             let start = summary.start.map(|start| start_to_proto(*start));
             let checks = summary.checks.map(|report| forge::report_to_proto(*report));
-            v1::SessionSummary { apart: summary.has_side_data, start, checks, $($field: summary.$field),* }
+            v1::SessionSummary { apart: summary.has_side_data, start, checks, report: None, $($field: summary.$field),* }
         }
     };
 }
@@ -94,6 +95,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         waits_for: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
+        result: result::to_proto(record, state),
     }
 }
 
@@ -131,6 +133,9 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         guarded: spec.guarded,
         profile: spec.profile.clone(),
         instructions: spec.instructions.clone(),
+        mode: spec.mode.map_or("", session::Mode::as_str).into(),
+        prompt: spec.prompt.clone().unwrap_or_default(),
+        task_if_checked: spec.task_if_checked,
     }
 }
 
@@ -176,7 +181,21 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         profile: spec.profile,
         instructions: spec.instructions,
         has_predecessors: false,
+        mode: session::Mode::parse(&spec.mode),
+        prompt: Some(spec.prompt).filter(|prompt| !prompt.is_empty()),
+        task_if_checked: spec.task_if_checked,
     }))
+}
+
+/// Nodes of earlier releases would drop these fields. Hosts then tell the mode by the command.
+pub(crate) fn fit_mode_to_version(state: &State, spec: &mut v1::RunnerSpec) {
+    if let Some(session) =
+        spec.session.as_mut().filter(|_| !state.is_version_at_least(stratavore_model::VERSION_8))
+    {
+        session.mode.clear();
+        session.prompt.clear();
+        session.task_if_checked = false;
+    }
 }
 
 /// The earlier starts of a session's runner that are known to have exited by themselves.

@@ -8,8 +8,10 @@ use stratavore_model::forge::PullRecord;
 use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::inbox::channel::{ChannelRecord, Preferences, Priority};
 use stratavore_model::inbox::{POLICY, QuestionRecord};
+use stratavore_model::session::result::{Outcome, TaskResult};
 use stratavore_model::{
-    Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, RunnerState, State, session,
+    Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, RunnerState, SessionRecord, State,
+    session,
 };
 
 use super::outbox::QueuedEvent;
@@ -18,6 +20,9 @@ use crate::history::pattern;
 /// A host can report one incident twice: first that a session is waiting and then its question, or first that a session has
 /// failed and then that its runner has ended. To avoid two notifications, the first report is held back for this long.
 const REPORT_DELAY_MS: u64 = 3000;
+
+/// How long the end of a task is held back for its result. A failure that is known only later gets a notification of its own.
+const RESULT_DELAY_MS: u64 = 10_000;
 
 /// The event groups that people are notified of by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,9 +54,35 @@ impl Group {
     }
 }
 
-/// Describes the failure if the event is a `runner.stopped` whose command ended by a signal, ran out of memory, or exited with a
-/// code other than 0.
+/// The task whose end the event reports, unless it has run again since.
+pub(super) fn ended_task<'a>(state: &'a State, event: &RecordedEvent) -> Option<&'a SessionRecord> {
+    let runner = state.runner(event.runner?).filter(|runner| !runner.is_live())?;
+    let is_end = match event.kind {
+        EventKind::RunnerStopped | EventKind::RunnerFailed => runner.epoch == event.epoch,
+        kind => matches!(kind, EventKind::TaskSucceeded | EventKind::TaskFailed | EventKind::TaskAccepted),
+    };
+    session::session_of_runner(state, runner).filter(|session| is_end && session.is_task())
+}
+
+/// Describes the failure if the event is a `runner.stopped` of a failed command or task. Whoever has stopped a task knows it.
 pub(super) fn describe_failure(state: &State, event: &RecordedEvent) -> Option<String> {
+    let is_news = |result: &TaskResult| {
+        event.kind == EventKind::RunnerStopped
+            && !result.outcome.is_success()
+            && (result.outcome != Outcome::Stopped || event.reason != "killed")
+    };
+    describe_failed_exit(state, event)
+        .or_else(|| ended_task(state, event)?.result(state).filter(is_news)?.reason)
+}
+
+/// Whether a task's failure has become known only after its end was reported.
+fn is_late_failure(state: &State, event: &RecordedEvent) -> bool {
+    let ended_at = event.runner.and_then(|id| state.runner(id)?.ended_at);
+    ended_task(state, event).is_some_and(|task| task.has_succeeded)
+        && ended_at.is_some_and(|ended_at| event.at.since(ended_at) + REPORT_DELAY_MS >= RESULT_DELAY_MS)
+}
+
+fn describe_failed_exit(state: &State, event: &RecordedEvent) -> Option<String> {
     match event.reason.as_str() {
         _ if event.kind != EventKind::RunnerStopped => None,
         "signaled" => Some("it was ended by a signal".into()),
@@ -84,6 +115,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         Kind::QuestionOpened
         | Kind::SessionWaited
         | Kind::SessionFailed
+        | Kind::TaskFailed
         | Kind::RunnerFailed
         | Kind::RunnerLost
         | Kind::PullStuck
@@ -95,6 +127,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::HostUnreachable => Priority::High,
         Kind::RunnerStopped
         | Kind::SessionTurnEnded
+        | Kind::TaskSucceeded
         | Kind::BudgetWarned
         | Kind::ScheduleSkipped
         | Kind::PullReady
@@ -207,6 +240,10 @@ pub(super) fn classify_page(
         {
             break;
         }
+        let awaits_result = ended_task(state, &event).is_some_and(|task| task.is_being_stored(state));
+        if awaits_result && (event.at..event.at.plus(RESULT_DELAY_MS)).contains(&now) {
+            break;
+        }
         let priority = priority(effective_kind(state, &event));
         let audience = Audience::of_event(state, &event, origin.as_ref().map(|(launcher, _)| launcher));
         let is_also_asked = event.kind == EventKind::PullStuck
@@ -228,7 +265,10 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
             (!is_answered_by_policy).then_some(Group::Questions)
         }
         EventKind::SessionWaited => waits_without_question(state, event).then_some(Group::Questions),
-        EventKind::RunnerStopped | EventKind::RunnerFailed | EventKind::SessionFailed
+        EventKind::RunnerStopped
+        | EventKind::RunnerFailed
+        | EventKind::SessionFailed
+        | EventKind::TaskFailed
             if is_step_of_pull(state, event) =>
         {
             None
@@ -244,6 +284,7 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
         }
         EventKind::SessionFailed if is_reported_by_runner_end(state, event) => None,
         EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
+        EventKind::TaskFailed => is_late_failure(state, event).then_some(Group::Failures),
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,
     }

@@ -179,6 +179,7 @@ impl Composer<'_> {
         // This is `event.kind`, except that a runner that stopped with an error counts as failed.
         let effective_kind = classify::effective_kind(self.state, event);
         let reason = classify::describe_failure(self.state, event).unwrap_or_else(|| event.reason.clone());
+        let task = classify::ended_task(self.state, event);
         let mut fields = json!({
             "id": event.id.to_string(),
             "type": event.kind.as_str(),
@@ -189,6 +190,9 @@ impl Composer<'_> {
             fields["project"] = json!(event.project.as_ref().map(ProjectName::as_str));
             fields["runner"] = json!(event.runner.map(|id| id.to_string()));
             fields["name"] = json!(name);
+            if let Some(result) = task.and_then(|task| task.result(self.state)) {
+                fields["outcome"] = json!(result.outcome.as_str());
+            }
             fields["host"] = json!(event.host_name.as_ref().map(ToString::to_string));
             for (name, number) in [("exit_code", event.exit_code), ("signal", event.signal)]
                 .into_iter()
@@ -209,6 +213,7 @@ impl Composer<'_> {
             runner.and_then(|runner| session::session_of_runner(self.state, runner)).map(|row| &row.summary);
         let body = match (event.kind, summary) {
             _ if disclosure < Disclosure::Full => String::new(),
+            _ if let Some(task) = task => super::task::describe(self.state, task),
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
             (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
             (EventKind::RunnerStopped, Some(summary)) => {
@@ -380,7 +385,9 @@ fn build_title(
         EventKind::SessionFailed => "has run into an error",
         EventKind::RunnerStarted => "has started",
         EventKind::RunnerStopped => "has ended",
-        EventKind::RunnerFailed => "has failed",
+        EventKind::RunnerFailed | EventKind::TaskFailed => "has failed",
+        EventKind::TaskSucceeded => "has succeeded",
+        EventKind::TaskAccepted => "was accepted",
         EventKind::RunnerLost => "is lost: its host does not answer",
         EventKind::RunnerRestarted => "is restarting or moving to another host",
         EventKind::RunnerQueued => "waits for a place in a quota",

@@ -19,6 +19,7 @@ mod metrics;
 mod outbox;
 mod service;
 pub(crate) mod settings;
+mod task;
 pub(crate) mod text;
 pub(crate) mod ticket;
 

@@ -1,12 +1,10 @@
 //! Reads from the state what the decisions about a pull need.
 
-use stratavore_model::session::{SessionState, checks, mailbox};
+use stratavore_model::session::result::Outcome;
+use stratavore_model::session::{SessionState, mailbox};
 use stratavore_model::spending::{self, Usage};
 use stratavore_model::{Actor, ProjectName, SessionRecord, State, Want};
 use stratavore_pulls::{Activity, Answer, Cost, Facts, Pull, Session};
-
-/// See docs/concepts/checks.md.
-const NOT_COMMITTED_EXIT_CODE: i32 = 11;
 
 pub(super) fn session_of<'a>(
     state: &'a State,
@@ -48,7 +46,7 @@ pub(super) fn of(state: &State, project: &ProjectName, pull: &Pull) -> Facts {
             turns: session.summary.turns,
             activity: activity(state, session),
             is_live: owner.is_some(),
-            is_woken: is_woken(session)
+            is_woken: session.is_woken()
                 && owner.is_some_and(|owner| {
                     owner.is_live() && (owner.want == Want::Run || owner.restart_wanted)
                 }),
@@ -56,19 +54,17 @@ pub(super) fn of(state: &State, project: &ProjectName, pull: &Pull) -> Facts {
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),
             checks: session.summary.checks.as_deref().cloned(),
+            edited_tests: session.edited_tests().into(),
+            is_accepted: session.is_accepted(),
             cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd },
         }
     });
     Facts { session, answer }
 }
 
-fn is_woken(session: &SessionRecord) -> bool {
-    session.spec.publishing().is_some_and(|publishing| publishing.woken)
-}
-
 fn activity(state: &State, session: &SessionRecord) -> Activity {
     let (is_live, ends_by_itself) =
-        (session.owning_runner(state).is_some(), session.summary.task || is_woken(session));
+        (session.owning_runner(state).is_some(), session.summary.task || session.is_woken());
     match session.shown_state(state) {
         SessionState::Pending
             if session.owning_runner(state).is_some_and(|owner| !owner.reason.is_empty()) =>
@@ -77,41 +73,36 @@ fn activity(state: &State, session: &SessionRecord) -> Activity {
         }
         SessionState::Parked | SessionState::Paused => Activity::Queued,
         SessionState::Waiting => Activity::Asking,
-        SessionState::Running if !is_woken(session) => Activity::Running,
+        SessionState::Running if !session.is_woken() => Activity::Running,
         SessionState::Idle | SessionState::Failed if is_live && !ends_by_itself => {
             Activity::Idle { takes_messages: mailbox::takes_messages(state, session) }
         }
-        SessionState::Resting | SessionState::Failed if !is_live => {
-            match failure(state, session, ends_by_itself) {
-                Some(reason) => Activity::Failed(reason),
-                None if session.summary.closed && session.summary.problem.is_empty() => Activity::Done,
-                None => Activity::Unstored,
-            }
-        }
+        SessionState::Resting | SessionState::Failed if !is_live => match failure(state, session) {
+            Some(reason) => Activity::Failed(reason),
+            None if session.summary.closed && session.summary.problem.is_empty() => Activity::Done,
+            None => Activity::Unstored,
+        },
         _ => Activity::Working,
     }
 }
 
-/// Why the work of a session that has ended is unfinished. Work whose checks fail is published, as a draft.
-fn failure(state: &State, session: &SessionRecord, ends_by_itself: bool) -> Option<String> {
-    let (summary, name) = (&session.summary, &session.name);
-    let runner = session.runner.and_then(|id| state.runner(id));
-    let is_committed = runner.and_then(|runner| runner.exit.as_ref()?.code) != Some(NOT_COMMITTED_EXIT_CODE);
-    if summary.check_state() == checks::FAILED && is_committed {
-        return None;
-    }
-    if summary.state() == SessionState::Failed {
-        return Some(format!("the session has failed: {}", summary.detail));
-    }
-    let has_exited = |exit: &stratavore_model::Exit| exit.code == Some(0) && exit.reason == "exited";
-    // Being stopped is how a chat or terminal ends.
-    let must_exit = ends_by_itself || !session.spec.has_coding_agent() || summary.turns == 0;
-    match runner.filter(|runner| must_exit && !runner.exit.as_deref().is_some_and(has_exited)) {
-        Some(runner) if runner.want != Want::Run => {
+/// Why the work of a session that has ended is unfinished. Work whose checks fail is published, as a draft, and so is a question.
+fn failure(state: &State, session: &SessionRecord) -> Option<String> {
+    let name = &session.name;
+    let result = session.result(state)?;
+    // Being stopped is how a chat or terminal ends. Of a run whose record a restore has lost, only the host's report tells.
+    let must_exit = session.is_task() || !session.spec.has_coding_agent() || session.summary.turns == 0;
+    let is_on_record = session.runner.is_some_and(|id| state.runner(id).is_some());
+    let counts = (must_exit && is_on_record) || session.summary.state() == SessionState::Failed;
+    match result.outcome {
+        Outcome::Accepted | Outcome::ChecksFailed => None,
+        Outcome::Stopped if counts => {
             Some(format!("the session was stopped; `stratavore pr {name}` publishes what it has"))
         }
-        Some(_) => Some(format!("the session has ended with an error; `stratavore logs {name}` says which")),
-        None => (mailbox::waiting_count(state, session.id) > 0 && summary.closed)
+        Outcome::Failed | Outcome::Skipped if counts => {
+            Some(format!("the session has failed: {}", result.reason.unwrap_or_default()))
+        }
+        _ => (mailbox::waiting_count(state, session.id) > 0 && session.summary.closed)
             .then(|| "the session has ended before it has read its last message".into()),
     }
 }

@@ -66,7 +66,9 @@ fn first(
     // The session is published anyway, and its checks run whenever the cluster wakes it.
     choices.pull_request = choices.checks.is_some();
     let spec = stratavore_launch::complete(spec, choices, project::defaults(project));
-    let spec = spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
+    let mut spec =
+        spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
+    crate::convert::session::fit_mode_to_version(state, &mut spec);
     let spec = runner::spec_from_proto(spec)?;
     let of_profile = if spec.image.is_empty() { spec.isolation } else { Isolation::Container };
     let token_limits = [spec.token_limit, forge.rules.token_limit].into_iter().filter(|limit| *limit > 0);

@@ -207,6 +207,7 @@ fn build_row(
         resumed_by: None,
         step: None,
         has_succeeded: false,
+        result: None,
         allowed_hosts: Vec::new(),
         overlaps: Vec::new(),
     })

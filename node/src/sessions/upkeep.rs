@@ -199,6 +199,7 @@ mod tests {
             resumed_by: None,
             step: None,
             has_succeeded: false,
+            result: None,
             deleted: false,
         };
         let sessions: Vec<_> = (0..=2 * SESSIONS_PER_ROUND_MAX as u64).map(session).collect();

@@ -55,6 +55,7 @@ pub(super) const ROUTES: &[Route] = &[
     ("POST", "sessions/{session}/publish", "PublishSession", &[("session", "session_id")]),
     ("GET", "sessions/{session}/attempts", "ListAttempts", &[]),
     ("POST", "sessions/{session}/choose", "ChooseAttempt", &[]),
+    ("POST", "sessions/{session}/accept", "AcceptTask", &[]),
     ("POST", "tasks", "LaunchTasks", &[]),
     ("GET", "profiles", "ListProfiles", &[]),
     ("POST", "profiles", "SetProfile", &[]),

@@ -195,15 +195,14 @@ impl Prompt<'_> {
         if !session.live && progress.was_resumed_without_message {
             return Err(unfinished_turn_error(session));
         }
-        // Let the resumed session wait in the queue if it cannot start at once.
-        let no_queue = false;
         if session.live || self.message.len() <= FIRST_MESSAGE_BYTES_MAX {
-            let turn = Box::pin(chat::send_message(self.app, session, self.message, no_queue)).await?;
+            let turn =
+                Box::pin(chat::send_message(self.app, session, self.message, chat::Sender::Person)).await?;
             progress.turn = Some(turn);
             // The message will appear in the stored conversation. The editor already shows it, so the view must skip it.
             self.view.expects_echo = true;
         } else {
-            Box::pin(resume::resume_as_chat(self.app, &session.id, None, no_queue)).await?;
+            Box::pin(resume::resume_for(self.app, &session.id, None, chat::Sender::Person)).await?;
             progress.was_resumed_without_message = true;
         }
         self.started_here.set(self.started_here.get() || !session.live);

@@ -87,6 +87,8 @@ pub(crate) struct SessionArgs {
     pub(crate) needs_coding_agent: bool,
     #[arg(skip)]
     pub(crate) message: String,
+    #[arg(skip)]
+    pub(crate) task_if_checked: bool,
 }
 
 impl From<Refusal> for Failure {
@@ -108,6 +110,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         workspace: args.workspace.map_or(v1::Workspace::Unspecified, Workspace::to_proto).into(),
         model: launch.tuning.model.clone().unwrap_or_default(),
         task: args.task.clone(),
+        task_if_checked: args.task_if_checked,
         message: args.message.clone(),
         home: String::new(),
         branch: args.branch.clone().unwrap_or_default(),

@@ -85,7 +85,8 @@ pub(super) fn tools() -> Vec<Tool> {
         tool(
             "start_session",
             "Start a session on a task. This fails if the project's quota is full or a budget is used up. \
-             The session keeps running and accepts further messages until it is stopped.",
+             The session keeps running and accepts further messages until it is stopped. \
+             If its repository has checks, it ends when they have run, and `session.result` says whether it has succeeded.",
             &["prompt"],
             &start_properties,
             CHANGES_STATE,
@@ -103,7 +104,8 @@ pub(super) fn tools() -> Vec<Tool> {
         tool(
             "wait_for_session",
             "Wait until a session has ended its turn, and get its answer. In the result, `done` is false if `wait_seconds` \
-             has passed, or if the session now waits for a person or for more budget. `state` and `detail` give the reason.",
+             has passed, or if the session now waits for a person or for more budget. `state` and `detail` give the reason. \
+             `done` does not mean success: for a task, read `session.result`.",
             &["session"],
             &json!({"session": session, "wait_seconds": wait_schema(WAIT_SECONDS)}),
             READ_ONLY,

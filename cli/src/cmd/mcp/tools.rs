@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use stratavore_adapter::Kind;
+use stratavore_adapter::answer::Answer;
 use stratavore_checkpoint::Change;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ListSessionsRequest, Session};
@@ -227,6 +228,7 @@ impl<'a> Tools<'a> {
         {
             Box::pin(self.start_task(args, &arguments.prompt)).await
         } else {
+            args.session.task_if_checked = true;
             Box::pin(chat::start(self.app, args, &arguments.prompt)).await
         };
         let session = started.map_err(with_tool_advice)?;
@@ -269,8 +271,7 @@ impl<'a> Tools<'a> {
                 .cause(cause)
                 .advise("call wait_for_session first; only a person answers the session's questions"));
         }
-        let no_queue = true; // Fail instead of waiting for quota or a free host.
-        let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, no_queue))
+        let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, chat::Sender::Model))
             .await
             .map_err(with_tool_advice)?;
         self.track_turn(&session, turn);
@@ -440,14 +441,15 @@ fn with_tool_advice(failure: Failure) -> Failure {
     }
 }
 
-/// Returns the coding agent's last reply to the newest message that it received.
+/// Returns the coding agent's answer to the newest message that it received.
 fn last_answer(messages: &[TranscriptMessage]) -> Option<String> {
-    let last = messages
-        .iter()
-        .rev()
-        .take_while(|message| message.role != "person")
-        .find(|message| message.role == "agent");
-    last.map(|message| truncate(&message.text, TEXT_BYTES_MAX))
+    let mut answer = Answer::default();
+    // An earlier answer does not belong to a command that has got none.
+    let is_command = |message: &TranscriptMessage| message.role == "person" && message.text.starts_with('/');
+    for message in &messages[messages.iter().rposition(is_command).unwrap_or(0)..] {
+        answer.see(&message.role, &message.text);
+    }
+    answer.text().map(|text| truncate(text, TEXT_BYTES_MAX))
 }
 
 /// Shortens text to `bytes_max`, and says how much was removed.

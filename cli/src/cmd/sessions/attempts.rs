@@ -7,15 +7,18 @@ use crate::errors::Result;
 use crate::{client, filter, view};
 
 pub(super) async fn compare(app: &App, name: &str) -> Result<()> {
-    let request = ListAttemptsRequest { session: name.into(), count_lines: true };
-    let call = async |channel| client::workflows(channel).list_attempts(request.clone()).await;
-    let task = app.client()?.read(&format!("list the attempts at {name}"), call).await?;
+    let task = crate::session::attempts(app, ListAttemptsRequest { session: name.into(), count_lines: true })
+        .await?;
     view::attempt::print(app.output(), &task)?;
+    for attempt in task.attempts.iter().filter(|attempt| !attempt.edited_tests.is_empty()) {
+        let files = filter::one_line(&attempt.edited_tests.join(", "));
+        view::print_message(&format!("{} has changed existing tests or checks: {files}", attempt.name));
+    }
     task.notes.iter().for_each(|note| view::print_message(&filter::one_line(note)));
     match task.attempts.iter().find(|attempt| attempt.chosen) {
         Some(chosen) if !chosen.succeeded && ["resting", "failed"].contains(&chosen.state.as_str()) => {
             view::print_message(&format!(
-                "{0} is not handed on until it succeeds; next: stratavore resume {0} -m TEXT",
+                "{0} is not handed on until it succeeds; next: stratavore resume {0} --task, or stratavore sessions accept {0}",
                 chosen.name
             ));
         }

@@ -1,6 +1,7 @@
 //! `stratavore sessions`: lists, shows, exports, imports and deletes sessions, and shows their changes to files. These commands
 //! also work for a resting session.
 
+mod accept;
 mod attempts;
 mod diff;
 mod export;
@@ -93,6 +94,9 @@ enum Action {
         #[arg(value_name = "ATTEMPT", add = complete::sessions())]
         attempt: String,
     },
+    /// Let a task that has not succeeded count as if it had, so that its work is handed on.
+    #[command(after_help = "Example:\n  stratavore sessions accept parser --reason 'that test is flaky'")]
+    Accept(accept::AcceptArgs),
     /// Show how a session has changed its files.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
@@ -126,6 +130,7 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::Overlaps(args) => overlaps::run(app, args, project).await?,
         Action::Attempts { task } => attempts::compare(app, &task).await?,
         Action::Choose { attempt } => attempts::choose(app, &attempt).await?,
+        Action::Accept(args) => Box::pin(accept::run(app, args)).await?,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,

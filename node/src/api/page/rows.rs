@@ -7,7 +7,7 @@ use stratavore_proto::v1::OverviewRow;
 use uuid::Uuid;
 
 use super::table::Entry;
-use crate::convert::{forge, id};
+use crate::convert::{forge, id, result};
 
 /// The length limit of a row's title and of its detail.
 const TEXT_BYTES_MAX: usize = 200;
@@ -83,6 +83,8 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         after: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
+        outcome: result::outcome(record, state).unwrap_or_default().into(),
+        edited_tests: !record.edited_tests().is_empty(),
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.

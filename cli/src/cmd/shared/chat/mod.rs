@@ -30,6 +30,15 @@ const PIECE_BYTES: usize = 64 * 1024;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Who sends a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// In an editor, where every session is a chat.
+    Person,
+    /// Through MCP. A task stays a task, and a launch that would have to wait fails, so that the caller does not wait for itself.
+    Model,
+}
+
 /// Whether the failure is temporary, so that the same call may succeed later.
 pub(crate) fn is_transient(failure: &Failure) -> bool {
     matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout)
@@ -70,13 +79,12 @@ pub(crate) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Sess
 
 /// Sends a message to a session, which must not be busy. This begins a turn.
 ///
-/// If `session.live` is false, the session has no runner and is resumed first. If `no_queue` is set and the new runner would have
-/// to wait for quota or for a host, the call fails instead.
+/// If `session.live` is false, the session has no runner and is resumed first.
 pub(crate) async fn send_message(
     app: &App,
     session: &Session,
     message: &str,
-    no_queue: bool,
+    sender: Sender,
 ) -> Result<Turn> {
     if session::coding_agent_kind(session) == Kind::Command {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
@@ -86,7 +94,7 @@ pub(crate) async fn send_message(
     if session.live {
         send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
     } else {
-        Box::pin(resume::resume_as_chat(app, &session.id, Some(message), no_queue)).await?;
+        Box::pin(resume::resume_for(app, &session.id, Some(message), sender)).await?;
     }
     Ok(Turn::started_by(session, message))
 }
@@ -103,7 +111,7 @@ pub(crate) async fn send_chat_command(app: &App, session: &Session, command: &Ch
             .cause(
                 "it is not a chat: it runs as a one-off task, or with the coding agent's terminal interface",
             )
-            .advise("stop it and send the message again: it then resumes as a chat"));
+            .advise("wait until it has ended or stop it, and send the message again"));
     }
     let (mut rest, began) = (line.as_str(), Instant::now());
     while !rest.is_empty() {

@@ -20,6 +20,7 @@ import { Costs } from "./Costs";
 import { Details } from "./Details";
 import { Order } from "./Order";
 import { resume } from "./relaunch";
+import { Result } from "./Result";
 import { hasScreen } from "./send";
 import { Work } from "./Work";
 
@@ -120,6 +121,7 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
+      {!row.live && tab !== "attempts" && <Result session={session} />}
       <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
       {!tab && <Loading />}

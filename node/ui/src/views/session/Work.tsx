@@ -17,10 +17,17 @@ const TONES: Record<string, Group | "good"> = {
   stuck: "waiting",
   changes_requested: "waiting",
   failed: "failed",
+  succeeded: "good",
+  accepted: "good",
+  checks_failed: "failed",
+  unstored: "failed",
+  needs_answer: "waiting",
+  fails_on_base: "waiting",
 };
 
 export function Mark({ of, state }: { of: string; state?: string }) {
-  return state ? <Badge tone={TONES[state] ?? "resting"}>{`${of} ${state.replace("_", " ")}`.trim()}</Badge> : null;
+  const words = state === "fails_on_base" ? "fail on the base too" : state?.replace("_", " ");
+  return state ? <Badge tone={TONES[state] ?? "resting"}>{`${of} ${words}`.trim()}</Badge> : null;
 }
 
 /** The address is what the forge has said. */
@@ -34,8 +41,11 @@ export function Link({ url, text }: { url: string; text: string }) {
 }
 
 /** For a row of the list, where a pull's state already says that all is well. */
-export function WorkMarks({ row: { pull, checks, overlaps, after = [], attempt_of, chosen } }: { row: Item }) {
-  if (!pull && !checks && !attempt_of && overlaps.length + after.length === 0) return null;
+export function WorkMarks({ row }: { row: Item }) {
+  const { pull, checks, overlaps, after = [], attempt_of, chosen, edited_tests } = row;
+  // The state and the checks say the others.
+  const outcome = pull || ["failed", "checks_failed"].includes(row.outcome) ? "" : row.outcome;
+  if (!outcome && !pull && !checks && !attempt_of && overlaps.length + after.length === 0) return null;
   const open = pull && !["merged", "closed"].includes(pull.state) ? pull : undefined;
   return (
     <span class="marks">
@@ -44,6 +54,8 @@ export function WorkMarks({ row: { pull, checks, overlaps, after = [], attempt_o
           after {after.slice(0, 3).join(", ") + (after.length > 3 ? ` and ${after.length - 3} more` : "")}
         </Badge>
       )}
+      <Mark of="" state={outcome} />
+      {edited_tests && <Badge tone="waiting">edited tests</Badge>}
       {attempt_of && <Badge tone={chosen ? "good" : "resting"}>{chosen ? "chosen" : "attempt"}</Badge>}
       {pull && (
         <Mark of={pull.number ? `#${pull.number}` : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
@@ -59,7 +71,7 @@ export function WorkMarks({ row: { pull, checks, overlaps, after = [], attempt_o
 /** `onlyOverlaps` is for the tabs that show the rest themselves. */
 export function Work({ row, onlyOverlaps }: { row: Item; onlyOverlaps: boolean }) {
   const { pull, checks, overlaps } = onlyOverlaps ? { ...row, pull: undefined, checks: "" } : row;
-  if (!pull && !checks && overlaps.length === 0) return null;
+  if (!pull && (!checks || row.outcome === "checks_failed") && overlaps.length === 0) return null;
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its work">
       {(pull || checks) && (

@@ -5,7 +5,8 @@ import type { LaunchRunnersResponse, RunnerSpec, Session } from "../../api/types
 
 /** As in `stratavore resume`, a finished task goes on as a chat, or with a message as a task. */
 function specOf({ spec, summary }: Session, message: string): Sparse<RunnerSpec> {
-  const chat = summary?.task ? !message && summary?.own_id !== "" : spec?.session?.chat;
+  const isTask = spec?.session?.mode === "task" || summary?.task;
+  const chat = isTask ? !message && summary?.own_id !== "" : spec?.session?.chat;
   // Whoever goes on with it need not be an operator.
   return { ...spec, priority: Math.min(0, spec?.priority ?? 0), god: "", session: { ...spec?.session, chat, message } };
 }

@@ -18,8 +18,8 @@ import { DiffNotes, Truncation } from "./notes";
 import "../../../style/review.css";
 
 const RULES: Record<string, string> = {
-  best: "When all have ended, the smallest change that passes its checks is chosen, unless you choose first.",
-  first: "The first one that passes its checks is chosen, unless you choose first.",
+  best: "When all have ended, the smallest change that passes its checks without editing them is chosen, unless you choose first.",
+  first: "The first one that passes its checks without editing them is chosen, unless you choose first.",
   manual: "None is published or handed on until you choose.",
 };
 
@@ -28,7 +28,9 @@ export function Attempts({ row }: { row: Item }) {
     (it) => it.attempt_of === row.attempt_of && it.project === row.project,
   );
   // Counting lines takes a diff of each attempt, so tokens alone are no reason to ask again.
-  const after = rivals.map((it) => `${it.state} ${it.turns} ${it.checks} ${it.files_changed} ${it.chosen}`).join();
+  const after = rivals
+    .map((it) => `${it.state} ${it.turns} ${it.checks} ${it.files_changed} ${it.chosen} ${it.outcome}`)
+    .join();
   const query = useQuery("ListAttempts", { session: row.id, count_lines: true }, { after });
   const [asking, setAsking] = useState<Attempt | undefined>(undefined);
   const shown = rows.value.get(parameter("of")) ?? row;
@@ -89,7 +91,19 @@ export function Attempts({ row }: { row: Item }) {
   );
 }
 
-function cellsOf({ session, name, agent, model, state, checks, rounds, chosen, ...size }: Attempt) {
+function cellsOf({
+  session,
+  name,
+  agent,
+  model,
+  state,
+  checks,
+  rounds,
+  chosen,
+  outcome,
+  edited_tests,
+  ...size
+}: Attempt) {
   const row = rows.value.get(session);
   return [
     <span>
@@ -98,9 +112,10 @@ function cellsOf({ session, name, agent, model, state, checks, rounds, chosen, .
     <span>
       {agent} <span class="quiet">{model}</span>
     </span>,
-    row ? <State row={row} /> : state,
+    outcome ? <Mark of="" state={outcome} /> : row ? <State row={row} /> : state,
     <span>
       {checks ? <Mark of="" state={checks} /> : <span class="quiet">none</span>}{" "}
+      {edited_tests.length > 0 && <Badge tone="waiting">edited tests</Badge>}{" "}
       {rounds > 0 && <span class="quiet unbroken">{`${rounds} ${rounds === 1 ? "fix" : "fixes"}`}</span>}
     </span>,
     <span class="unbroken">
@@ -152,6 +167,11 @@ function Choose({ attempt, close }: { attempt: Attempt; close(): void }) {
         files.
       </p>
       {attempt.checks === "failed" && <p class="note waiting">Its checks have failed.</p>}
+      {attempt.edited_tests.length > 0 && (
+        <p class="note waiting">
+          It has changed existing tests or checks: <code>{revealed(attempt.edited_tests.join(", "))}</code>
+        </p>
+      )}
       <Problem failure={action.failure} />
       <div class="buttons">
         <button onClick={close}>Cancel</button>

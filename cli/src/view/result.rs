@@ -1,0 +1,121 @@
+//! Shows a task's result. The cluster has decided it, and nothing here judges again.
+
+use serde::Serialize;
+use stratavore_adapter::Kind;
+use stratavore_proto::v1::{Session, TaskResult};
+
+use super::json::non_empty;
+use super::time;
+use super::work::CheckJson;
+use crate::filter::one_line;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct ResultJson {
+    outcome: String,
+    succeeded: bool,
+    reason: Option<String>,
+    remarks: Vec<String>,
+    answer: Option<String>,
+    answer_is_cut: bool,
+    /// These three are `null` if the host has not said.
+    denied: Option<Vec<String>>,
+    left_running: Option<Vec<String>>,
+    edited_tests: Option<Vec<String>>,
+    checkpoint: Option<String>,
+    checks: Vec<RunCheckJson>,
+    accepted: Option<AcceptedJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct RunCheckJson {
+    #[serde(flatten)]
+    check: CheckJson,
+    checkpoint: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct AcceptedJson {
+    by: String,
+    at: Option<String>,
+    reason: Option<String>,
+}
+
+impl From<&TaskResult> for ResultJson {
+    fn from(result: &TaskResult) -> Self {
+        let report = result.report.as_ref();
+        let checks = result.checks.iter().flat_map(|checks| checks.results.clone());
+        Self {
+            outcome: result.outcome.clone(),
+            succeeded: result.succeeded,
+            reason: non_empty(&result.reason),
+            remarks: result.remarks.clone(),
+            answer: report.and_then(|report| non_empty(&report.answer)),
+            answer_is_cut: report.is_some_and(|report| report.answer_is_cut),
+            denied: report.map(|report| report.denied.clone()),
+            left_running: report.map(|report| report.left_running.clone()),
+            edited_tests: report.map(|report| report.edited_tests.clone()),
+            checkpoint: non_empty(&result.checkpoint),
+            checks: checks
+                .map(|check| RunCheckJson {
+                    check: check.into(),
+                    checkpoint: non_empty(&result.checked_checkpoint),
+                })
+                .collect(),
+            accepted: non_empty(&result.accepted_by).map(|by| AcceptedJson {
+                by,
+                at: time::format_rfc3339(result.accepted_at_unix_ms),
+                reason: non_empty(&result.accepted_because),
+            }),
+        }
+    }
+}
+
+/// Such as `failed: it has run out of turns`.
+pub(crate) fn headline(result: &TaskResult) -> String {
+    let mut text = result.outcome.replace('_', " ");
+    text.extend(non_empty(&result.accepted_by).map(|person| format!(" by {person}")));
+    text.extend(non_empty(&result.accepted_because).map(|reason| format!(" ({reason})")));
+    let link = if result.succeeded { ", in spite of this" } else { "" };
+    text.extend(non_empty(&result.reason).map(|reason| format!("{link}: {reason}")));
+    text.replacen("checks failed: a check has failed:", "checks failed:", 1)
+}
+
+fn advice(session: &Session, result: &TaskResult) -> Option<String> {
+    let name = &session.name;
+    let resume = match result.outcome.as_str() {
+        "needs_answer" => format!("`stratavore resume {name} -m ANSWER` answers it"),
+        "failed" | "checks_failed" | "stopped" => match crate::session::coding_agent_kind(session) {
+            Kind::Command => format!("`stratavore resume {name}` runs it again"),
+            _ => format!("`stratavore resume {name} --task` continues it"),
+        },
+        _ => return None,
+    };
+    let accept = non_empty(&result.checkpoint)
+        .map(|_| format!(", and `stratavore sessions accept {name}` takes it as it is"));
+    Some(resume + &accept.unwrap_or_default())
+}
+
+/// The rows of `sessions show`.
+pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
+    let Some(result) = &session.result else { return Vec::new() };
+    let mut rows = vec![("result", headline(result))];
+    rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
+    rows.extend(advice(session, result).map(|advice| ("next", advice)));
+    rows
+}
+
+/// The task's answer, to follow the rows of `sessions show`.
+pub(super) fn answer_text(session: &Session) -> Option<String> {
+    let report = session.result.as_ref()?.report.as_ref().filter(|report| !report.answer.is_empty())?;
+    let rest = if report.answer_is_cut { "… (--transcript shows the rest)" } else { "" };
+    let text = super::session::sanitized(report.answer.as_bytes());
+    Some(format!("\nanswer\n  {}{rest}\n", text.trim_end().replace('\n', "\n  ")))
+}
+
+/// Tells the result on stderr, if there is one.
+pub(crate) fn announce(session: &Session) {
+    for (label, text) in rows(session) {
+        let label = if label == "result" { session.name.as_str() } else { label };
+        super::print_message(&one_line(&format!("{label}: {text}")));
+    }
+}

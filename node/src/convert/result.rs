@@ -1,0 +1,57 @@
+//! Converts a task's result, and its host's report.
+
+use stratavore_model::session::report::TaskReport;
+use stratavore_model::session::session_of_runner;
+use stratavore_model::{RunnerRecord, SessionRecord, State};
+use stratavore_proto::v1;
+
+use super::{forge, id};
+
+macro_rules! report {
+    ($($field:ident),*) => {
+        pub(super) fn report_from_proto(report: v1::TaskReport) -> TaskReport {
+            TaskReport { $($field: report.$field),* }
+        }
+
+        fn report_to_proto(report: TaskReport) -> v1::TaskReport {
+            v1::TaskReport { $($field: report.$field),* }
+        }
+    };
+}
+
+report! { answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten }
+
+pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::TaskResult> {
+    // Of a session that only the store has, nobody knows how it has ended.
+    state.session(session.id)?;
+    let result = session.task_result(state)?;
+    let checks = session.summary.checks.as_deref().filter(|_| session.summary.closed);
+    let acceptance = result.acceptance.as_ref();
+    Some(v1::TaskResult {
+        outcome: result.outcome.as_str().into(),
+        succeeded: result.outcome.is_success(),
+        reason: result.reason.clone().unwrap_or_default(),
+        remarks: session.remarks(&result),
+        checkpoint: result.handed_checkpoint().cloned().unwrap_or_default(),
+        checks: checks.cloned().map(forge::report_to_proto),
+        checked_checkpoint: checks.and(result.checkpoint.as_ref()).cloned().unwrap_or_default(),
+        report: session.summary.report.as_deref().cloned().map(report_to_proto),
+        accepted_by: acceptance.map(|acceptance| acceptance.by.to_string()).unwrap_or_default(),
+        accepted_at_unix_ms: acceptance.map_or(0, |acceptance| id::millis_to_proto(acceptance.at)),
+        accepted_because: acceptance.and_then(|acceptance| acceptance.reason.clone()).unwrap_or_default(),
+    })
+}
+
+pub(crate) fn outcome(session: &SessionRecord, state: &State) -> Option<&'static str> {
+    session.task_result(state).map(|result| result.outcome.as_str())
+}
+
+/// See [`v1::Runner::outcome`].
+pub(crate) fn outcome_of_runner(runner: &RunnerRecord, state: &State) -> Option<&'static str> {
+    let session =
+        session_of_runner(state, runner).filter(|session| !runner.is_live() && session.is_task())?;
+    Some(match outcome(session, state) {
+        _ if session.is_being_stored(state) => "storing",
+        outcome => outcome.unwrap_or("unknown"),
+    })
+}

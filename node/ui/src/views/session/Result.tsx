@@ -1,0 +1,55 @@
+// A task's result as the cluster has decided it, and the button that accepts a failure.
+
+import { useState } from "preact/hooks";
+import { change } from "../../api/http";
+import type { Session } from "../../api/types";
+import { person, revealed, sentence } from "../../format";
+import { Dialog } from "../../parts/Dialog";
+import { Problem, Prose } from "../../parts/small";
+import { useAction } from "../../state/query";
+import { Mark } from "./Work";
+
+export function Result({ session }: { session?: Session }) {
+  const [asking, setAsking] = useState(false);
+  const result = session?.result;
+  if (!result) return null;
+  const because = result.accepted_because && `: ${result.accepted_because}`;
+  const accepted = result.accepted_by && `by ${person(result.accepted_by)}${because}`;
+  const texts = [accepted, result.reason, ...result.remarks].filter(Boolean);
+  return (
+    <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
+      <p class="marks">
+        <Mark of="" state={result.outcome} />
+        {texts.map((text) => (
+          <bdi class={text === result.reason ? undefined : "quiet"}>
+            <Prose text={sentence(revealed(text))} />
+          </bdi>
+        ))}
+        {!result.succeeded && result.checkpoint && <button onClick={() => setAsking(true)}>Accept</button>}
+      </p>
+      {asking && <Accept session={session} close={() => setAsking(false)} />}
+    </div>
+  );
+}
+
+function Accept({ session, close }: { session: Session; close(): void }) {
+  const [reason, setReason] = useState("");
+  const action = useAction();
+  const accept = () => change("AcceptTask", { session: session.id, reason }).then(close);
+  return (
+    <Dialog title={`Accept ${session.name}?`} onClose={close}>
+      <p>Its work is handed on as it is. The failure and your name stay in its result.</p>
+      <label>
+        Reason
+        <input value={reason} maxLength={200} onInput={(event) => setReason(event.currentTarget.value)} />
+      </label>
+      <Problem failure={action.failure} />
+      <div class="buttons">
+        <button onClick={close}>Cancel</button>
+        <button class="primary" aria-disabled={action.busy} onClick={() => action.run(accept)}>
+          Accept
+        </button>
+      </div>
+    </Dialog>
+  );
+}
