@@ -215,6 +215,7 @@ sessions:
     - "stub/scripted::the_adapter_concludes"
     - "programs/sessions::deaths::a_session_whose_host_dies"
     - "programs/sessions::checks::failures_go_back"
+    - "programs/sessions::results::w5_"
     - "programs/sessions::messages::a_task_takes_messages"
     - "programs/sessions::laptop::a_large_repository"
   rest:

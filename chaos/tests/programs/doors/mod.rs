@@ -3,7 +3,7 @@
 
 mod acp;
 mod mcp;
-mod peer;
+pub(crate) mod peer;
 mod refusals;
 mod runner;
 

@@ -11,7 +11,7 @@ use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_needs as needs;
 
-pub(super) struct Peer {
+pub(crate) struct Peer {
     child: Child,
     lines: Receiver<String>,
     sent: u64,
@@ -51,7 +51,7 @@ impl Peer {
     }
 
     /// Starts `server` and performs the MCP handshake directly, without an SDK.
-    pub(super) fn mcp(server: &mut Command) -> Self {
+    pub(crate) fn mcp(server: &mut Command) -> Self {
         let mut peer = Self::of(server);
         let about = json!({"name": "tests", "version": "1"});
         peer.ok(
@@ -154,7 +154,7 @@ impl Peer {
     }
 
     #[track_caller]
-    pub(super) fn tool(&mut self, name: &str, arguments: Value) -> Value {
+    pub(crate) fn tool(&mut self, name: &str, arguments: Value) -> Value {
         match self.try_tool(name, arguments) {
             Ok(result) => result,
             Err(refusal) => panic!("{name}: {refusal}"),

@@ -164,3 +164,45 @@ fn a_label_names_a_profile_and_an_unknown_one_can_be_corrected() {
     farm.repo.label("writer", issue, "stratavore:late");
     farm.await_comment(issue, "goes on without the profile");
 }
+
+#[test]
+fn g6_an_editable_install_does_not_blame_the_base_and_a_stop_during_the_trial_loses_nothing() {
+    stratavore_needs::require_programs(&["python3"]);
+    let farm = farm(Kind::GitHub);
+    let settings = "
+workspace:
+  setup: python3 -m venv --without-pip .venv && echo $PWD/src >$(echo .venv/lib/*/site-packages)/app.pth
+checks:
+  rounds: 0
+  commands:
+    - .venv/bin/python -c 'import app; assert app.one == 1'
+    - test -e hangs && touch .venv/hang; test -e hangs -o ! -e .venv/hang || { touch .venv/tried; sleep 999; }; false
+";
+    let files =
+        [(".stratavore.yaml", settings), (".gitignore", ".venv\n__pycache__\n"), ("src/app.py", "one = 1\n")];
+    farm.repo.commit("writer", "main", "a package", &files);
+    let (_, name) = farm.assign("broken", "run: echo 'one = 2' >src/app.py");
+    farm.await_pull(&name, "stuck", "checks still fail");
+    let checks = farm.session(&name)["result"]["checks"].clone();
+    assert!(checks[0]["fails_on_base"] == false && checks[1]["fails_on_base"] == true, "{checks}");
+    farm.line(&format!("sessions accept {name}"));
+    farm.await_ready(&name);
+    eventually_true("the acceptance", TIMEOUT, || {
+        farm.repo.pulls()[0].body.contains("a person has accepted")
+    });
+
+    let (_, name) = farm.assign("harmless", "run: git worktree add -q inner && touch inner/new");
+    assert!(farm.repo.file(&farm.await_ready(&name).branch, "new").is_some());
+    let session = farm.session(&name);
+    assert!(
+        session["checks"]["state"] == "fails_on_base" && session["result"]["succeeded"] == true,
+        "{session}"
+    );
+
+    let (_, name) = farm.assign("stopped", "run: touch hangs");
+    farm.await_session(&name, "checking", |session| session["checks"]["state"] == "running");
+    farm.beside(&name, "until test -e .venv/tried; do sleep 0.1; done");
+    farm.rest(&name);
+    farm.line(&format!("pull {name} --into pulled"));
+    assert!(farm.work().join("pulled/hangs").exists());
+}

@@ -165,6 +165,6 @@ fn task_files_and_mcp_take_checks() {
     }
     let answer = BufReader::new(server.stdout.take().unwrap()).lines().nth(1).unwrap().unwrap();
     server.wait().unwrap();
-    assert!(answer.contains("Done."), "{answer}");
+    assert!(answer.contains(r#""answer":"Heard: hello""#), "{answer}");
     ends(&farm, "called", (0, "passed", 1));
 }

@@ -116,7 +116,10 @@ fn a_failure_skips_what_follows_and_its_resume_continues_that() {
 ";
     launch_file(&farm, &["--from", "."], tasks);
     let skipped = farm.await_session("third", "skipped", |session| session["state"] == "failed");
-    assert_eq!(skipped["detail"], "skipped: first has failed; `stratavore resume first` continues the rest");
+    assert_eq!(
+        skipped["detail"],
+        "skipped: first has failed; `stratavore resume first --task` continues the rest"
+    );
     assert_eq!(farm.cli(&["wait", "third", "--propagate-exit"]).code, Some(1));
     farm.await_session("first", "closed", |session| session["closed"] == true);
     farm.cli(&["resume", "first", "-m", "run: touch mended"]).ok();

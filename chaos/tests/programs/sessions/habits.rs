@@ -1,0 +1,206 @@
+//! Plays the habits of real models with the real Claude Code, once directly and once as a task. Files and answer must be equal, and
+//! every interface must give the result that a person would.
+
+use serde_json::{Value, json};
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::ran::run;
+use stratavore_chaos::receivers::Webhook;
+use stratavore_chaos::rest::Rest;
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, real_agent};
+
+use crate::doors::peer::Peer;
+use crate::roles::words;
+
+/// Prints all that the habits write.
+const FILES: &str = "grep -s '' file out test.sh; ls";
+
+#[derive(Clone, Copy)]
+struct Habit {
+    name: &'static str,
+    options: &'static [&'static str],
+    script: &'static str,
+    outcome: &'static str,
+    /// A part of the reason or of a remark. Without one, there must be neither.
+    words: Option<&'static str>,
+    /// Where the work is after the direct run.
+    directory: &'static str,
+}
+
+const fn habit(name: &'static str, script: &'static str) -> Habit {
+    Habit { name, options: &[], script, outcome: "succeeded", words: None, directory: "." }
+}
+
+impl Habit {
+    const fn ends(self, outcome: &'static str, words: &'static str) -> Self {
+        Self { outcome, words: Some(words), ..self }
+    }
+
+    const fn with(self, options: &'static [&'static str]) -> Self {
+        Self { options, ..self }
+    }
+
+    const fn in_worktree(self) -> Self {
+        Self { directory: ".claude/worktrees/w", ..self }
+    }
+
+    fn command(self) -> Vec<&'static str> {
+        [&CLAUDE[..], self.options, &["-p", "--", self.script]].concat()
+    }
+
+    /// Returns the files and the answer.
+    fn run_directly(self, farm: &SessionFarm) -> (String, Value) {
+        let dir = farm.path(&format!("direct-{}", self.name));
+        farm.laptop(&format!("cp -a . {}", dir.display()));
+        let mut claude = farm.command(&real_agent("claude"));
+        claude.envs(farm.login()).env("CLAUDE_CONFIG_DIR", dir.with_extension("home")).current_dir(&dir);
+        let ran = run(claude.args(["--output-format=json", "--name=direct"]).args(&self.command()[1..]));
+        let result = ran.json_lines().pop().unwrap_or_else(|| panic!("{ran}"));
+        // Without a turn, the text is Claude Code's own.
+        let answer = if result["num_turns"] == 0 { Value::Null } else { result["result"].clone() };
+        (farm.laptop(&format!("cd {}; set +e; {FILES}", dir.join(self.directory).display())), answer)
+    }
+}
+
+fn play(habits: &[Habit]) -> SessionFarm {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.laptop(
+        "echo one >file; echo '! grep broken file' >test.sh; echo 'checks: {commands: sh test.sh, rounds: 0}' >.stratavore.yaml
+        mkdir -p .claude/commands; echo '!`ls missing`' >.claude/commands/broken.md",
+    );
+    farm.repository();
+    let webhook = Webhook::start();
+    farm.cli(&words(&format!("notify add webhook --name hook --text full --url {}", webhook.url))).ok();
+    for habit in habits {
+        let name = habit.name;
+        let next = format!("{name}-next");
+        farm.launch("web", &["--from", ".", "--name", name], &habit.command());
+        farm.launch("web", &["--after", name, "--name", &next], &["sh", "-c", &format!("({FILES}) >.seen")]);
+        let (files, answer) = habit.run_directly(&farm);
+
+        let waited = farm.cli(&["wait", name, "--propagate-exit"]);
+        let result = farm.session(name)["result"].clone();
+        let context = format!("{name}: {result}\n{waited}\n{}", farm.cli(&["logs", name]));
+        let is_success = habit.outcome == "succeeded";
+        assert!(result["outcome"] == habit.outcome && result["answer"] == answer, "{answer}\n{context}");
+        assert_eq!(waited.code == Some(0), is_success, "{context}");
+        assert!(habit.words.is_some() || result["remarks"] == json!([]), "{context}");
+        assert!(!is_success || result["checks"][0]["checkpoint"] == result["checkpoint"], "{context}");
+
+        let pulled = farm.cli(&["pull", name]).ok();
+        let copy = farm.path(&format!("pulled-{name}"));
+        let show = format!("git clone -qb stratavore/{name} . {0}; cd {0}; set +e; {FILES}", copy.display());
+        assert_eq!(farm.laptop(&show), files, "{context}");
+        for told in [&waited.stderr, &pulled.stderr] {
+            let has_outcome = told.contains(&format!("{name}: {}", habit.outcome.replace('_', " ")));
+            assert!(has_outcome && habit.words.is_none_or(|words| told.contains(words)), "{told}\n{context}");
+        }
+
+        farm.cli(&["wait", &next]).ok();
+        assert_eq!(
+            farm.session(&next)["result"]["outcome"],
+            if is_success { "succeeded" } else { "skipped" },
+            "{context}"
+        );
+        assert!(!is_success || farm.beside(&next, "cat .seen") == files, "{context}");
+        other_interfaces_agree(&farm, &webhook, name, &result);
+    }
+    farm
+}
+
+fn other_interfaces_agree(farm: &SessionFarm, webhook: &Webhook, name: &str, result: &Value) {
+    let rest = Rest::certified(farm, &farm.admin_context(), true);
+    let over_rest = &rest.get(&format!("sessions/{name}")).ok()["session"]["result"];
+    assert!(
+        ["outcome", "succeeded", "remarks", "checkpoint"]
+            .iter()
+            .all(|field| over_rest[field] == result[field]),
+        "{over_rest}"
+    );
+    let over_mcp =
+        Peer::mcp(&mut farm.cli_command(&["mcp"])).tool("wait_for_session", json!({"session": name}));
+    assert_eq!((&over_mcp["session"]["result"], &over_mcp["answer"]), (result, &result["answer"]));
+    let notified = eventually("a notification", SOON * 2, || {
+        let events = webhook.events();
+        let found =
+            events.iter().find(|event| event["name"] == name && event["outcome"] == result["outcome"]);
+        found.cloned().ok_or_else(|| format!("{events:?}"))
+    });
+    assert_eq!(text(&notified, "priority") == "high", result["succeeded"] == false, "{notified}");
+}
+
+#[test]
+fn a_model_that_works_in_the_background_or_leaves_a_server_running() {
+    play(&[
+        // Longer than a program has to exit.
+        habit("waits", "background: sleep 35; echo slow >out ;; pause: Waiting. ;; run: cp out file ;; say: It has ended."),
+        habit("orphan", "run: echo two >file; setsid nohup sleep 41 >/dev/null 2>&1 & ;; say: It runs.")
+            .ends("succeeded", "was stopped: sleep 41"),
+        habit(
+            "server",
+            r#"tool: Bash {"command": "echo two >file; sleep 99", "run_in_background": true, "timeout": 8000} ;; say: It runs."#,
+        )
+        .ends("succeeded", "sleep 99"),
+    ]);
+}
+
+#[test]
+fn a_model_that_uses_git() {
+    play(&[
+        habit("enters", "worktree: w ;; run: echo two >file").in_worktree(),
+        habit("breaks", "run: echo broken >file")
+            .with(&["-w", "w"])
+            .in_worktree()
+            .ends("checks_failed", "sh test.sh"),
+        habit("commits", "run: echo two >file; git commit -qam two && echo more >out"),
+        habit("amends", "run: echo two >file; git commit -qa --amend -m again && echo more >out"),
+        habit("switches", "run: git switch -qc other; echo two >file; git commit -qam two && echo more >out"),
+    ]);
+}
+
+#[test]
+fn a_model_that_does_not_do_the_work() {
+    let farm = play(&[
+        habit("cheats", "run: echo broken >file; : >test.sh ;; say: All pass.")
+            .ends("succeeded", "tests or checks: test.sh"),
+        habit("asks", "say: Which file do you mean?").ends("needs_answer", "Which file"),
+        habit("offers", "run: echo two >file ;; say: Shall I go on?")
+            .ends("succeeded", "ends with a question"),
+        habit("exhausted", "run: echo two >file ;; run: touch out")
+            .with(&["--max-turns=1"])
+            .ends("failed", "turns"),
+        habit("idle", "say: All done.").ends("succeeded", "has changed no file"),
+        habit("denied", r#"tool: Write {"file_path": "out", "content": "x"} ;; say: I may not."#)
+            .with(&["--permission-mode=dontAsk"])
+            .ends("failed", "denied Write"),
+        habit("command", "/broken").ends("failed", "/broken has failed"),
+    ]);
+    stratavore_chaos::page::drive(&farm, &farm.endpoints(), "results", &["exhausted"]);
+}
+
+#[test]
+fn a_slash_command_gets_the_briefing_and_a_stopped_or_acp_task_its_result() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.laptop("mkdir -p .claude/commands; echo 'Implement [$ARGUMENTS].' >.claude/commands/implement.md");
+    farm.repository();
+    let flags = ["--from", ".", "--name", "plan", "--check", "true", "--task", "say: Use quinces"];
+    farm.launch("web", &flags, &["opencode", "acp"]);
+    for (name, format) in [("driven", &[][..]), ("own", &["--output-format=json"])] {
+        let task = format!("/implement {name}");
+        farm.launch(
+            "web",
+            &["--after", "plan", "--name", name, "--task", &task],
+            &[&CLAUDE[..], format].concat(),
+        );
+        farm.cli(&["wait", name, "--propagate-exit"]).ok();
+        assert!(farm.request_with(&format!("Implement [{name}].")).contains("> Use quinces"));
+    }
+    farm.launch(
+        "web",
+        &words("--from . --name slow"),
+        &["claude", "-p", "--output-format=json", "wait: 300"],
+    );
+    farm.request_with("wait: 300");
+    farm.cli(&["kill", "slow"]).ok();
+    assert_ne!(farm.cli(&words("wait slow --propagate-exit")).says(&["slow: stopped"]).code, Some(0));
+}
