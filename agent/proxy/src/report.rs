@@ -11,7 +11,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, UsageItem, UsageReport};
+use stratavore_proto::v1::{
+    Cost, GrantAsk, RateLimit, SpendingTerms, Usage, UsageItem, UsageReport, UsageTotal,
+};
 use stratavore_settings::clock::unix_ms;
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, Waiting};
@@ -134,7 +136,7 @@ impl Reporter {
         let is_new = |limit: &&RateLimit| {
             !self.reported_limits.all.contains(limit) && now.abs_diff(limit.seen_ms) < 60_000
         };
-        let report = UsageReport {
+        let mut report = UsageReport {
             session: self.route.session.clone(),
             epoch: Some(self.route.epoch),
             project: self.route.project.clone(),
@@ -152,6 +154,17 @@ impl Reporter {
             closed: runner_has_ended && in_flight_cost.is_none(),
             payer: self.route.payer.clone(),
         };
+        // An empty estimate lets a spent budget act before the first answer, which can be all that a task needs.
+        if self.route.is_bypassed() && report.totals.is_empty() {
+            let item =
+                UsageItem { subscription: self.route.subscription, estimated: true, ..UsageItem::default() };
+            report.totals.push(UsageTotal {
+                ledger: TRANSCRIPT_LEDGER.into(),
+                item: Some(item),
+                ..UsageTotal::default()
+            });
+            report.unproxied = true;
+        }
         self.last_report = LastReport {
             at_ms: now,
             spent: self.tally.spent(),

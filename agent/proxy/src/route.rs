@@ -319,6 +319,11 @@ impl Route {
         !self.endpoints.is_empty()
     }
 
+    /// Whether the coding agent's own requests are known to go past the proxy.
+    pub(crate) fn is_bypassed(&self) -> bool {
+        self.uses_cloud || !(self.provider.is_empty() || self.endpoints.contains_key(&self.provider))
+    }
+
     /// Whether a request that the proxy has counted can be one of the coding agent, which its transcript has too.
     pub(crate) fn might_be_own_request(&self, item: &UsageItem) -> bool {
         let is_other_provider = |(name, endpoint): (&String, &Endpoint)| {

@@ -5,7 +5,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6, VERSION_8};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -50,8 +50,9 @@ impl CommandHandler for ChargeUsage {
             } else if let Some((runner_id, reason, request_cost)) = effects.park.filter(|_| !report.closed)
                 // Park only a runner that has not already been asked to stop.
                 && let Some(runner) = tx.state().runner(runner_id).filter(|runner| runner.want == Want::Run).cloned()
-                // A task ends by itself after the coding agent's current turn, so parking it would gain nothing.
-                && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
+                && tx.state().session(report.session).is_some_and(|session| {
+                    !session.summary.task || tx.state().is_version_at_least(VERSION_8)
+                })
             {
                 tx.emit_runner_event(EventKind::BudgetEnforced, &runner, &reason);
                 // The session resumes once its budgets cover `request_cost`, the cost of the model request that it is waiting to

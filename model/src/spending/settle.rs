@@ -134,6 +134,17 @@ pub(crate) fn compute_report_effects(
         Settlement { state, now, meter, budgets, charges: BTreeMap::new(), effects: Effects::default() };
     for total in &report.totals {
         let (item, increase) = settlement.record_total(&total.reading);
+        // A run that will bypass the proxy says so with an empty total, before its program starts.
+        if report.unproxied
+            && stored_meter.is_none()
+            && increase == Usage::default()
+            && state.is_version_at_least(crate::VERSION_8)
+        {
+            let least = Cost { tokens: 1, micro_usd: (!item.subscription).into() };
+            for budget in settlement.budgets.iter().filter(|budget| budget.window.contains(now)) {
+                settlement.effects.enforce(state, &settlement.meter, budget, least);
+            }
+        }
         // A meter can be deleted once its last report is older than `METER_RETENTION_MS`. A total of that age might already have
         // been charged through a deleted meter. So such a total is charged only if the meter is still stored.
         if increase != Usage::default() && (stored_meter.is_some() || total.age_ms < METER_RETENTION_MS) {
@@ -263,22 +274,8 @@ impl Settlement<'_> {
             }
             let request_refused = false;
             self.effects.add_warnings(budget, request_refused);
-            // `is_subject_to` is false if the budget only warns, or if an operator has exempted the runner from budgets.
-            if unproxied
-                && amount > 0
-                && budget.unspent() == 0
-                && self.meter.is_subject_to(self.state, budget)
-            {
-                let runner = self.meter.runner.filter(|_| self.meter.is_live(self.state));
-                let reason = format!("{budget} is spent");
-                if budget.action == Action::Stop {
-                    self.effects.stop = runner.map(|runner| (runner, reason));
-                } else {
-                    // The session resumes as soon as its budgets have anything left. Dollar budgets count only if this usage
-                    // cost money.
-                    let cost_to_resume = Cost { tokens: 1, micro_usd: cost.micro_usd.min(1) };
-                    self.effects.park = runner.map(|runner| (runner, reason, cost_to_resume));
-                }
+            if unproxied {
+                self.effects.enforce(self.state, &self.meter, budget, cost);
             }
         }
         let line = Charge {
@@ -363,6 +360,23 @@ impl Settlement<'_> {
 }
 
 impl Effects {
+    /// Stops or parks a runner whose requests no proxy can hold back, if `budget` is spent and counts usage like `cost`.
+    fn enforce(&mut self, state: &State, meter: &Meter, budget: &Budget, cost: Cost) {
+        // `is_subject_to` is false if the budget only warns, or if an operator has exempted the runner from budgets.
+        if budget.unit.measure(cost) == 0 || budget.unspent() > 0 || !meter.is_subject_to(state, budget) {
+            return;
+        }
+        let runner = meter.runner.filter(|_| meter.is_live(state));
+        let reason = format!("{budget} is spent");
+        if budget.action == Action::Stop {
+            self.stop = runner.map(|runner| (runner, reason));
+        } else {
+            // The session resumes as soon as its budgets have anything left. Dollar budgets count only if it costs money.
+            let cost_to_resume = Cost { tokens: 1, micro_usd: cost.micro_usd.min(1) };
+            self.park = runner.map(|runner| (runner, reason, cost_to_resume));
+        }
+    }
+
     fn add_warnings(&mut self, budget: &mut Budget, request_refused: bool) {
         for (kind, reason) in budget.take_due_warnings(request_refused) {
             self.events.push((budget.scope.clone(), kind, reason));

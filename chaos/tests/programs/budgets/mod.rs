@@ -5,6 +5,7 @@ mod claude_code;
 mod grants;
 mod limits;
 mod proxy;
+mod unproxied;
 
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::ran::Ran;
