@@ -14,7 +14,6 @@ use stratavore_store::StreamInfo;
 use super::Sessions;
 use super::needs::{Offer, PackUser, session_choosing_packs, unless_deleted};
 use super::share::project_of;
-use super::upkeep::origin_scopes;
 use crate::error::ApiError;
 
 const PAUSE: Duration = Duration::from_secs(3);
@@ -52,7 +51,7 @@ fn session_specs(state: &State) -> impl Iterator<Item = (&ProjectName, &SessionS
 fn needed_uploads(state: &State) -> BTreeSet<String> {
     let scheduled =
         state.schedules().filter_map(|row| Some(row.spec.session.as_ref()?.origin.as_ref()?.scope.clone()));
-    origin_scopes(state).1.into_iter().chain(scheduled).collect()
+    state.sessions().filter_map(|row| Some(row.uncopied_origin()?.scope.clone())).chain(scheduled).collect()
 }
 
 impl Sessions {

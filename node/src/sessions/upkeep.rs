@@ -31,8 +31,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STORE_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// The store archives older changes by itself, so a new leader need not queue every session.
 const ARCHIVING_DELAY_MS: u64 = 60_000;
-/// The most session ids that one search of the rows returns. This limits the size of the Raft entry that drops those rows.
+/// The most sessions of one kind that a round cleans up. This limits the size of the Raft entry that drops those rows.
 const SESSIONS_PER_ROUND_MAX: usize = 1000;
+
+/// What one pass over the sessions' rows has found.
+#[derive(Default)]
+struct Survey {
+    /// Never cut short, unlike the three lists below: the next round looks at a later time, and would miss the rest.
+    active: Vec<Uuid>,
+    expired: Vec<Uuid>,
+    deleted: Vec<Uuid>,
+    long_unused: Vec<Uuid>,
+    origins: BTreeSet<String>,
+    uncopied_origins: BTreeSet<String>,
+}
 
 impl Sessions {
     /// Runs until cancelled.
@@ -58,11 +70,12 @@ impl Sessions {
             }
             let now = self.raft.read(State::now);
             let since = archiving_queued_until.max(now.minus(ARCHIVING_DELAY_MS));
-            for id in self.raft.read(|state| active_since(state.sessions(), since)) {
+            let survey = self.survey(since);
+            for id in &survey.active {
                 self.store.archive_soon(&id.to_string());
             }
             archiving_queued_until = now;
-            let mut result = self.clean_up_sessions().await;
+            let mut result = self.clean_up_sessions(survey).await;
             if result.is_ok() && last_store_scan.is_none_or(|at| at.elapsed() > STORE_SCAN_INTERVAL) {
                 result = self.delete_scopes_without_rows().await;
                 last_store_scan = result.is_ok().then(Instant::now);
@@ -73,15 +86,25 @@ impl Sessions {
         }
     }
 
-    /// Returns the ids of at most [`SESSIONS_PER_ROUND_MAX`] matching sessions. Later rounds of the cleanup find the rest.
-    fn matching_ids(&self, is_match: impl Fn(&SessionRecord, &State) -> bool) -> Vec<Uuid> {
-        let mut ids = Vec::new();
+    /// Reads the rows in pages, so that entries are applied in between.
+    fn survey(&self, active_since: Millis) -> Survey {
+        let mut survey = Survey::default();
         crate::paged::for_each_session(&self.raft, |row, state| {
-            if ids.len() < SESSIONS_PER_ROUND_MAX && is_match(row, state) {
-                ids.push(row.id);
+            survey.active.extend((row.active_at > active_since).then_some(row.id));
+            for (ids, is_due) in [
+                (&mut survey.expired, self.is_expired(row, state) && row.needed_by(state).is_none()),
+                (&mut survey.deleted, row.deleted),
+                (&mut survey.long_unused, DropSessions::is_long_unused(row, state)),
+            ] {
+                if is_due && ids.len() < SESSIONS_PER_ROUND_MAX {
+                    ids.push(row.id);
+                }
             }
+            let origin = row.spec.session.as_ref().and_then(|spec| spec.origin.as_ref());
+            survey.origins.extend(origin.map(|origin| origin.scope.clone()));
+            survey.uncopied_origins.extend(row.uncopied_origin().map(|origin| origin.scope.clone()));
         });
-        ids
+        survey
     }
 
     /// Whether the session is no longer running and has been inactive for longer than the setting `sessions.keep`.
@@ -94,20 +117,12 @@ impl Sessions {
 
     /// Marks expired sessions as deleted, and deletes the data of deleted sessions and of uploads that are no longer needed. Then
     /// drops the rows of deleted sessions and of sessions that have been inactive for thirty days.
-    async fn clean_up_sessions(&self) -> Result<(), ApiError> {
-        let (all_origins, uncopied_origins) = self.raft.read(origin_scopes);
-        for session in self.matching_ids(|row, state| {
-            self.is_expired(row, state)
-                && !uncopied_origins.contains(&row.id.to_string())
-                && row.needed_by(state).is_none()
-        }) {
+    async fn clean_up_sessions(&self, survey: Survey) -> Result<(), ApiError> {
+        let Survey { expired, deleted, long_unused, origins, uncopied_origins, .. } = survey;
+        for session in expired.into_iter().filter(|id| !uncopied_origins.contains(&id.to_string())) {
             self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
         }
-        let (deleted, inactive) = (
-            self.matching_ids(|session, _| session.deleted),
-            self.matching_ids(DropSessions::is_long_unused),
-        );
-        let copied_uploads = all_origins
+        let copied_uploads = origins
             .difference(&uncopied_origins)
             .filter(|scope| scope.starts_with(names::UPLOAD_PREFIX) && !self.store.is_deleted(scope));
         let scopes: Vec<String> =
@@ -115,19 +130,18 @@ impl Sessions {
         for scope in scopes {
             self.initialized_store().await?.delete_scope(&scope).await?;
         }
-        if deleted.is_empty() && inactive.is_empty() {
+        if deleted.is_empty() && long_unused.is_empty() {
             return Ok(());
         }
-        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, long_unused: inactive }))
-            .await
+        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, long_unused })).await
     }
 
     /// Scans the store for data that has no row. Deletes uploads that are more than a day old and that no session still needs.
     /// Also deletes expired sessions whose rows were dropped.
     async fn delete_scopes_without_rows(&self) -> Result<(), ApiError> {
         let scopes = self.initialized_store().await?.scopes().await?;
-        let ((_, uncopied_origins), now) =
-            self.raft.read(|state| (origin_scopes(state), retention_time(state)));
+        let now = self.raft.read(retention_time);
+        let uncopied_origins = self.survey(now).uncopied_origins;
         for scope in scopes {
             let uploaded_at = scope
                 .strip_prefix(names::UPLOAD_PREFIX)
@@ -159,50 +173,4 @@ impl Sessions {
 /// day per real hour, so that a wrong wall clock cannot expire everything at once (rule P4).
 fn retention_time(state: &State) -> Millis {
     state.clock().retention_now
-}
-
-/// Returns the ids of all sessions that were active after `since`. Their number is not limited: the next round uses a later
-/// `since`, so it would miss any session that was left out here.
-fn active_since<'a>(sessions: impl Iterator<Item = &'a SessionRecord>, since: Millis) -> Vec<Uuid> {
-    sessions.filter(|session| session.active_at > since).map(|session| session.id).collect()
-}
-
-/// Returns two sets: the origins of all sessions, and the origins that a session has yet to copy.
-pub(super) fn origin_scopes(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
-    let all = state.sessions().filter_map(|session| session.spec.session.as_ref()?.origin.as_ref());
-    let uncopied = state.sessions().filter_map(SessionRecord::uncopied_origin);
-    (all.map(|origin| origin.scope.clone()).collect(), uncopied.map(|origin| origin.scope.clone()).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_recently_active_session_is_archived_however_many_there_are() {
-        let session = |active_at: u64| SessionRecord {
-            allowed_hosts: Vec::new(),
-            overlaps: Vec::new(),
-            id: Uuid::new_v4(),
-            name: "web-1".parse().unwrap(),
-            project: "web".parse().unwrap(),
-            spec: Default::default(),
-            created_by: Actor::System,
-            runner: None,
-            resume_point: None,
-            requested_host: None,
-            summary: Default::default(),
-            created_at: Millis(0),
-            active_at: Millis(active_at),
-            losses: Vec::new(),
-            loss_accepted_for: None,
-            resumed_by: None,
-            step: None,
-            has_succeeded: false,
-            result: None,
-            deleted: false,
-        };
-        let sessions: Vec<_> = (0..=2 * SESSIONS_PER_ROUND_MAX as u64).map(session).collect();
-        assert_eq!(active_since(sessions.iter(), Millis(0)).len(), 2 * SESSIONS_PER_ROUND_MAX);
-    }
 }
