@@ -105,12 +105,16 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 
 /// Sets the tree up, and then runs the coding agent.
 fn run_plan(
-    RunPlan { mut start, setup, recipe, steps, start_log, finished_with, work, .. }: RunPlan,
+    RunPlan { mut start, setup, recipe, steps, start_log, finished_with, work, public_values, .. }: RunPlan,
 ) -> Result<ExitCode, String> {
     if let Some(code) = finished_with {
         return Ok(u8::try_from(code).unwrap_or(1).into());
     }
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
+    start.secrets.retain(|name| {
+        stratavore_proto::is_hidden_in_files(name)
+            && !std::env::var(name).is_ok_and(|value| public_values.contains(&value))
+    });
     for (name, _) in std::env::vars_os().filter(|(_, value)| value == "[hidden]") {
         print_to_stderr(&format!(
             "stratavore: a restore has lost the value of {0}; next: stop the session, and resume it with -e {0}=VALUE\n",

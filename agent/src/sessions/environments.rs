@@ -194,6 +194,7 @@ impl Sessions {
     ) -> Result<(), Error> {
         let (project, data_dir) = (order.project.clone(), self.registry.data_dir().root().to_owned());
         let rules = order.sandbox.clone().unwrap_or_default().rules.unwrap_or_default();
+        let variables = order.variables.iter().map(|var| var.name.clone()).collect();
         let describe = move || {
             sandbox.pinned =
                 sandboxes::pin(&sandbox, (&dir.owner, dir.tree_dir(), None), None, Default::default())?.0;
@@ -208,7 +209,7 @@ impl Sessions {
                 subdirectory: String::new(),
                 files: dir.writable_dir(),
                 history: dir.shared_history().packs.0,
-                recipe: Recipe { settings, inputs, is_due: true, ..Recipe::default() },
+                recipe: Recipe { settings, inputs, is_due: true, variables, ..Recipe::default() },
                 agent_home: dir.coding_agent_home(),
                 sessions_run: run.clone(),
                 run,
@@ -220,7 +221,7 @@ impl Sessions {
         let file = run_blocking(describe).await?;
         let env = crate::runner::base_environment()
             .into_iter()
-            .chain(environment::for_outside(order.secrets.clone(), &self.config));
+            .chain(environment::for_outside([&order.secrets[..], &order.variables].concat(), &self.config));
         let mut command = tokio::process::Command::new(CURRENT_EXE);
         command.arg(WARM).arg(&file).current_dir("/").env_clear().envs(env.map(|var| (var.name, var.value)));
         command

@@ -13,6 +13,7 @@ use tokio::process::Command;
 
 use super::journal::SECRET_BYTES_MIN;
 use super::proxy::Client;
+use super::secrets::SecretValues;
 use super::{Error, SessionRun, run_blocking, session_env_vars};
 use crate::isolation;
 use crate::runner::base_environment;
@@ -38,23 +39,35 @@ impl SessionRun {
         // `plan` holds what was chosen for the session when it started, such as its Unix account and its network port.
         let account = self.plan.account.clone();
         // If the session runs under another person's account or in their sandbox, the caller's secrets are left out, because that person's
-        // processes could read them. The secrets are the first entries of `env`.
+        // processes could read them. A later entry of the same name is the launch's.
         let sandbox = self.plan.sandbox.as_ref();
         if account.as_ref().is_some_and(|account| account.person != caller)
             || (sandbox.is_some() && self.plan.person != caller)
         {
-            env.drain(..std::mem::take(&mut secret_names).len().min(env.len()));
+            for name in std::mem::take(&mut secret_names) {
+                if let Some(at) = env.iter().position(|var| var.name == name) {
+                    env.remove(at);
+                }
+            }
         }
         let values = env
             .iter()
             .filter(|var| secret_names.contains(&var.name) && stratavore_proto::is_hidden_in_files(&var.name))
             .map(|var| var.value.clone());
-        self.sessions
-            .exec_secrets
-            .lock()
-            .entry(self.session_dir.session.clone())
-            .or_default()
-            .extend(values.filter(|value| value.len() >= SECRET_BYTES_MIN));
+        let new = Vec::from_iter(
+            values.filter(|value| value.len() >= SECRET_BYTES_MIN && !self.secrets.has(value)),
+        );
+        if !new.is_empty() {
+            let dir = self.session_dir.clone();
+            let plan = self.plan.clone();
+            let sorted = run_blocking(move || Ok(SecretValues::sort(&dir, &plan, new, Vec::new()))).await?;
+            self.sessions
+                .exec_secrets
+                .lock()
+                .entry(self.session_dir.session.clone())
+                .or_default()
+                .extend(sorted.hidden);
+        }
 
         let uid = account.as_ref().map(|account| account.uid);
         let mut command = Command::from(match sandbox {

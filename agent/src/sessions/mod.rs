@@ -32,6 +32,7 @@ mod questions;
 mod repository;
 mod runner_calls;
 pub mod sandboxes;
+mod secrets;
 mod session_dir;
 mod session_run;
 pub(crate) mod start_log;

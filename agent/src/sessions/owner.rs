@@ -109,6 +109,7 @@ jobs! {
     LONG_TIMEOUT remove_tree(tree: PathBuf) -> ();
     LONG_TIMEOUT worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
     LONG_TIMEOUT check_out(source: RemoteBranch, tree: PathBuf, branch: String, shared: SharedHistory) -> Vec<String>;
+    LONG_TIMEOUT hidden_values(vault: PathBuf, tree: PathBuf, secrets: Vec<String>, plain: Vec<String>) -> Vec<String>;
     LONG_TIMEOUT inputs_hash(tree: PathBuf) -> String;
     LONG_TIMEOUT make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Vec<String>;
     LONG_TIMEOUT share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> ();
@@ -353,6 +354,15 @@ fn make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Re
 
 fn share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> Result<(), Error> {
     Ok(Vault::open(&vault)?.share_from(&packs, &checkpoint)?)
+}
+
+fn hidden_values(
+    vault: PathBuf,
+    tree: PathBuf,
+    secrets: Vec<String>,
+    plain: Vec<String>,
+) -> Result<Vec<String>, Error> {
+    Ok(Vault::open(&vault)?.hidden_values(&tree, &secrets, &plain)?)
 }
 
 /// Takes a checkpoint, or returns `None` if nothing has changed since the last one. `histories` describes the packs of commit

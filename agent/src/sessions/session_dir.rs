@@ -92,6 +92,9 @@ pub(super) struct RunPlan {
     pub(super) steps: Steps,
     #[serde(default)]
     pub(super) start_log: StartLog,
+    /// The values of secrets that are not hidden, because the repository has them already.
+    #[serde(default)]
+    pub(super) public_values: Vec<String>,
     /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
     /// the conversation (rule S2 in docs/internals/protocol.md).
     pub(super) parts: Vec<Point>,
@@ -190,6 +193,7 @@ impl RunPlan {
             },
             steps: Steps::default(),
             start_log: StartLog::new(epoch),
+            public_values: Vec::new(),
             parts: Vec::new(),
             setup: None,
             ready: false,

@@ -21,8 +21,9 @@ use tracing::warn;
 use super::core::task_report::Expectations;
 use super::core::{Action, Collected, Event, Look, Process, Run, Settings};
 use super::egress::RecordedTraffic;
-use super::journal::{Journal, SECRET_BYTES_MIN, redact, redact_record};
+use super::journal::{Journal, redact, redact_record};
 use super::manage::runner_state;
+use super::secrets::SecretValues;
 use super::start_log::StartLog;
 use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, memory, pressure, run_blocking};
 use crate::isolation::door;
@@ -38,7 +39,7 @@ pub(crate) struct SessionRun {
     pub(super) plan: RunPlan,
     pub(super) gateway: GatewayClient,
     /// See [`Self::secrets`].
-    secrets: Vec<String>,
+    pub(super) secrets: SecretValues,
     /// Locked on blocking threads only.
     journal: Mutex<Journal>,
     pub(super) core: Mutex<Run>,
@@ -78,10 +79,14 @@ impl SessionRun {
         plan: RunPlan,
     ) -> Result<Arc<Self>, Error> {
         // The call needs no argument, but a protobuf `oneof` case must have a value.
-        let mut secrets = gateway.call_with_retry(Call::Secrets(true)).await?.into_secrets();
-        secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
+        let mut answer = gateway.call_with_retry(Call::Secrets(true)).await?;
+        let plain = std::mem::take(&mut answer.plain_values);
+        if let Some(of_exec) = sessions.exec_secrets.lock().get_mut(&session_dir.session) {
+            of_exec.retain(|value| !plain.contains(value));
+        }
         let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_plan(&plan));
         run_blocking(move || {
+            let secrets = SecretValues::sort(&session_dir, &plan, answer.into_secrets(), plain);
             let (journal, start) = (Journal::open(&session_dir, &plan)?, &plan.start);
             let settings = Settings {
                 name: start.name.clone(),
@@ -108,7 +113,7 @@ impl SessionRun {
                     activity: plan.last_state.0.clone(),
                     detail: plan.last_state.1.clone(),
                     start: (plan.ended_ms != 0)
-                        .then(|| StartLog::read(&session_dir, &plan).to_proto(&plan, &secrets, true)),
+                        .then(|| StartLog::read(&session_dir, &plan).to_proto(&plan, &secrets.hidden, true)),
                     ..Default::default()
                 },
             };
@@ -140,6 +145,7 @@ impl SessionRun {
     pub(super) fn secrets(&self) -> Vec<String> {
         let of_exec = self.sessions.exec_secrets.lock();
         self.secrets
+            .hidden
             .iter()
             .chain(of_exec.get(&self.session_dir.session).into_iter().flatten())
             .cloned()

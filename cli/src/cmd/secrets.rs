@@ -1,4 +1,4 @@
-//! The `secrets` command. Values are read from a prompt or from stdin, never from command-line arguments, which other users
+//! The `secrets` command. A secret's value is read from a prompt or from stdin, never from command-line arguments, which other users
 //! could see.
 
 use std::io::{IsTerminal, Write};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use stratavore_proto::v1::{ListSecretsRequest, Secret, SetSecretRequest};
 
 use crate::app::App;
-use crate::errors::{Failure, OK, Result};
+use crate::errors::{Exit, Failure, OK, Result};
 use crate::session::failed_to;
 use crate::term::input::Input;
 use crate::view::json::non_empty;
@@ -38,9 +38,15 @@ enum Action {
     /// stdin.
     #[command(after_help = "Examples:\n  \
         stratavore secrets set ANTHROPIC_API_KEY\n  \
-        stratavore secrets set GIT_TOKEN --project web <token.txt")]
-    Set { name: String },
-    /// Show the names of the secrets.
+        stratavore secrets set GIT_TOKEN --project web <token.txt\n  \
+        stratavore secrets set DB_NAME=storefront --plain")]
+    Set {
+        name: String,
+        /// Store a variable that is no secret: its value is listed, stays in files and conversations, and can be given as NAME=VALUE.
+        #[arg(long)]
+        plain: bool,
+    },
+    /// Show the names of the secrets, and the plain variables with their values.
     #[command(after_help = "Example:\n  stratavore secrets list --project web")]
     List,
     /// Remove a secret; runners that are already running keep it until they restart.
@@ -56,22 +62,27 @@ struct SecretJson {
     name: String,
     project: Option<String>,
     set_at: Option<String>,
+    plain_value: Option<String>,
 }
 
 pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     let (client, project) = (app.client()?, args.project.unwrap_or_default());
+    let plain = matches!(args.action, Some(Action::Set { plain: true, .. }));
     // The new value and the name of the secret to change. A value of `None` removes the secret.
     let change = match args.action {
-        Some(Action::Set { name }) if name.contains('=') => {
+        Some(Action::Set { name, plain: true }) if name.contains('=') => {
+            name.split_once('=').map(|(name, value)| (Some(value.to_owned()), name.to_owned()))
+        }
+        Some(Action::Set { name, .. }) if name.contains('=') => {
             return Err(Failure::usage("the value of a secret cannot be given as an argument")
                 .cause("arguments show in `ps` and in your shell's history")
-                .advise("run `stratavore secrets set NAME`, and type the value or pipe it in"));
+                .advise("run `stratavore secrets set NAME`, and type the value or pipe it in; or add --plain if it is no secret"));
         }
-        Some(Action::Set { name }) => Some((Some(read_value(&name).await?), name)),
+        Some(Action::Set { name, .. }) => Some((Some(read_value(&name).await?), name)),
         Some(Action::Remove { name }) => Some((None, name)),
         Some(Action::List) | None => None,
     };
-    if let Some((value, name)) = change {
+    if let Some((value, name)) = &change {
         let call = async |channel, request_id| {
             client::secrets(channel)
                 .set_secret(SetSecretRequest {
@@ -79,6 +90,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
                     project: project.clone(),
                     name: name.clone(),
                     value: value.clone(),
+                    plain,
                 })
                 .await
         };
@@ -90,13 +102,22 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         client::secrets(channel).list_secrets(ListSecretsRequest { project: project.clone() }).await
     };
     let secrets = client.read("list the secrets", call).await?.secrets;
+    // A node of an earlier release ignores the flag.
+    if let Some((_, name)) = change.filter(|_| plain)
+        && secrets.iter().any(|set| set.name == name && set.project == project && set.plain_value.is_none())
+    {
+        return Err(Failure::new(Exit::Conflict, format!("{name} was stored as a secret"))
+            .cause("this cluster's version has no plain variables")
+            .advise("update every node, run `stratavore cluster finalize`, and set it again"));
+    }
     let to_json = |secret: &Secret| SecretJson {
         name: secret.name.clone(),
         project: non_empty(&secret.project),
         set_at: time::format_rfc3339(secret.set_at_unix_ms),
+        plain_value: secret.plain_value.clone(),
     };
     view::print_list(app.output(), "SecretList", secrets.iter().map(to_json).collect(), || {
-        let mut table = Table::new(&["NAME", "FOR", "AGE"]);
+        let mut table = Table::new(&["NAME", "FOR", "AGE", "VALUE"]);
         for secret in &secrets {
             let owner = non_empty(&secret.project)
                 .map_or_else(|| "you".into(), |project| format!("project {project}"));
@@ -104,6 +125,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
                 secret.name.as_str().into(),
                 owner.into(),
                 time::format_age(secret.set_at_unix_ms).into(),
+                crate::filter::one_line(secret.plain_value.as_deref().unwrap_or("[secret]")).into(),
             ]);
         }
         table

@@ -27,6 +27,8 @@ pub struct SetSecret {
     pub name: String,
     /// `None` removes the secret.
     pub value: Option<SecretBytes>,
+    /// The variable is no secret.
+    pub is_plain: bool,
 }
 
 impl CommandHandler for SetSecret {
@@ -37,10 +39,12 @@ impl CommandHandler for SetSecret {
     /// The cluster compares this hash to recognise a retry of the request. The secret's value is not hashed, because
     /// `stratavore cluster export` shows the hash, and a short value could be guessed from it.
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
-        hash_request::<Self>(
-            format,
-            &(&self.project, self.has_valid_name().then_some(&self.name), self.value.is_some()),
-        )
+        let request = (&self.project, self.has_valid_name().then_some(&self.name), self.value.is_some());
+        if self.is_plain {
+            hash_request::<Self>(format, &(request, "plain"))
+        } else {
+            hash_request::<Self>(format, &request)
+        }
     }
 
     fn project(&self) -> Option<&ProjectName> {
@@ -51,6 +55,9 @@ impl CommandHandler for SetSecret {
         // Do not record an invalid name: the user might have typed NAME=VALUE, which contains the secret.
         audit.add_quoted("name", self.has_valid_name().then_some(&self.name));
         audit.add("removed", self.value.is_none());
+        if self.is_plain {
+            audit.add("plain", true);
+        }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -74,7 +81,11 @@ impl CommandHandler for SetSecret {
         if !std::str::from_utf8(value.reveal()).is_ok_and(|text| !text.is_empty() && !text.contains('\0')) {
             return Err(Rejected::bad_argument("value", "the value is empty or not text", "give it again"));
         }
-        tx.put(SecretRecord { holder: holder.clone(), name, secret_value: value, set_at: tx.now() }.into());
+        let is_plain = self.is_plain && tx.state().is_version_at_least(crate::VERSION_8);
+        tx.put(
+            SecretRecord { holder: holder.clone(), name, secret_value: value, set_at: tx.now(), is_plain }
+                .into(),
+        );
         // The total includes the new secret. Returning an error rolls back the `put` above.
         let secrets = tx.state().secrets_of(holder.clone());
         if secrets.map(|secret| secret.name.len() + secret.secret_value.reveal().len()).sum::<usize>()

@@ -180,13 +180,21 @@ fn a_secret_reaches_only_its_person_or_project_and_appears_in_no_event() {
         (Some(web.clone()), "KEY", "shared-value"),
         (None, "KEY=typed-value", "x"),
     ] {
-        let set = SetSecret { project, name: name.into(), value: Some(SecretBytes::new(value.into())) };
+        let set = SetSecret {
+            project,
+            name: name.into(),
+            value: Some(SecretBytes::new(value.into())),
+            is_plain: false,
+        };
         let outcome = lab.apply(admin(), None, Command::SetSecret(set));
         assert!(!format!("{outcome:?}").contains("-value"), "{outcome:?}");
     }
     let other_user = Actor::User("admin2".parse().unwrap());
     let values = |person: &Actor, project| {
-        secret::variables_for_runner(&lab.state, person, project).into_values().collect::<String>()
+        secret::variables_for_runner(&lab.state, person, project)
+            .into_values()
+            .map(secret::SecretRecord::text)
+            .collect::<String>()
     };
     assert_eq!(
         [values(&admin(), &web), values(&other_user, &web), values(&other_user, &other)],

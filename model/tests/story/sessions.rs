@@ -31,6 +31,7 @@ pub(super) fn life(lab: &mut Lab) {
         project: None,
         name: "KEY".into(),
         value: Some(SecretBytes::new(b"value".into())),
+        is_plain: false,
     }))
     .unwrap();
     as_node(lab, Command::InitStore(InitStore {}));

@@ -63,16 +63,15 @@ fn source_of<'a>(state: &'a State, spec: &v1::RunnerSpec) -> Option<&'a RunnerSp
 
 /// Names the secrets that a sandbox gets as they are (rule X5).
 pub(super) fn secrets_note(state: &State, runner: &RunnerRecord) -> Option<String> {
-    let secrets =
-        runner.spec.isolation.is_sandboxed().then(|| {
-            crate::convert::runner::secrets(state, &runner.created_by, &runner.project, &runner.spec)
-        });
+    let secrets = runner.spec.isolation.is_sandboxed().then(|| {
+        crate::convert::runner::secret_names(state, &runner.created_by, &runner.project, &runner.spec)
+    });
     let is_readable = |name: &String| {
         stratavore_proto::is_hidden_in_files(name)
             && !stratavore_proto::is_placeholder_in_sandbox(name)
             && !["_BASE_URL", "_PROXY"].iter().any(|replaced| name.to_uppercase().ends_with(replaced))
     };
-    let names = Vec::from_iter(secrets?.into_keys().filter(is_readable)).join(", ");
+    let names = Vec::from_iter(secrets?.into_iter().filter(is_readable)).join(", ");
     (!names.is_empty()).then(|| format!("these secrets can be read inside the sandbox: {names}"))
 }
 

@@ -3,7 +3,7 @@
 
 use stratavore_model::command::SetSecret;
 use stratavore_model::identity::secret;
-use stratavore_model::{Command, ProjectName, SecretBytes};
+use stratavore_model::{Command, ProjectName, Rejected, SecretBytes, VERSION_8};
 use stratavore_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, SetSecretResponse,
 };
@@ -19,11 +19,19 @@ impl Api {
         caller: Authorized<Operate>,
         request: SetSecretRequest,
     ) -> Result<SetSecretResponse, ApiError> {
+        if request.plain {
+            self.check_cluster_version(VERSION_8, "a plain variable").await?;
+            if stratavore_proto::is_placeholder_in_sandbox(&request.name) {
+                let message = "that variable is a login, which is always a secret";
+                return Err(Rejected::bad_argument("plain", message, "set it without --plain").into());
+            }
+        }
         // A request without a value removes the secret.
         let command = Command::SetSecret(SetSecret {
             project: id::parse_optional("project", &request.project)?,
             name: request.name,
             value: request.value.map(|value| SecretBytes::new(value.into_bytes())),
+            is_plain: request.plain,
         });
         // Refuse if the cluster version is too old for secrets. Secrets need the same version as coding-agent sessions, so the
         // check for sessions is reused.
@@ -58,6 +66,7 @@ impl Api {
                     name: secret.name.clone(),
                     project: project.map(ToString::to_string).unwrap_or_default(),
                     set_at_unix_ms: id::millis_to_proto(secret.set_at),
+                    plain_value: secret.is_plain.then(|| secret.text()),
                 })
             });
             secrets.collect()

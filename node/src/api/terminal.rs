@@ -133,10 +133,8 @@ impl Api {
                     &crate::persons::spec_for_exec(caller.actor(), row, state),
                 )
             });
-            let secret_names =
-                stratavore_model::identity::secret::variables_for_runner(state, caller.actor(), &row.project)
-                    .into_keys();
-            Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secret_names.collect()))
+            let secret_names = runner::secret_names(state, caller.actor(), &row.project, &row.spec);
+            Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secret_names))
         });
         // `secrets` holds only the names of the secret variables.
         let (host, runner, env, secrets) = tunnel_details.ok_or_else(|| {

@@ -38,15 +38,14 @@ pub(crate) fn of_session_from_proto(
     Ok(Box::new(SessionRepository { url, branch, base_branch }))
 }
 
-fn text_of(secret: &SecretRecord) -> String {
-    String::from_utf8_lossy(secret.secret_value.reveal()).into()
-}
-
 /// The project's login, or else the launcher's. A name is never paired with the other one's token.
 pub(crate) fn git_login(state: &State, launcher: &Actor, project: &ProjectName) -> v1::GitLogin {
     let login = [Some(project), None].into_iter().find_map(|project| {
         let value = |name: &str| {
-            state.secrets_of(holder_key(launcher, project)).find(|secret| secret.name == name).map(text_of)
+            state
+                .secrets_of(holder_key(launcher, project))
+                .find(|secret| secret.name == name)
+                .map(SecretRecord::text)
         };
         let token = value("GIT_TOKEN").filter(|token| !token.is_empty())?;
         Some(v1::GitLogin { username: value("GIT_USERNAME").unwrap_or_default(), token })
@@ -57,7 +56,10 @@ pub(crate) fn git_login(state: &State, launcher: &Actor, project: &ProjectName) 
 /// Asks a host for the environment of the project's base branch. It has nothing of any person, since it serves everybody.
 pub(crate) fn warm_request(state: &State, project: &ProjectRecord, level: Isolation) -> v1::WarmStream {
     let (rules, is_container) = (project.sandbox_rules(), level == Isolation::Container);
-    let secrets = state.secrets_of(holder_key(&Actor::System, Some(&project.name)));
+    let stored = |is_plain: bool| {
+        let all = state.secrets_of(holder_key(&Actor::System, Some(&project.name)));
+        all.filter(|variable| variable.is_plain == is_plain).map(super::runner::variable_to_proto).collect()
+    };
     v1::WarmStream {
         project: project.name.to_string(),
         repository: project.repository.as_ref().map(|repository| v1::SessionRepository {
@@ -65,9 +67,8 @@ pub(crate) fn warm_request(state: &State, project: &ProjectRecord, level: Isolat
             branch: repository.branch.clone(),
             base_branch: repository.branch.clone(),
         }),
-        secrets: secrets
-            .map(|secret| v1::EnvVar { name: secret.name.clone(), value: text_of(secret) })
-            .collect(),
+        secrets: stored(false),
+        variables: stored(true),
         sandbox: Some(v1::SandboxStart {
             is_container,
             rules: Some(super::sandbox::egress_rules_of(&rules, &[])),

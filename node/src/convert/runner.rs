@@ -5,7 +5,7 @@
 //! runner's *stored state*, which is the last state that the cluster knew.
 
 use stratavore_adapter::Kind;
-use stratavore_model::identity::secret;
+use stratavore_model::identity::secret::{self, SecretRecord};
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
@@ -245,13 +245,33 @@ pub(crate) fn is_for_model_proxy(name: &str) -> bool {
     is_login || matches!(name.split("__").next(), Some("ANTHROPIC_BASE_URL" | "OPENAI_BASE_URL"))
 }
 
-/// The secrets that a runner gets. Of a person's own, a guarded session has only those that pay for its model (rule G5).
-pub(crate) fn secrets(
+/// Whether the value of a stored variable is kept out of conversations, checkpoints and pull requests.
+pub(crate) fn is_hidden(variable: &SecretRecord) -> bool {
+    !variable.is_plain && stratavore_proto::is_hidden_in_files(&variable.name)
+}
+
+pub(crate) fn variable_to_proto(variable: &SecretRecord) -> v1::EnvVar {
+    v1::EnvVar { name: variable.name.clone(), value: variable.text() }
+}
+
+/// The names of the secrets in a runner's [`environment`].
+pub(crate) fn secret_names(
     state: &State,
     person: &Actor,
     project: &ProjectName,
     spec: &RunnerSpec,
-) -> std::collections::BTreeMap<String, String> {
+) -> Vec<String> {
+    let stored = stored_variables(state, person, project, spec).into_iter();
+    stored.filter(|(_, variable)| !variable.is_plain).map(|(name, _)| name).collect()
+}
+
+/// The stored variables that a runner gets. Of a person's own, a guarded session has only those that pay for its model (rule G5).
+fn stored_variables<'a>(
+    state: &'a State,
+    person: &Actor,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+) -> std::collections::BTreeMap<String, &'a SecretRecord> {
     let all = secret::variables_for_runner(state, person, project);
     if !spec.is_guarded() {
         return all;
@@ -264,7 +284,7 @@ pub(crate) fn secrets(
 ///
 /// It has three parts, and later entries override earlier ones:
 /// 1. the settings for Claude Code from the project's `.stratavore.yaml`
-/// 2. the secrets of `person` and of `project`
+/// 2. the secrets and then the plain variables of `person` and of `project`
 /// 3. the variables of the launch
 pub(crate) fn environment(
     state: &State,
@@ -272,14 +292,12 @@ pub(crate) fn environment(
     project: &ProjectName,
     spec: &RunnerSpec,
 ) -> Vec<v1::EnvVar> {
-    let secrets = secrets(state, person, project, spec).into_iter();
+    let mut stored = Vec::from_iter(stored_variables(state, person, project, spec).into_values());
+    stored.sort_by_key(|variable| variable.is_plain);
     let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == Kind::Claude.name());
     let claude_settings =
         spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
-    claude_settings
-        .chain(secrets.map(|(name, value)| v1::EnvVar { name, value }))
-        .chain(env_to_proto(spec))
-        .collect()
+    claude_settings.chain(stored.into_iter().map(variable_to_proto)).chain(env_to_proto(spec)).collect()
 }
 
 fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
@@ -369,7 +387,7 @@ pub(crate) fn start_request(
         command: record.spec.command.clone(),
         env: environment(state, &record.created_by, &record.project, &record.spec),
         // The names of the variables in `env` that are secrets.
-        secrets: secrets(state, &record.created_by, &record.project, &record.spec).into_keys().collect(),
+        secrets: secret_names(state, &record.created_by, &record.project, &record.spec),
         session: record.spec.session.as_deref().map(session::spec_to_proto),
         workdir: record.spec.workdir.clone(),
         tty: record.spec.tty,

@@ -105,9 +105,10 @@ impl ProjectCluster {
         let is_key = |(name, _): &&(String, String)| {
             ["KEY", "TOKEN", "SECRET", "PASSWORD"].iter().any(|ending| name.ends_with(ending))
         };
-        let all = stored
-            .chain(session.spec.env.iter().filter(is_key).cloned())
-            .filter(|(name, _)| stratavore_proto::is_hidden_in_files(name));
+        let hidden = stored.filter(|(_, variable)| crate::convert::runner::is_hidden(variable));
+        let all = hidden
+            .map(|(name, variable)| (name, variable.text()))
+            .chain(session.spec.env.iter().filter(is_key).cloned());
         let login = state
             .forge(&self.project)
             .map(|forge| String::from_utf8_lossy(forge.login.secret_value.reveal()).into());

@@ -146,10 +146,7 @@ impl Sessions {
                 answer.value =
                     Some(Value::Borrowed(Box::pin(self.fetch_project_directory(session_run)).await?));
             }
-            Some(Call::Secrets(_)) => {
-                let words = self.raft.read(|state| secret_values(state, session_run)).unwrap_or_default();
-                answer.value = Some(Value::Secrets(v1::Words { words }));
-            }
+            Some(Call::Secrets(_)) => answer = self.stored_values(session_run),
             Some(Call::EgressRules(_)) => answer.egress_rules = Some(self.egress_rules(session_run)?),
             Some(Call::GitLogin(_)) => answer.git_login = Some(self.git_login(session_run)?),
             Some(Call::ForgeLogin(_)) => answer.git_login = Box::pin(self.forge_login(session_run)).await?,
@@ -212,6 +209,17 @@ impl Sessions {
             None => return Err(ApiError::UnknownMethod("this node does not know that call".into())),
         }
         Ok(answer)
+    }
+
+    fn stored_values(&self, session_run: SessionRun) -> HostAnswer {
+        let mut words = Vec::new();
+        let mut plain_values = Vec::new();
+        for variable in self.raft.read(|state| stored_variables(state, session_run)).unwrap_or_default() {
+            let list =
+                if crate::convert::runner::is_hidden(&variable) { &mut words } else { &mut plain_values };
+            list.push(variable.text());
+        }
+        HostAnswer { value: Some(Value::Secrets(v1::Words { words })), plain_values, ..HostAnswer::default() }
     }
 
     fn egress_rules(&self, session_run: SessionRun) -> Result<v1::EgressRules, ApiError> {
@@ -360,9 +368,9 @@ impl StoreAccess {
     }
 }
 
-/// Returns the values of the secrets that this run's runner was given. Hosts do not store secrets, so a host agent asks for them
+/// Returns the stored variables that this run's runner was given. Hosts do not store secrets, so a host agent asks for them
 /// again after it restarts.
-fn secret_values(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
+fn stored_variables(state: &State, session_run: SessionRun) -> Option<Vec<secret::SecretRecord>> {
     let matches_run = |runner: &&stratavore_model::RunnerRecord| {
         // The run is either one of the runner's earlier starts or its current one.
         let earlier = runner.earlier.iter().map(|start| (start.host, start.epoch));
@@ -372,11 +380,10 @@ fn secret_values(state: &State, session_run: SessionRun) -> Option<Vec<String>> 
                 .any(|start| start == (session_run.host, session_run.epoch))
     };
     let runner = state.runners_on(session_run.host).chain(state.runners()).find(matches_run)?;
-    let secrets = secret::variables_for_runner(state, &runner.created_by, &runner.project).into_iter();
     Some(
-        secrets
-            .filter(|(name, _)| stratavore_proto::is_hidden_in_files(name))
-            .map(|(_, value)| value)
+        secret::variables_for_runner(state, &runner.created_by, &runner.project)
+            .into_values()
+            .cloned()
             .collect(),
     )
 }

@@ -57,8 +57,7 @@ impl Sessions {
         let found = self.raft.read(|state| {
             let (host, person) = (state.host(session.resume_point?.host)?, session.person(state));
             let env = runner::environment(state, person, &session.project, &session.spec);
-            let secrets =
-                runner::secrets(state, person, &session.project, &session.spec).into_keys().collect();
+            let secrets = runner::secret_names(state, person, &session.project, &session.spec);
             let (route, _) = HostRoute::for_host(host, self.node, &self.hub, &self.channels)?;
             Some((
                 route,

@@ -100,7 +100,7 @@ commands! {
     // Discards events that are not exported to Postgres or RabbitMQ yet. If `end` is true, it discards nothing and turns exporting off.
     DropHistory { end }
     ChangeCa { exposed_at_index: lost_at_index, ca_cert_der, ca_key_der }
-    SetSecret { project, name, value }
+    SetSecret { project, name, value, is_plain }
     ChargeUsage { host, reports }
     SetBudget { scope, period, unit, amount, action, time_zone, window }
     ResetBudget { scope, period, unit, remove }

@@ -1,8 +1,12 @@
-//! The values that keep a file out of a checkpoint.
+//! The one rule for which values of secrets are hidden, in checkpoints and in conversations.
+//!
+//! A value that the repository has already, such as a package's name, is public: hiding it would protect nothing. That is decided when
+//! a vault first meets the value, so that committing a secret does not reveal it elsewhere.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read, Write};
+use std::path::Path;
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -10,18 +14,79 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Result, WithPath};
 use crate::git::lossy_string;
 use crate::repository::Repository;
-use crate::store::Store;
+use crate::store::{Format, Store};
 use crate::survey::digest;
+use crate::{Vault, find_keys};
 
 const KNOWN_FILE: &str = "secrets";
 
 /// What earlier checkpoints on this machine have found out.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Known {
     /// The values that files of the tree hold. Those files stay out when the session goes on with another person's secrets.
     in_files: BTreeSet<String>,
     /// The digests of values that the repository has committed, such as a user name. Leaving files out would not hide them.
     committed: BTreeSet<u64>,
+    /// The digests of values that it did not have.
+    #[serde(default)]
+    private: BTreeSet<u64>,
+}
+
+impl Known {
+    fn read(store: &Store) -> Self {
+        serde_json::from_slice(&fs::read(store.dir.join(KNOWN_FILE)).unwrap_or_default()).unwrap_or_default()
+    }
+
+    fn write_if_changed(&self, store: &Store) -> Result<()> {
+        if *self == Self::read(store) {
+            return Ok(());
+        }
+        store.write(KNOWN_FILE, &serde_json::to_vec(self).map_err(io::Error::from).with_path(&store.dir)?)
+    }
+
+    /// Whether `value` is hidden. Decides that if it is new.
+    fn hides(&mut self, value: &str, repository: Option<&Repository>) -> bool {
+        let digest = digest(value);
+        if self.committed.contains(&digest) {
+            return false;
+        }
+        // What has the form of a key is never an ordinary word, so most starts need no search.
+        if self.private.contains(&digest) || self.in_files.contains(value) || !find_keys(value).is_empty() {
+            return true;
+        }
+        let is_public = repository.is_some_and(|repository| is_in_head(repository, value));
+        if is_public { &mut self.committed } else { &mut self.private }.insert(digest);
+        !is_public
+    }
+}
+
+/// Whether the name or the content of a file in HEAD has `value`.
+fn is_in_head(repository: &Repository, value: &str) -> bool {
+    let names = repository.query("ls-tree -r -z --name-only HEAD");
+    let contents = repository.query("grep -q -F --no-textconv -f - HEAD --");
+    // Git would take each line for a pattern of its own.
+    !value.contains('\n')
+        && (names.run().is_ok_and(|names| lossy_string(&names).contains(value))
+            || contents.run_with_input(value.as_bytes()).is_ok())
+}
+
+impl Vault {
+    /// The values that the checkpoints of `tree` hide: those of `secrets` that are not public, and earlier ones that its files still
+    /// hold. An earlier one is released if it is among the values of the `plain` variables now.
+    pub fn hidden_values(&self, tree: &Path, secrets: &[String], plain: &[String]) -> Result<Vec<String>> {
+        let _lock = self.lock()?;
+        let repository = Repository::find_enclosing(&tree.canonicalize().with_path(tree)?)?;
+        let store = Store::open(&self.dir, repository.as_ref().map_or(Format::Sha1, |found| found.format))?;
+        let mut known = Known::read(&store);
+        known.in_files.retain(|value| plain.iter().all(|plain| plain.trim() != value));
+        let mut values = Secrets::with(known.clone(), secrets).values;
+        // Everybody in the project is shown the tree's path.
+        values.retain(|value| {
+            !tree.to_string_lossy().contains(value) && known.hides(value, repository.as_ref())
+        });
+        known.write_if_changed(&store)?;
+        Ok(values.into_iter().collect())
+    }
 }
 
 /// Secret values, such as API keys, that must not be stored.
@@ -44,13 +109,12 @@ impl Secrets {
     }
 
     /// Whether the file holds one of the values.
-    pub fn are_in(&self, file: &std::path::Path) -> io::Result<bool> {
+    pub fn are_in(&self, file: &Path) -> io::Result<bool> {
         Ok(!self.is_empty() && self.copy_and_scan(&mut fs::File::open(file)?, &mut io::sink())?.1)
     }
 
     pub(crate) fn new(store: &Store, given: &[String]) -> Self {
-        let file = fs::read(store.dir.join(KNOWN_FILE)).unwrap_or_default();
-        Self::with(serde_json::from_slice(&file).unwrap_or_default(), given)
+        Self::with(Known::read(store), given)
     }
 
     /// Ignores values shorter than 8 bytes, because a value like `1` or `true` would match too many files.
@@ -67,29 +131,11 @@ impl Secrets {
 
     /// Writes down what was found. Returns whether one of the values has turned out to be committed, so that files were left out for nothing.
     pub(crate) fn remember(&self, store: &Store, repository: Option<&Repository>) -> Result<bool> {
-        let is_committed = |value: &String| {
-            // Git would take each line for a pattern of its own.
-            !self.known.in_files.contains(value)
-                && !value.contains('\n')
-                && repository.is_some_and(|repository| {
-                    repository
-                        .query("grep -q -F --no-textconv -f - HEAD --")
-                        .run_with_input(value.as_bytes())
-                        .is_ok()
-                })
-        };
-        let (committed, in_files): (BTreeSet<_>, _) = self.found().iter().cloned().partition(is_committed);
-        let known = Known {
-            in_files,
-            committed: committed.iter().map(digest).chain(self.known.committed.iter().copied()).collect(),
-        };
-        if known != self.known {
-            store.write(
-                KNOWN_FILE,
-                &serde_json::to_vec(&known).map_err(io::Error::from).with_path(&store.dir)?,
-            )?;
-        }
-        Ok(!committed.is_empty())
+        let mut known = self.known.clone();
+        let found = self.found();
+        known.in_files = found.iter().filter(|value| known.hides(value, repository)).cloned().collect();
+        known.write_if_changed(store)?;
+        Ok(known.in_files.len() < found.len())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

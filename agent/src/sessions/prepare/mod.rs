@@ -119,7 +119,8 @@ pub(super) async fn prepare(
         .run_until_cancelled(sessions.meter.flush(&plan.runner))
         .await
         .ok_or(Error::RunnerEnded)?;
-    Ok(RunPlan { ready: true, start_log: progress.log.lock().clone(), ..plan })
+    let public_values = session_run.secrets.public.clone();
+    Ok(RunPlan { ready: true, public_values, start_log: progress.log.lock().clone(), ..plan })
 }
 
 impl Preparation<'_> {

@@ -126,7 +126,14 @@ pub(super) fn sample_rows() -> [Row; 4] {
         session_record().into(),
         mailbox().into(),
         model::profile::ProfileRecord { holder, name, description, options, set_by, set_at }.into(),
-        SecretRecord { holder: "h".into(), name: "N".into(), secret_value, set_at: Millis(5) }.into(),
+        SecretRecord {
+            holder: "h".into(),
+            name: "N".into(),
+            secret_value,
+            set_at: Millis(5),
+            is_plain: true,
+        }
+        .into(),
     ]
 }
 
@@ -138,6 +145,7 @@ fn every_session_command_round_trips() {
             project: None,
             name: "N".into(),
             value: Some(SecretBytes::new(Vec::new())),
+            is_plain: true,
         }),
         Command::SendMessages(model::command::SendMessages {
             runner: runner_id(),
