@@ -248,11 +248,11 @@ pub fn host_uses<'a>(
     for session in state.sessions().filter(|session| !session.deleted) {
         let (point, summary, name) = (session.resume_point, &session.summary, &session.name);
         note(point.map(|point| point.host), &|| {
-            if (summary.closed && summary.problem.is_empty())
+            if (summary.closed && !summary.has_unsaved_work())
                 || session.loss_accepted_for == point.map(|point| point.epoch)
             {
                 HostUse::IdleSince(session.active_at)
-            } else if summary.problem.is_empty() && now.since(session.active_at) < STORING_MS_MAX {
+            } else if !summary.has_unsaved_work() && now.since(session.active_at) < STORING_MS_MAX {
                 HostUse::Busy(format!("it is storing session {name}"))
             } else {
                 HostUse::Stuck(format!("session {name} is not stored"))

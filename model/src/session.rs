@@ -190,6 +190,9 @@ pub struct Summary {
     pub checkpoint_at_ms: u64,
     /// The files that the last checkpoint leaves out.
     pub left_out: Vec<String>,
+    /// How many paths that git does not ignore only its tree has. They come first in `left_out`.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub withheld: u32,
     /// The path of the directory that holds the session's files on its host.
     pub tree: String,
     /// The first of the ten network ports that are reserved for the session.
@@ -238,6 +241,9 @@ impl Summary {
         copy.report.iter_mut().for_each(|report| report.truncate());
         copy.start.iter_mut().for_each(|start| start.truncate());
         copy.checks.iter_mut().for_each(|checks| checks.truncate());
+        if !state.is_version_at_least(crate::VERSION_8) {
+            copy.withheld = 0;
+        }
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
             &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
@@ -285,6 +291,9 @@ pub struct SessionRecord {
     /// The epoch whose unsaved work a person has given up.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub loss_accepted_for: Option<Epoch>,
+    /// Says where withheld edits have stayed when it went on elsewhere, the newest last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_behind: Vec<String>,
     /// Who has resumed it last, if that was not its creator.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub resumed_by: Option<Actor>,

@@ -327,8 +327,13 @@ impl SessionRun {
                     && record.turn == turn
                     && reason != CheckpointReason::BeforeRewind)
         };
-        let needs_record =
-            new_checkpoint.is_some() || !newest_record.as_ref().is_some_and(is_already_recorded);
+        // A new tree can come to withhold the same paths as the one that it was restored from.
+        let withholds_again = newest_record.as_ref().is_some_and(|record| {
+            record.checkpoint.unsaved > 0 && Some(record.at_ms) == self.plan.restored_checkpoint_ms
+        });
+        let needs_record = new_checkpoint.is_some()
+            || withholds_again
+            || !newest_record.as_ref().is_some_and(is_already_recorded);
         let mut checkpoint = new_checkpoint
             .or_else(|| newest.clone())
             .ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;

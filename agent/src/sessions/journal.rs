@@ -39,6 +39,8 @@ pub(super) struct Journal {
     last_lines: BTreeMap<String, LastLine>,
     /// How much of the driver's typed lines has been read.
     typed_end: u64,
+    /// See [`RunPlan::restored_checkpoint_ms`].
+    restored_checkpoint_ms: Option<u64>,
     history: History,
 }
 
@@ -107,13 +109,20 @@ impl Journal {
             unwritten: Vec::new(),
             last_lines,
             typed_end: 0,
+            restored_checkpoint_ms: plan.restored_checkpoint_ms,
             history,
         })
     }
 
     /// `None` while some records are not on disk.
     pub(super) fn facts(&self) -> Option<JournalFacts> {
-        self.unwritten.is_empty().then(|| self.history.facts(self.length))
+        let mut facts = self.unwritten.is_empty().then(|| self.history.facts(self.length))?;
+        let of_this_tree = self
+            .newest_checkpoint
+            .as_ref()
+            .filter(|record| Some(record.at_ms) != self.restored_checkpoint_ms);
+        facts.summary.withheld = of_this_tree.map_or(0, |record| record.checkpoint.unsaved);
+        Some(facts)
     }
 
     /// Appends records, followed by a `Totals` record that summarizes the conversation. If writing fails, the records stay queued

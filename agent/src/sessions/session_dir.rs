@@ -95,6 +95,9 @@ pub(super) struct RunPlan {
     /// The values of secrets that are not hidden, because the repository has them already.
     #[serde(default)]
     pub(super) public_values: Vec<String>,
+    /// When the checkpoint was taken from which this run has made a new tree. What that one withholds is not in this tree.
+    #[serde(default)]
+    pub(super) restored_checkpoint_ms: Option<u64>,
     /// The earlier parts of the conversation. Each names an earlier run, and the offset up to which that run's journal belongs to
     /// the conversation (rule S2 in docs/internals/protocol.md).
     pub(super) parts: Vec<Point>,
@@ -194,6 +197,7 @@ impl RunPlan {
             steps: Steps::default(),
             start_log: StartLog::new(epoch),
             public_values: Vec::new(),
+            restored_checkpoint_ms: None,
             parts: Vec::new(),
             setup: None,
             ready: false,

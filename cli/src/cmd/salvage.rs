@@ -5,6 +5,7 @@
 //! - "late": changes that a disconnected host made after the session had continued elsewhere.
 //! - "rewound": the files as they were before `stratavore rewind` put an earlier checkpoint in their place.
 //! - "unsaved": work that only a host has so far. The host keeps trying to store it, and it then becomes one of the others.
+//!   Edits that checkpoints withhold stay on their host.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -181,19 +182,15 @@ async fn collect_items(app: &App, session: &Session, always_read_records: bool) 
         }
     }
     let has_late_files = items.iter().any(|item| item.why == "late" && item.files_changed > 0);
-    let unsaved = if !summary.problem.is_empty() {
-        Some(format!(
-            "in {} on {}: {}",
-            summary.tree,
-            if session.unsaved_on.is_empty() { &session.host } else { &session.unsaved_on },
-            summary.problem
-        ))
-    } else if summary.missing.is_empty() || has_late_files {
-        None
-    } else {
-        Some(format!("only on an earlier host, until that can store it: {}", summary.missing))
-    };
-    items.extend(unsaved.map(|hint| Item {
+    let host = if session.unsaved_on.is_empty() { &session.host } else { &session.unsaved_on };
+    let mut unsaved = session.left_behind.clone();
+    if !summary.missing.is_empty() && summary.problem.is_empty() && !has_late_files {
+        unsaved.push(format!("only on an earlier host, until that can store it: {}", summary.missing));
+    }
+    for why in [&session.withheld, &summary.problem].into_iter().filter(|why| !why.is_empty()) {
+        unsaved.push(format!("in {} on {host}: {why}", summary.tree));
+    }
+    items.extend(unsaved.into_iter().map(|hint| Item {
         files_changed: 0,
         taken_at: None,
         ..new_item(UNSAVED.into(), "unsaved", None, None, hint)
@@ -218,7 +215,7 @@ async fn resolve_item(app: &App, item: &str) -> Result<(Session, Point)> {
                     |item| format!("it is {}", item.last),
                 ))
                 .advise(format!(
-                    "bring that host back or make room, then run `stratavore salvage list {session_name}`"
+                    "copy the files from that host; or remove the cause, then run `stratavore salvage list {session_name}`"
                 )));
         }
         _ => collect_items(app, &session, true)

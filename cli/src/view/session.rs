@@ -52,6 +52,9 @@ pub(crate) struct SessionJson {
     missing: Option<String>,
     checkpoint: Option<CheckpointJson>,
     problem: Option<String>,
+    /// Says which edits only the session's host has, because checkpoints leave them out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    withheld: Option<String>,
     /// The path of the tree on the session's host.
     tree: Option<String>,
     port: Option<u32>,
@@ -145,6 +148,7 @@ impl From<&Session> for SessionJson {
             missing: non_empty(&report.missing),
             checkpoint,
             problem: non_empty(&report.problem),
+            withheld: non_empty(&session.withheld),
             tree: non_empty(&report.tree),
             port: (session.live && report.port != 0).then_some(report.port),
             kept_apart: report.apart,
@@ -304,6 +308,7 @@ pub(crate) fn status_line(session: &Session) -> String {
         report.problem,
         undelivered,
         report.missing,
+        session.withheld.clone(),
         report.last_sentence,
         report.title,
     ]
@@ -376,6 +381,7 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("state", session.state.clone()),
         ("detail", state_detail(session)),
         ("problem", report.problem),
+        ("unsaved", session.withheld.clone()),
         ("missing", report.missing),
         ("messages", text_if(session.waiting_messages > 0, format!("{} waiting", session.waiting_messages))),
         ("runner", session.runner.clone()),

@@ -51,7 +51,7 @@ impl CommandHandler for DrainHost {
         }
         if self.accept_loss {
             let is_at_risk = |session: &&SessionRecord| {
-                session.owning_runner(tx.state()).is_some() || !session.summary.problem.is_empty()
+                session.owning_runner(tx.state()).is_some() || session.summary.has_unsaved_work()
             };
             let here: Vec<_> = sessions_last_on(tx.state(), id).filter(is_at_risk).cloned().collect();
             for mut session in here {

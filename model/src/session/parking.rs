@@ -104,8 +104,8 @@ impl Preemptibility {
             retry.last.as_ref().is_some_and(|last| last.exit.reason == PARKED)
                 && now.since(retry.placed_at) < PROTECTED_MS
         });
-        // A non-empty `problem` says why the session cannot be saved at the moment. Such a session could not resume on another host.
-        if session.summary.task || is_protected || !session.summary.problem.is_empty() {
+        // A session with unsaved work could not resume on another host.
+        if session.summary.task || is_protected || session.summary.has_unsaved_work() {
             return None;
         }
         match shown_state {

@@ -1,12 +1,36 @@
 //! The one rule for work that only a session's host has (rule S12 in docs/internals/protocol.md): while that host answers, the session
 //! does not go on elsewhere until the work is stored, or a person has accepted the loss.
 
-use super::SessionRecord;
+use super::{SessionRecord, Summary};
 use crate::apply::reply::{Code, Rejected};
 use crate::command::VERSION_7;
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
 use crate::state::State;
+
+const LEFT_BEHIND_MAX: usize = 8;
+
+impl Summary {
+    /// Whether the host has work that the store lacks: storing has failed, or the checkpoint withholds edits.
+    #[must_use]
+    pub const fn has_unsaved_work(&self) -> bool {
+        !self.problem.is_empty() || self.withheld > 0
+    }
+
+    /// Names the edits that the last checkpoint withholds, each with the reason.
+    #[must_use]
+    pub fn describe_withheld(&self) -> Option<String> {
+        (self.withheld > 0).then(|| format!("checkpoints leave out {}", self.withheld_paths()))
+    }
+
+    fn withheld_paths(&self) -> String {
+        let named = &self.left_out[..self.left_out.len().min(self.withheld as usize)];
+        match self.withheld as usize - named.len() {
+            0 => named.join(", "),
+            more => format!("{} and {more} more", named.join(", ")),
+        }
+    }
+}
 
 /// What is known of the host on which a session ran last, when it is about to start on another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +87,7 @@ impl SessionRecord {
             is_ready: host.state == HostState::Ready,
             has_closed: self.summary.closed,
             holds_unsaved_work: state.is_version_at_least(VERSION_7)
-                && !self.summary.problem.is_empty()
+                && self.summary.has_unsaved_work()
                 && self.loss_accepted_for != Some(point.epoch),
         };
         Some((last_host.handover(is_impatient), host)).filter(|(handover, _)| *handover != Handover::Go)
@@ -74,10 +98,22 @@ impl SessionRecord {
     pub fn unsaved_work(&self, state: &State, target: Option<HostId>) -> Option<String> {
         let is_impatient = true;
         let (_, host) = self.handover(state, target, is_impatient)?;
-        Some(format!(
-            "only host {} has the newest work of {} ({})",
-            host.name, self.name, self.summary.problem
-        ))
+        let withheld = self.summary.describe_withheld().filter(|_| self.summary.problem.is_empty());
+        let why = withheld.as_ref().unwrap_or(&self.summary.problem);
+        Some(format!("only host {} has the newest work of {} ({why})", host.name, self.name))
+    }
+
+    /// Notes where withheld edits stay as the session leaves its host. Unlike other unsaved work, they never reach the store.
+    pub(crate) fn leave_unsaved_work(&mut self, state: &State) {
+        let host = self.resume_point.and_then(|point| state.host(point.host));
+        if let Some(host) = host.filter(|_| self.summary.withheld > 0) {
+            let place =
+                format!("in {} on {}: {}", self.summary.tree, host.name, self.summary.withheld_paths());
+            self.left_behind.push(place);
+            self.left_behind.drain(..self.left_behind.len().saturating_sub(LEFT_BEHIND_MAX));
+        }
+        self.summary.problem.clear();
+        self.summary.withheld = 0;
     }
 
     pub(crate) fn check_leaves_no_work(

@@ -33,7 +33,7 @@ macro_rules! summary {
 }
 
 summary! {
-    activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
+    activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, closed, attached, task, takes_messages, missing
 }
@@ -78,6 +78,8 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .handover(state, None, true)
             .map(|(_, host)| host.name.to_string())
             .unwrap_or_default(),
+        withheld: record.summary.describe_withheld().unwrap_or_default(),
+        left_behind: record.left_behind.clone(),
         waiting_messages: u32::try_from(session::mailbox::waiting_count(state, record.id))
             .unwrap_or(u32::MAX),
         // One session can start another. `parent_runner` is the runner that started this one, and `ancestors` lists the

@@ -203,6 +203,7 @@ fn build_row(
         // The recent times at which a host died while it was running this session.
         losses: Vec::new(),
         deleted: false,
+        left_behind: Vec::new(),
         loss_accepted_for: None,
         resumed_by: None,
         step: None,

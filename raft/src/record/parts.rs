@@ -123,7 +123,7 @@ message!(model::session::JournalPosition as Point { epoch, offset });
 // `has_side_data` says whether the session store holds work that the session does not continue from. For example, a disconnected
 // host can go on writing to a session that has moved to another host.
 message!(model::session::Summary as SessionSummary {
-    activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
+    activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start,
     checks, report

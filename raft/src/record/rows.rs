@@ -99,7 +99,7 @@ message!(model::PastStart as LastStart { epoch, host, exit });
 
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
-    created_at: created_at_ms,
+    created_at: created_at_ms, left_behind,
     active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps,
     step, has_succeeded, result
 });

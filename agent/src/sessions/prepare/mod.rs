@@ -249,6 +249,7 @@ impl Preparation<'_> {
             // Even a session's first run can have a checkpoint, for example if the session is a fork of another, or if
             // `launch --from` uploaded its files. Only the first run creates the session's git branch.
             Some(newest) => {
+                self.plan.restored_checkpoint_ms = Some(newest.at_ms);
                 self.restore(newest.checkpoint, journal.previous_run.is_none().then_some(branch)).await?
             }
             None if workspace == Workspace::Scratch => {
@@ -273,10 +274,11 @@ impl Preparation<'_> {
                     &self.gateway.call_with_retry(Call::Borrow(true)).await?.into_borrowed(),
                 )?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
+                let at_ms = *self.plan.restored_checkpoint_ms.insert(now_ms());
                 self.records.push(Record::Checkpoint(Box::new(CheckpointRecord {
                     turn: journal.turns,
                     why: CheckpointReason::Start,
-                    at_ms: now_ms(),
+                    at_ms,
                     checkpoint,
                 })));
             }

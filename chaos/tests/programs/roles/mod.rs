@@ -5,6 +5,7 @@ mod people;
 mod rest;
 mod spending;
 mod table;
+mod variables;
 
 use std::path::PathBuf;
 

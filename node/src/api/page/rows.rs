@@ -50,6 +50,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     // What the session is waiting for, or its error message.
     let detail = record.detail(state);
     let pull = state.pull_of(record);
+    let withheld = summary.describe_withheld().unwrap_or_default();
     // The row's `detail`, a short status text, is the first of these that is not empty.
     let details = [
         pull.filter(|pull| pull.status.state == PullState::Stuck).map_or("", |pull| &pull.status.detail),
@@ -57,6 +58,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         &summary.problem,
         exit_detail.unwrap_or_default(),
         &summary.missing,
+        &withheld,
         summary.last_sentence.as_str(),
     ];
     let command = command_line(&record.spec);

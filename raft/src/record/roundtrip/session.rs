@@ -101,6 +101,7 @@ fn session_record() -> SessionRecord {
         active_at: Millis(3),
         losses: vec![Millis(4)],
         deleted: true,
+        left_behind: Vec::new(),
         loss_accepted_for: Some(EPOCH),
         resumed_by: Some(Actor::System),
     }
