@@ -14,6 +14,7 @@ pub mod result;
 pub mod start;
 mod state;
 pub mod unsaved;
+pub mod variables;
 
 use std::sync::Arc;
 
@@ -297,6 +298,8 @@ pub struct SessionRecord {
     /// Who has resumed it last, if that was not its creator.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub resumed_by: Option<Actor>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_variables: Vec<variables::FormerVariables>,
     /// What people have allowed its sandbox to reach, beside the project's list.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_hosts: Vec<String>,

@@ -94,6 +94,53 @@ fn dropped_note(why: &str, names: &[String]) -> Option<String> {
     })
 }
 
+/// Gives `caller` back the keys and addresses with which they ran `source` before a colleague did. Returns what they must be told.
+fn restore_own(
+    caller: &Actor,
+    source: &SessionRecord,
+    is_guarded: bool,
+    env: &mut Vec<v1::EnvVar>,
+) -> Vec<String> {
+    let mut restored = Vec::new();
+    let mut barred = Vec::new();
+    for (name, value) in
+        source.former_variables_of(caller).iter().filter(|(name, value)| is_personal(name, value))
+    {
+        if value == HIDDEN || env.iter().any(|var| var.name == *name && var.value != HIDDEN) {
+            continue;
+        }
+        // Rule G5.
+        if is_guarded && !crate::convert::runner::is_for_model_proxy(name) {
+            barred.push(name.clone());
+            continue;
+        }
+        env.retain(|var| var.name != *name);
+        env.push(v1::EnvVar { name: name.clone(), value: value.clone() });
+        restored.push(name.as_str());
+    }
+    let restored = (!restored.is_empty())
+        .then(|| format!("your earlier variables are set again: {}", restored.join(", ")));
+    restored
+        .into_iter()
+        .chain(dropped_note("are kept from a session that has read text from a forge", &barred))
+        .collect()
+}
+
+/// A session's variables for its journal, which every developer of the project can read. Those of earlier people are named too, so
+/// that a resume can say what is missing once the session's row is gone.
+pub(crate) fn env_for_journal(session: &SessionRecord) -> Vec<(String, String)> {
+    let mut env = session.spec.env.clone();
+    for (name, _) in session.former_variables.iter().flat_map(|former| &former.env) {
+        if env.iter().all(|(other, _)| other != name) {
+            env.push((name.clone(), HIDDEN.into()));
+        }
+    }
+    env.iter_mut()
+        .filter(|(name, value)| is_personal(name, value))
+        .for_each(|(_, value)| *value = HIDDEN.into());
+    env
+}
+
 /// Completes the spec of a resume or fork. Returns what `caller` must be told.
 pub(crate) fn inherit(
     state: &State,
@@ -112,6 +159,7 @@ pub(crate) fn inherit(
     };
     let (person, mut dropped, mut notes) = (source.person(state), Vec::new(), Vec::new());
 
+    notes.extend(restore_own(caller, source, session.guarded || source.spec.is_guarded(), &mut spec.env));
     spec.env.retain_mut(|var| {
         if var.value == HIDDEN {
             let value = source

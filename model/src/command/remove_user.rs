@@ -54,6 +54,7 @@ impl CommandHandler for RemoveUser {
         let secrets: Vec<_> =
             secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();
         secrets.into_iter().for_each(|secret| tx.remove(secret));
+        crate::session::variables::erase_values_of(tx, &actor);
         crate::profile::remove_all_of(tx, holder_key(&actor, None));
         crate::inbox::remove_policies_created_by(tx, &actor);
         Ok(Success::done(Reply::Done))

@@ -196,6 +196,10 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .as_ref()
         .is_some_and(|spec| spec.has_conversation() && (spec.chat || spec.agent == "acp"));
     let left_behind = previous.as_ref().map(|previous| previous.left_behind.clone()).unwrap_or_default();
+    let former_variables = previous
+        .as_ref()
+        .map(|previous| previous.former_variables_after(tx.state(), &runner.created_by))
+        .unwrap_or_default();
     let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
     let step = previous.as_ref().and_then(|previous| previous.step.clone());
     let (created_by, created_at, resume_point, mut summary) = match previous {
@@ -228,6 +232,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         loss_accepted_for: None,
         left_behind,
         resumed_by,
+        former_variables,
         allowed_hosts,
         overlaps: Vec::new(),
         step,

@@ -135,9 +135,7 @@ impl Api {
         if let Some(spec) = request.spec.as_mut().filter(|spec| {
             spec.session.as_ref().is_some_and(|session| !session.id.is_empty() || session.origin.is_some())
         }) {
-            if spec.env.iter().any(|var| var.value == persons::HIDDEN) {
-                self.confirm_state_is_current().await?;
-            }
+            self.confirm_state_is_current().await?;
             notes = self.raft.read(|state| persons::inherit(state, caller.actor(), &request.project, spec));
         }
 

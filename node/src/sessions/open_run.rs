@@ -190,14 +190,7 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         // The feature that the session's host must have.
         needs: session_spec.needs,
         command: spec.command.clone(),
-        // Every developer of the project can read the journal.
-        env: spec
-            .env
-            .iter()
-            .map(|(name, value)| {
-                (name.clone(), if persons::is_personal(name, value) { persons::HIDDEN } else { value }.into())
-            })
-            .collect(),
+        env: persons::env_for_journal(session),
         workdir: spec.workdir.clone(),
         tty: spec.tty,
         // Whether the user talks to the coding agent in plain lines of text instead of its full-screen interface.

@@ -119,18 +119,7 @@ fn build_row(
     totals: Totals,
     closed: bool,
 ) -> Option<SessionRecord> {
-    let Totals {
-        at_ms,
-        // The id that the coding agent itself gave the conversation.
-        own_id,
-        title,
-        turns,
-        last_sentence,
-        input_tokens,
-        output_tokens,
-        cache_tokens,
-        files_changed,
-    } = totals;
+    let at_ms = totals.at_ms;
     // The field `needs` names a feature that the session's host must have. The field `chat` is true if the user talks to the
     // coding agent in plain lines of text, instead of through its full-screen interface.
     let Begin {
@@ -186,24 +175,14 @@ fn build_row(
         runner: begin_record.runner.parse().ok(),
         resume_point: begin_record.host.parse().ok().map(resume_point_on),
         requested_host: None,
-        summary: Summary {
-            own_id,
-            title,
-            turns,
-            last_sentence,
-            input_tokens,
-            output_tokens,
-            cache_tokens,
-            files_changed,
-            closed,
-            ..Summary::default()
-        },
+        summary: build_summary(totals, closed),
         created_at: Millis(begin_record.created_at_ms),
         active_at: Millis(at_ms.max(begin_record.at_ms)),
         // The recent times at which a host died while it was running this session.
         losses: Vec::new(),
         deleted: false,
         left_behind: Vec::new(),
+        former_variables: Vec::new(),
         loss_accepted_for: None,
         resumed_by: None,
         step: None,
@@ -212,4 +191,31 @@ fn build_row(
         allowed_hosts: Vec::new(),
         overlaps: Vec::new(),
     })
+}
+
+fn build_summary(totals: Totals, closed: bool) -> Summary {
+    let Totals {
+        at_ms: _,
+        // The id that the coding agent itself gave the conversation.
+        own_id,
+        title,
+        turns,
+        last_sentence,
+        input_tokens,
+        output_tokens,
+        cache_tokens,
+        files_changed,
+    } = totals;
+    Summary {
+        own_id,
+        title,
+        turns,
+        last_sentence,
+        input_tokens,
+        output_tokens,
+        cache_tokens,
+        files_changed,
+        closed,
+        ..Summary::default()
+    }
 }

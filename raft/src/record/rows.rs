@@ -99,11 +99,12 @@ message!(model::PastStart as LastStart { epoch, host, exit });
 
 message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
-    created_at: created_at_ms, left_behind,
+    created_at: created_at_ms, left_behind, former_variables,
     active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps,
     step, has_succeeded, result
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
+message!(model::session::variables::FormerVariables as FormerVariables { person, env });
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });
 message!(model::profile::ProfileRecord as ProfileRow { holder, name, description, options, set_by, set_at: set_at_ms });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms, is_plain });

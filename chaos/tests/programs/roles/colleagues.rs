@@ -111,3 +111,27 @@ fn no_personal_secret_enters_a_checkpoint_through_exec_or_a_change_of_person() {
     let diff = bob(&farm, &["sessions", "diff", &name]).stdout;
     assert!(diff.contains("+import a-long-user-name/x") && !diff.contains("made-up"), "{diff}");
 }
+
+#[test]
+fn each_person_gets_their_own_variables_back_after_a_colleagues_resume() {
+    let farm = farm_with_bob();
+    let name = farm.chat(&words("-e DATABASE_URL=sqlite:///admins.db -e SHOP_KEY=admins-key"));
+    farm.turn(&name, "say: begun");
+    let resumes = [
+        ("bob", "-e SHOP_KEY=bobs-key", "bobs-key\n"),
+        ("admin", "", "sqlite:///admins.db admins-key\n"),
+        ("admin", "-e SHOP_KEY=newer-key", "sqlite:///admins.db newer-key\n"),
+        ("bob", "", "bobs-key\n"),
+        ("admin", "", "sqlite:///admins.db newer-key\n"),
+    ];
+    for (turn, (who, flags, expected)) in (2..).zip(resumes) {
+        farm.rest(&name);
+        let line =
+            [&["resume", &name, "-m", "run: echo $DATABASE_URL $SHOP_KEY >seen"], &words(flags)[..]].concat();
+        let resumed = if who == "bob" { bob(&farm, &line) } else { farm.cli(&line).ok() };
+        farm.await_turn(&name, turn);
+        assert_eq!(farm.beside(&name, "cat seen"), expected, "{resumed}");
+    }
+    let export = farm.cli(&words("cluster export")).ok().stdout;
+    assert!(export.contains("former_variables") && !export.contains("bobs-key"));
+}

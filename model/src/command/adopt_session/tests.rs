@@ -43,6 +43,7 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
         losses: Vec::new(),
         deleted: false,
         left_behind: Vec::new(),
+        former_variables: Vec::new(),
         loss_accepted_for: None,
         resumed_by: None,
         step: None,

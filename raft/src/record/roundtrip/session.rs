@@ -101,7 +101,11 @@ fn session_record() -> SessionRecord {
         active_at: Millis(3),
         losses: vec![Millis(4)],
         deleted: true,
-        left_behind: Vec::new(),
+        left_behind: vec!["a".into()],
+        former_variables: vec![model::session::variables::FormerVariables {
+            person: Actor::System,
+            env: vec![("A".into(), "1".into())],
+        }],
         loss_accepted_for: Some(EPOCH),
         resumed_by: Some(Actor::System),
     }
