@@ -53,7 +53,7 @@ enum UsersCommand {
         #[arg(long, value_name = "DEVICE")]
         remove: Option<String>,
     },
-    /// Remove a user permanently, and delete their secrets. Their runners and sessions stay.
+    /// Remove a user permanently, with their secrets, schedules and policies that allow. Their denials, runners and sessions stay.
     #[command(after_help = "Example:\n  stratavore users remove NAME")]
     Remove {
         #[arg(add = complete::users())]
@@ -106,16 +106,21 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
             view::print_message(&format!("device {device} is removed"));
         }
         UsersCommand::Remove { user, yes, request_id } => {
-            confirm_or_abort(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
+            confirm_or_abort(
+                app,
+                yes,
+                &format!("Remove {user} and their secrets, schedules and policies that allow? [y/N] "),
+            )?;
             let call = async |channel, request_id| {
                 client::users(channel)
                     .remove_user(RemoveUserRequest { request_id, user: normalise_user_name(&user) })
                     .await
             };
-            app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
+            let removed = app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
             view::print_message(&format!(
                 "{user} is removed; their runners and sessions stay with their projects"
             ));
+            removed.notes.iter().for_each(|note| view::print_message(&crate::filter::one_line(note)));
         }
     }
     OK

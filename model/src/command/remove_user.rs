@@ -5,7 +5,9 @@ use serde::Serialize;
 use super::set_roles::{require_user, store_roles};
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{
+    CommandHandler, CommandResult, RemoveSchedule, Senders, Success, VERSION_6, VERSION_8, hash_request,
+};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::UserName;
@@ -15,8 +17,8 @@ use crate::identity::{Actor, KeyRecord, UserRecord};
 use crate::state::canonical::Format;
 use crate::state::row::{Row, RowKey};
 
-/// Revokes a user's credentials (`KeyRecord`s), and deletes the user's secrets, notification channels and policies. The programs
-/// and coding agents that the user has launched are not affected. A removed user's name is never reused, so a name in the audit
+/// Revokes a user's credentials (`KeyRecord`s), and deletes the user's secrets, notification channels, schedules and policies that allow.
+/// The programs and coding agents that the user has launched are not affected. A removed user's name is never reused, so a name in the audit
 /// log always means the same person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
@@ -57,6 +59,12 @@ impl CommandHandler for RemoveUser {
         crate::session::variables::erase_values_of(tx, &actor);
         crate::profile::remove_all_of(tx, holder_key(&actor, None));
         crate::inbox::remove_policies_created_by(tx, &actor);
+        if tx.state().is_version_at_least(VERSION_8) {
+            let schedules = tx.state().schedules().filter(|schedule| schedule.created_by == actor);
+            for id in Vec::from_iter(schedules.map(|schedule| schedule.id.clone())) {
+                RemoveSchedule { id }.apply(tx)?;
+            }
+        }
         Ok(Success::done(Reply::Done))
     }
 }

@@ -213,9 +213,9 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
             state.question(&answer.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
         Command::AddPolicy(_) => roles.require(Developer, command.project()),
-        Command::RemovePolicy(target) => {
-            state.policy(&target.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
-        }
+        Command::RemovePolicy(target) => state
+            .policy(&target.id)
+            .map_or(Ok(()), |row| roles.require(row.role_to_remove(state), row.project.as_ref())),
         Command::AddChannel(_) if !roles.has_in_any_project(Developer) => {
             Err(roles.missing_role_error(Developer, ""))
         }

@@ -7,6 +7,7 @@
 
 pub mod channel; // Destinations for people's notifications.
 mod policy;
+mod spelling;
 
 use std::fmt::Write;
 

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::{QuestionRecord, TOOL};
 use crate::apply::tx::Tx;
+use crate::command::VERSION_8;
 use crate::id::ProjectName;
 use crate::identity::Actor;
 use crate::identity::role::{Roles, UserRole};
@@ -36,11 +37,26 @@ pub struct PolicyRecord {
 }
 
 impl PolicyRecord {
-    /// Whether the policy's author is currently allowed to answer questions in `project`, or in all projects if `project` is
-    /// `None`.
+    /// Whether the policy is in force in `project`, or in all projects if that is `None`. One that allows needs its author's role.
     #[must_use]
-    pub fn is_author_allowed_to_answer(&self, state: &State, project: Option<&ProjectName>) -> bool {
-        Roles::of(state, &self.created_by).has(UserRole::Developer, project)
+    pub fn is_active(&self, state: &State, project: Option<&ProjectName>) -> bool {
+        self.outlives_author(state) || Roles::of(state, &self.created_by).has(UserRole::Developer, project)
+    }
+
+    /// If a denial went with its author, other people's policies would allow what it has denied.
+    #[must_use]
+    pub fn outlives_author(&self, state: &State) -> bool {
+        !self.allows && state.is_version_at_least(VERSION_8)
+    }
+
+    /// Lifting a denial takes its author's role, and an admin once the author has none.
+    pub(crate) fn role_to_remove(&self, state: &State) -> UserRole {
+        if !self.outlives_author(state) {
+            return UserRole::Developer;
+        }
+        let author = Roles::of(state, &self.created_by);
+        let mut roles = [UserRole::Admin, UserRole::Operator, UserRole::Developer].into_iter();
+        roles.find(|role| author.has(*role, self.project.as_ref())).unwrap_or(UserRole::Admin)
     }
 
     fn matches_subject(&self, subject: &str) -> bool {
@@ -67,27 +83,38 @@ pub(crate) fn matching_policy<'a>(
             && state.is_version_at_least(crate::command::VERSION_7)
             && deny_pattern_matches(&collapse_blanks(&policy.pattern), &collapse_blanks(subject))
     };
+    let is_denied_in_other_spelling = |policy: &PolicyRecord| {
+        !policy.allows
+            && state.is_version_at_least(VERSION_8)
+            && policy.tool.eq_ignore_ascii_case("Bash")
+            && super::spelling::runs_command(&policy.pattern, subject)
+    };
     let applies = |policy: &&PolicyRecord| {
         question.asked.kind == TOOL
             && policy.project.as_ref().is_none_or(|project| *project == question.project)
             && policy.tool.eq_ignore_ascii_case(&question.asked.tool)
             && (is_complete || !policy.allows)
-            && policy.is_author_allowed_to_answer(state, Some(&question.project))
-            && (policy.matches_subject(subject) || is_denied_without_blanks(policy))
+            && policy.is_active(state, Some(&question.project))
+            && (policy.matches_subject(subject)
+                || is_denied_without_blanks(policy)
+                || is_denied_in_other_spelling(policy))
     };
     // `false` sorts first, so a denying policy wins. Among policies of the same kind, the oldest wins.
     state.policies().filter(applies).min_by_key(|policy| (policy.allows, policy.created_at))
 }
 
 pub(crate) fn remove_policies_created_by(tx: &mut Tx<'_>, person: &Actor) {
-    let authored = tx.state().policies().filter(|policy| policy.created_by == *person);
+    let authored = tx
+        .state()
+        .policies()
+        .filter(|policy| policy.created_by == *person && !policy.outlives_author(tx.state()));
     let keys: Vec<_> = authored.map(|policy| RowKey::Policy(policy.id.clone())).collect();
     keys.into_iter().for_each(|key| tx.remove(key));
 }
 
 /// Whether a shell could treat `c` as an operator: a character that separates commands, redirects input or output, or starts an
 /// expansion.
-fn is_operator(c: char) -> bool {
+pub(super) fn is_operator(c: char) -> bool {
     c.is_control() || ";&|<>$`(){}".contains(c)
 }
 
@@ -117,7 +144,7 @@ fn collapse_blanks(text: &str) -> String {
 }
 
 /// Glob matching in which `*` stands for any text.
-fn glob_matches(pattern: &str, text: &str) -> bool {
+pub(super) fn glob_matches(pattern: &str, text: &str) -> bool {
     let mut pieces = pattern.split('*');
     let Some(rest) = text.strip_prefix(pieces.next().unwrap_or("")) else { return false };
     let Some(last) = pieces.next_back() else { return rest.is_empty() };

@@ -3,7 +3,7 @@
 //! `Authorized<P>` is a caller that has the permission `P`. `Own` (as in owning a project) allows assigning roles in a project.
 
 use stratavore_model::command::{RemoveUser, SetRoles};
-use stratavore_model::{Command, State, UserName};
+use stratavore_model::{Actor, Command, State, UserName, VERSION_8};
 use stratavore_proto::v1::{
     ListUsersRequest, ListUsersResponse, RemoveUserRequest, RemoveUserResponse, SetRolesRequest,
     SetRolesResponse,
@@ -13,6 +13,23 @@ use crate::api::Api;
 use crate::api::caller::{Administer, AnyUser, Authorized, Own};
 use crate::convert::{id, user};
 use crate::error::ApiError;
+
+/// Says what the removal of `person` does to each of their policies and schedules.
+fn removal_notes(state: &State, person: &Actor) -> Vec<String> {
+    let policies = state.policies().filter(|policy| policy.created_by == *person).map(|policy| {
+        let choice = if policy.allows { "allow" } else { "deny" };
+        let fate = if policy.outlives_author(state) { "stays in force" } else { "is removed" };
+        format!("their policy {} {fate}: {choice} {} {}", policy.id, policy.tool, policy.pattern)
+    });
+    let fate = if state.is_version_at_least(VERSION_8) { "is removed" } else { "launches nothing any more" };
+    let schedules = state.schedules().filter(|schedule| schedule.created_by == *person);
+    policies
+        .chain(
+            schedules
+                .map(|schedule| format!("their schedule {} in {} {fate}", schedule.id, schedule.project)),
+        )
+        .collect()
+}
 
 impl Api {
     pub(crate) async fn list_users(
@@ -60,9 +77,12 @@ impl Api {
         caller: Authorized<Administer>,
         request: RemoveUserRequest,
     ) -> Result<RemoveUserResponse, ApiError> {
-        let command = Command::RemoveUser(RemoveUser { user: id::parse("user", &request.user)? });
+        let user: UserName = id::parse("user", &request.user)?;
+        self.confirm_state_is_current().await?;
+        let notes = self.raft.read(|state| removal_notes(state, &Actor::User(user.clone())));
+        let command = Command::RemoveUser(RemoveUser { user });
         self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
-            Some(RemoveUserResponse {})
+            Some(RemoveUserResponse { notes: notes.clone() })
         })
         .await
     }

@@ -51,6 +51,6 @@ pub(crate) fn policy_to_proto(record: &PolicyRecord, state: &State) -> v1::Polic
         created_by: record.created_by.to_string(),
         created_at_unix_ms: id::optional_millis_to_proto(Some(record.created_at)),
         // A policy applies only while its author is allowed to answer the questions that the policy covers.
-        active: record.is_author_allowed_to_answer(state, record.project.as_ref()),
+        active: record.is_active(state, record.project.as_ref()),
     }
 }

@@ -155,10 +155,12 @@ fn a_schedule_fires_with_the_current_rights_of_its_creator() {
     }
     run(&mut farm.cli_command_as(&context, &["launch", "web", "--cron", "* * * * * *", "--", "true"])).ok();
     assert!(farm.cli_until_ok(&words("describe web-1")).stdout.contains("by user/lead"));
-    farm.cli(&words("users remove lead")).ok();
+    farm.cli(&words("users set lead --as viewer")).ok();
     eventually_true("the schedule's launches to be denied", SOON, || {
         farm.cli(&["schedules"]).stdout.contains("not_allowed")
     });
+    farm.cli(&words("users remove lead")).ok().says(&["their schedule", "in web is removed"]);
+    assert!(farm.cli(&words("schedules -o json")).ok().items("ScheduleList").is_empty());
 }
 
 #[test]

@@ -205,7 +205,7 @@ pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str
         }
         let schedule =
             text(&farm.cli(&words("launch web --at 9d -o json -- cat")).ok().items("ScheduleList")[0], "id");
-        let policy = farm.cli(&words("inbox policy add deny --project web --tool None -o json")).ok();
+        let policy = farm.cli(&words("inbox policy add allow --project web --tool None -o json")).ok();
         let policy = text(&policy.items("PolicyList")[0], "id");
         for (way, ask) in ways(&Person { context, options, has_no_role: role == "none" }) {
             for (service, method) in &methods {
