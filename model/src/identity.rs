@@ -1,6 +1,7 @@
 //! The identities that can send commands to the cluster, and their registered public keys. A node identifies a caller by looking
 //! up the caller's key among the [`KeyRecord`]s. A TLS certificate serves only to present that key to the node.
 
+pub mod account;
 pub mod bearer;
 pub mod role;
 pub mod secret;

@@ -3,9 +3,8 @@
 //! Everybody else sees [`HIDDEN`] in place of each variable's value, and no settings. A resume or fork sends that back, and gets here what
 //! its caller may have of it.
 
-use stratavore_model::identity::role::Roles;
 pub(crate) use stratavore_model::identity::secret::HIDDEN;
-use stratavore_model::{Actor, Code, Rejected, RunnerSpec, SessionRecord, State};
+use stratavore_model::{Actor, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1;
 
 /// Whether a variable is a login, says where one is sent, or says who commits.
@@ -55,36 +54,6 @@ pub(crate) fn spec_for_exec(caller: &Actor, row: &SessionRecord, state: &State) 
     let mut spec = (*row.spec).clone();
     spec.env.retain(|(name, value)| row.person(state) == caller || !is_personal(name, value));
     spec
-}
-
-/// An isolated session runs under its person's account, which holds their sessions of all projects. So a colleague may run commands there
-/// only if they are a developer wherever that person is.
-pub(crate) fn check_may_use_account(
-    caller: &Actor,
-    row: &SessionRecord,
-    state: &State,
-) -> Result<(), Rejected> {
-    use stratavore_model::identity::role::UserRole::Developer;
-    let person = row.person(state);
-    let (ours, theirs) = (Roles::of(state, caller), Roles::of(state, person));
-    let host = row.resume_point.and_then(|point| state.host(point.host));
-    let is_isolated =
-        crate::convert::isolation::effective_to_proto(&row.spec, host) == v1::Isolation::User as i32;
-    let reaches_more = state.projects().any(|project| {
-        theirs.has(Developer, Some(&project.name)) && !ours.has(Developer, Some(&project.name))
-    });
-    if is_isolated && reaches_more {
-        let message = format!(
-            "session {} runs under the account of {person}, who also works in projects that are closed to you",
-            row.name
-        );
-        return Err(Rejected::new(
-            Code::NotAllowed,
-            message,
-            format!("work in a copy of your own: stratavore fork {}", row.name),
-        ));
-    }
-    Ok(())
 }
 
 fn dropped_note(why: &str, names: &[String]) -> Option<String> {

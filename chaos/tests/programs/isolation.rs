@@ -6,12 +6,14 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use rustix::process::Signal;
+use stratavore_chaos::api;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::processes::{signal, with_argument};
 use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::sessions::{KEY, SessionFarm, find_in_changing_tree};
 use stratavore_chaos::spawned::Spawned;
+use stratavore_proto::v1;
 
 use super::roles::{person, words};
 
@@ -248,11 +250,50 @@ fn a_host_without_roots_rights_says_so_and_gets_no_isolated_runner() {
 }
 
 #[test]
-fn a_colleague_runs_no_command_under_an_account_that_reaches_projects_closed_to_them() {
+fn a_colleague_gives_no_input_under_an_account_that_reaches_projects_closed_to_them() {
     let Some(farm) = farm() else { return };
     let name = farm.chat(&words("--isolation user"));
     bob(&farm, &["exec", &name, "--", "true"]).ok();
+    bob(&farm, &["send", &name, "say: welcome\n"]).ok();
+    let shell =
+        farm.running("web", &words("--isolation user --workdir /"), &["sh", "-c", "echo ready; exec cat"]);
+    let asking = farm.asking(&words("--isolation user --chat"), &["claude", "--permission-mode", "default"]);
+    bob(&farm, &words("inbox policy add allow --project web --tool Bash")).ok();
     farm.project("payroll");
+    let question = farm.ask(&asking, "quince");
     bob(&farm, &["exec", &name, "--", "true"]).refused(4, &["closed to you", "fork"]);
+    for line in [
+        format!("send {name} hello"),
+        format!("send {shell} hello"),
+        format!("inbox answer {question} allow"),
+    ] {
+        bob(&farm, &words(&line)).refused(4, &["closed to you"]);
+    }
+    for runner in [&name, &shell] {
+        // Without input to pass on, `attach` only observes.
+        let mut attach = farm.cli_command_as(&farm.path("bob.yaml"), &["attach", runner]);
+        let refused = attach.stdin(std::process::Stdio::piped()).output().unwrap();
+        assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    }
+    api::runtime().block_on(async {
+        use v1::attach_request::Message;
+        let channel = api::connect(&farm.path("bob.yaml")).await.unwrap();
+        let open = v1::AttachOpen { runner: shell.clone(), observe: true, ..Default::default() };
+        let (requests, stream) = tokio::sync::mpsc::channel(2);
+        let send = |message| requests.try_send(v1::AttachRequest { message: Some(message) }).unwrap();
+        send(Message::Open(open));
+        let mut client = v1::terminal_service_client::TerminalServiceClient::new(channel);
+        let mut replies =
+            client.attach(tokio_stream::wrappers::ReceiverStream::new(stream)).await.unwrap().into_inner();
+        assert!(replies.message().await.unwrap().is_some(), "an observer is let in");
+        send(Message::TakeDriver(true));
+        let refusal = loop {
+            match tokio::time::timeout(SOON, replies.message()).await.unwrap() {
+                Ok(reply) => assert!(reply.is_some()),
+                Err(refusal) => break refusal,
+            }
+        };
+        assert_eq!(refusal.code(), tonic::Code::PermissionDenied);
+    });
     farm.beside(&name, "true");
 }

@@ -209,9 +209,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemoveSchedule(target) => {
             state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
-        Command::AnswerQuestion(answer) => {
-            state.question(&answer.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
-        }
+        Command::AnswerQuestion(answer) => require_for_answer(state, actor, &answer.id),
         Command::AddPolicy(_) => roles.require(Developer, command.project()),
         Command::RemovePolicy(target) => state
             .policy(&target.id)
@@ -267,4 +265,10 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         }
         _ => roles.require(Admin, None),
     }
+}
+
+fn require_for_answer(state: &State, actor: &Actor, question: &str) -> Result<(), Rejected> {
+    let Some(row) = state.question(question) else { return Ok(()) };
+    Roles::of(state, actor).require(UserRole::Developer, Some(&row.project))?;
+    super::account::check_answer(state, actor, row)
 }

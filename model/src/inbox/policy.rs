@@ -10,8 +10,8 @@ use super::{QuestionRecord, TOOL};
 use crate::apply::tx::Tx;
 use crate::command::VERSION_8;
 use crate::id::ProjectName;
-use crate::identity::Actor;
 use crate::identity::role::{Roles, UserRole};
+use crate::identity::{Actor, account};
 use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::Millis;
@@ -98,6 +98,7 @@ pub(crate) fn matching_policy<'a>(
             && (policy.matches_subject(subject)
                 || is_denied_without_blanks(policy)
                 || is_denied_in_other_spelling(policy))
+            && (!policy.allows || account::check_answer(state, &policy.created_by, question).is_ok())
     };
     // `false` sorts first, so a denying policy wins. Among policies of the same kind, the oldest wins.
     state.policies().filter(applies).min_by_key(|policy| (policy.allows, policy.created_at))

@@ -151,6 +151,7 @@ impl Api {
             Ok::<_, ApiError>((runner.id, runner.spec.session.as_ref().map(|spec| spec.id)))
         })?;
         let Some(session) = session else { return self.type_input(caller, request, audit_action).await };
+        self.check_may_give_input(caller, runner.as_str())?;
         let request_id = match request.request_id.as_str() {
             "" => Uuid::new_v4(),
             text => {

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use stratavore_model::identity::account::Recipient;
 use stratavore_model::state::query;
 use stratavore_model::{Actor, Code, Epoch, HostId, HostState, Rejected, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1::{
@@ -68,6 +69,10 @@ impl Api {
         let open = read_open_message(&mut requests).await?;
         let has_session = self.raft.read(|state| has_session_or_reject_moved(state, &open))?;
         let target = self.find_target(&caller, &open.runner, open.epoch, Stage::Started).await?;
+        let may_type = self.check_may_give_input(&caller, &target.runner);
+        if !open.observe {
+            may_type.clone()?;
+        }
         // A session can move to another host, so its stream should not wait for a host that is unreachable.
         let ends_when_unreachable = has_session;
         let audit = TerminalAudit::new(self, caller.actor(), target.runner.parse().ok());
@@ -79,6 +84,15 @@ impl Api {
         let host_stream =
             target.route.open(target.host, caller.actor(), stream_header::Request::Attach(header)).await?;
         let (to_client, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        // An observer can ask for the keyboard later.
+        let refusals = to_client.clone();
+        let requests = requests.filter(move |request| match (&may_type, &request.message) {
+            (Err(refusal), Some(attach_request::Message::TakeDriver(_))) => {
+                refusals.try_send(Err(refusal.clone().into())).ok();
+                false
+            }
+            _ => may_type.is_ok(),
+        });
         // The audit log gets a record each time that this client becomes the driver.
         let on_reply = move |reply| {
             attach_reply(reply).inspect(|response| audit.record_if_new_driver(response, audit_action))
@@ -117,7 +131,7 @@ impl Api {
             state
                 .session(id)
                 .filter(|_| runs_command)
-                .map(|row| crate::persons::check_may_use_account(caller.actor(), row, state))
+                .map(|row| Recipient::session(row, state).check_input_from(state, caller.actor()))
         };
         self.raft.read(check_account).transpose()?;
         if runs_command || forwards {
@@ -206,6 +220,16 @@ impl Api {
         }
     }
 
+    pub(super) fn check_may_give_input(
+        &self,
+        caller: &Authorized<Operate>,
+        runner: &str,
+    ) -> Result<(), Rejected> {
+        self.raft.read(|state| {
+            Recipient::runner(caller.resolve_runner(state, runner)?).check_input_from(state, caller.actor())
+        })
+    }
+
     /// Types input into the runner's terminal.
     pub(super) async fn type_input(
         &self,
@@ -218,6 +242,7 @@ impl Api {
             self.raft.read(|state| caller.resolve_runner(state, &request.runner)?.check_not_paused())?;
         }
         let target = self.find_target(caller, &request.runner, None, Stage::Started).await?;
+        self.check_may_give_input(caller, &target.runner)?;
         // A call with empty input only asks how many bytes the runner has already received under this `request_id`. Such a call
         // is not audited: a `TerminalAudit` without a runner records nothing.
         let audit = TerminalAudit::new(
