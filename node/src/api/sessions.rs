@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stratavore_journal::{Remote, names};
+use stratavore_journal::{Remote, names, remote};
 use stratavore_model::command::{AdoptSession, DeleteSession, MoveSession};
 use stratavore_model::session::{SessionState, not_found, resolve};
 use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
@@ -281,6 +281,9 @@ impl Api {
                 || (key.scope.starts_with(names::PROJECT) && is_shared_file)
                 || key.scope.parse().is_ok_and(is_new_session));
         match request.verb {
+            Some(Verb::Append(_)) if may_write && key.scope.parse::<Uuid>().is_ok() => {
+                self.claim_import(caller.actor(), &key.scope).await?;
+            }
             Some(Verb::Append(_)) if may_write => {}
             Some(Verb::Append(_) | Verb::Discard(_)) => {
                 return Err(ApiError::Denied("only the hosts that run a session may write to it".into()));
@@ -288,6 +291,19 @@ impl Api {
             _ => {}
         }
         self.sessions.call(request).await
+    }
+
+    /// Binds the scope of an import to the first person who writes to it. The store takes the same bytes again and refuses others,
+    /// through whichever node they come.
+    async fn claim_import(&self, person: &Actor, scope: &str) -> Result<(), ApiError> {
+        // Hashes have one length, so none is the beginning of another.
+        let claim = Verb::Append(names::with_content_hash("", person.to_string().as_bytes()).into());
+        match remote::call_store(&self.sessions, &names::object(scope, names::IMPORTER), 0, claim).await {
+            Err(ApiError::Store(stratavore_store::Error::Conflict(_))) => {
+                Err(ApiError::Denied("somebody else has begun this import".into()))
+            }
+            other => other.map(drop),
+        }
     }
 
     /// Checks that the caller has the `Operate` permission in the project that owns this scope of the store. `is_read` is true
@@ -310,7 +326,7 @@ impl Api {
             if project.is_none() {
                 project = self.sessions.rebuild_row_from_store(id).await?.map(|row| row.project);
             }
-            // A session that is being imported has no project yet.
+            // A session that is being imported has no project yet. `claim_import` guards it.
             if project.is_none() && !is_read {
                 return Ok(());
             }

@@ -13,6 +13,8 @@ pub const HISTORY: &str = "history.";
 pub const SETTINGS_PREFIX: &str = "home.";
 /// The prefix of a long piece of a message that waits for the session.
 pub const MESSAGE: &str = "message.";
+/// The file that says who has begun to import a session.
+pub const IMPORTER: &str = "importer";
 /// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
 pub const PROJECT: &str = "project.";
 pub const UPLOAD_PREFIX: &str = "seed.";

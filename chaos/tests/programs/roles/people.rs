@@ -164,18 +164,28 @@ fn a_schedule_fires_with_the_current_rights_of_its_creator() {
 }
 
 #[test]
-fn a_developer_may_write_an_import_but_not_list_or_read_it_before_it_has_a_project() {
+fn only_its_first_writer_adds_to_an_import_and_no_developer_reads_it_before_it_has_a_project() {
     use v1::session_service_client::SessionServiceClient;
     use v1::store_request::Verb;
 
     let farm = LocalFarm::start();
     project_with_session(&farm, "web");
     let context = person(&farm, "dev", "--as developer --project web");
+    farm.project("api");
+    let other = person(&farm, "other", "--as developer --project api");
     let key = v1::StoreKey { scope: uuid::Uuid::new_v4().to_string(), epoch: 0, file: "notes".into() };
     let request = |verb| v1::StoreRequest { key: Some(key.clone()), verb: Some(verb), ..Default::default() };
     api::runtime().block_on(async {
         let mut client = SessionServiceClient::new(api::connect(&context).await.unwrap());
         client.use_store(request(Verb::Append("text".into()))).await.unwrap();
+        let mut other = SessionServiceClient::new(api::connect(&other).await.unwrap());
+        for (file, offset) in [("notes", 4), ("journal", 0)] {
+            let key = Some(v1::StoreKey { file: file.into(), ..key.clone() });
+            let more = v1::StoreRequest { key, offset, ..request(Verb::Append("more".into())) };
+            let refused = other.use_store(more.clone()).await.unwrap_err();
+            assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
+            client.use_store(more).await.unwrap();
+        }
         for verb in [Verb::List(true), Verb::Read(4)] {
             let refused = client.use_store(request(verb)).await.unwrap_err();
             assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
