@@ -111,16 +111,20 @@ pub(crate) fn learn_endpoints<'a>(app: &crate::app::App, addresses: impl Iterato
         target.name != LOCAL && contexts_file(&app.globals).is_ok_and(|file| file == target.file)
     };
     let Some(target) = app.target().ok().filter(is_saved_login) else { return };
-    let (known, new): (Vec<_>, Vec<_>) =
-        addresses.cloned().partition(|address| target.context.endpoints.contains(address));
+    let (known, new): (Vec<_>, Vec<_>) = addresses
+        .filter(|address| check_endpoint(address).is_ok())
+        .cloned()
+        .partition(|address| target.context.endpoints.contains(address));
     if !known.is_empty() && !new.is_empty() {
         // A file that cannot be written still works.
         context::Contexts::edit(&target.file, |contexts| {
-            contexts
-                .contexts
-                .get_mut(&target.name)
-                .into_iter()
-                .for_each(|saved| saved.endpoints.extend(new.iter().cloned()));
+            // The file can have changed since this command read it.
+            if let Some(saved) = contexts.contexts.get_mut(&target.name)
+                && known.iter().any(|address| saved.endpoints.contains(address))
+            {
+                saved.endpoints.retain(|address| !new.contains(address));
+                saved.endpoints.extend(new.iter().cloned());
+            }
             Ok(())
         })
         .ok();

@@ -34,6 +34,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// the cluster's time in Unix milliseconds.
 pub const CLUSTER_TIME: &str = "cluster_time_unix_ms";
 
+/// A header of the API's responses to people: the API addresses of all nodes, separated by commas.
+pub const NODES_HEADER: &str = "stratavore-nodes";
+
 /// The ALPN name of the agent protocol. It changes only with an incompatible protocol.
 pub const AGENT_ALPN: &[u8] = b"stratavore-agent/1";
 

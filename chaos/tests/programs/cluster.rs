@@ -222,10 +222,15 @@ fn subscribers_hear_of_a_node_that_goes_and_returns_of_exit_codes_and_of_a_trans
 }
 
 #[test]
-fn a_login_learns_of_a_later_node_from_status() {
+fn a_login_learns_of_a_later_node_from_any_command() {
     let mut farm = Plan::default().agents(0).start();
-    let login = crate::roles::person(&farm, "early", "");
+    farm.project("web");
+    let lines = ["status", "sessions", "inbox", "launch web -- true"].map(crate::roles::words);
+    let logins = lines.each_ref().map(|line| crate::roles::person(&farm, line[0], ""));
     let later = farm.add_node();
-    farm.bare(&["--config", login.to_str().unwrap(), "status"]).ok();
-    assert!(std::fs::read_to_string(login).unwrap().contains(&farm.nodes[later].endpoint()));
+    for (line, login) in lines.iter().zip(logins) {
+        farm.bare(&[&["--config", login.to_str().unwrap()], &line[..]].concat()).ok();
+        let saved = std::fs::read_to_string(login).unwrap();
+        assert_eq!(saved.matches(&farm.nodes[later].endpoint()).count(), 1, "{line:?}");
+    }
 }

@@ -111,6 +111,8 @@ pub(crate) struct Client {
     unreachable_advice: &'static str,
     /// The CA certificate that the most recently connected node presented.
     current_ca: RefCell<Option<CertificateDer<'static>>>,
+    /// The addresses of the cluster's nodes, as the latest response has named them.
+    node_addresses: RefCell<Vec<String>>,
 }
 
 impl Client {
@@ -126,12 +128,17 @@ impl Client {
             is_patient: Cell::new(false),
             unreachable_advice: "",
             current_ca: RefCell::new(None),
+            node_addresses: RefCell::default(),
         }
     }
 
     /// Returns the CA certificate that the most recently connected node presented, or `None` if there is none yet.
     pub(crate) fn current_ca(&self) -> Option<CertificateDer<'static>> {
         self.current_ca.borrow().clone()
+    }
+
+    pub(crate) fn node_addresses(&self) -> Vec<String> {
+        self.node_addresses.borrow().clone()
     }
 
     /// Sets the advice that is shown to the user when no node replies.
@@ -239,8 +246,17 @@ impl Client {
     ) -> std::result::Result<T, AttemptError> {
         let channel = self.channel().await?;
         match call(channel).await {
-            Ok(response) => Ok(response.into_inner()),
+            Ok(response) => {
+                self.note_node_addresses(response.metadata());
+                Ok(response.into_inner())
+            }
             Err(status) => Err(self.classify_error(status)),
+        }
+    }
+
+    fn note_node_addresses(&self, headers: &tonic::metadata::MetadataMap) {
+        if let Some(list) = headers.get(stratavore_proto::NODES_HEADER).and_then(|list| list.to_str().ok()) {
+            self.node_addresses.replace(list.split(',').map(Into::into).collect());
         }
     }
 

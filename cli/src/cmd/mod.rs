@@ -356,6 +356,9 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
     };
     // The certificate is stored in the context.
     renew::update_context_if_due(app).await;
+    if let Some((_, client)) = app.target_and_client_if_used() {
+        crate::context::learn_endpoints(app, client.node_addresses().iter());
+    }
     result
 }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod from_runner;
 mod guard;
+mod node_addresses;
 mod not_grpc;
 pub(crate) mod peer_service;
 mod services;
@@ -10,7 +11,7 @@ mod services;
 use stratavore_model::Actor;
 use stratavore_proto::v1::join_service_server::JoinServiceServer;
 use stratavore_proto::window;
-use stratavore_raft::Caller;
+use stratavore_raft::{Caller, Handle};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::service::{InterceptorLayer, Routes};
@@ -19,6 +20,7 @@ use tonic::{Request, Status};
 
 use self::guard::GuardLayer;
 pub(crate) use self::guard::caller;
+use self::node_addresses::WithNodeAddresses;
 use self::not_grpc::GrpcOrRest;
 pub(crate) use self::services::routes;
 use crate::join::{self, JoinHandler};
@@ -52,12 +54,14 @@ fn server_builder(streams_max: u32) -> Server {
 pub(crate) async fn serve_api(
     routes: Routes,
     web: Web,
+    raft: Handle,
     incoming: Incoming,
     stop: CancellationToken,
 ) -> Result<(), Error> {
     server_builder(STREAMS_MAX)
         .layer(tower::layer::layer_fn(move |grpc| GrpcOrRest { grpc, web: web.clone() }))
         .layer(GuardLayer)
+        .layer(tower::layer::layer_fn(move |inner| WithNodeAddresses { inner, raft: raft.clone() }))
         .add_routes(routes)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())
         .await

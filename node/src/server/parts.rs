@@ -401,8 +401,13 @@ impl NodeParts {
             AdmissionPolicy::CertifiedOrWeb(Arc::new(web.clone())),
             groups,
         );
-        let serve_task =
-            grpc::serve_api(routes, web, acceptor.start(), groups.serve.cancellation_token().clone());
+        let serve_task = grpc::serve_api(
+            routes,
+            web,
+            self.raft.clone(),
+            acceptor.start(),
+            groups.serve.cancellation_token().clone(),
+        );
         groups.serve.spawn(TaskKind::Serve, serve_task);
     }
 
