@@ -139,9 +139,11 @@ fn the_project_file_on_a_host_is_read_at_each_launch_and_can_only_lower_quotas()
     let farm = Plan::default().nodes(3).start();
     let write = |text: &str| fs::write(farm.work().join(".stratavore.yaml"), text).unwrap();
     run(&farm, "new web --max-runners 3").ok();
-    write("\u{feff}Project: {description: A shop}\r\nQUOTAS:\r\n  max_concurrent_runners: 1\r\n");
     // One of the nodes is the host's gateway, and the others ask through it.
     for node in 0..3 {
+        write(&format!(
+            "\u{feff}Project: {{description: A shop}}\r\nQUOTAS:\r\n  max_concurrent_runners: 1\r\n# {node}\r\n"
+        ));
         let launched = farm.cli_through(node, &["launch", "web", "--", "cat"]);
         launched.ok().says(&[".stratavore.yaml:3: quotas.max_concurrent_runners is an old name"]);
     }
@@ -181,6 +183,22 @@ fn the_project_file_on_a_host_is_read_at_each_launch_and_can_only_lower_quotas()
     write("quotas:\n  max_memory: much");
     run(&farm, "launch web -- cat").refused(2, &[".stratavore.yaml on host host-0", "line 2", "like 4g"]);
     run(&farm, "launch web --god=urgent -- cat").ok().says(&["line 2"]);
+}
+
+#[test]
+fn each_version_of_the_project_file_is_warned_of_once() {
+    let farm = Plan::default().start();
+    run(&farm, "new web").ok();
+    for (limit, flags) in [(5, ""), (6, ""), (7, " --from ."), (8, " --from .")] {
+        fs::write(
+            farm.work().join(".stratavore.yaml"),
+            format!("quotas: {{max_concurrent_runners: {limit}}}"),
+        )
+        .unwrap();
+        let warns =
+            || run(&farm, &format!("launch web{flags} -- true")).ok().stderr.contains("is an old name");
+        assert_eq!([warns(), warns()], [true, false], "{limit}{flags}");
+    }
 }
 
 #[test]

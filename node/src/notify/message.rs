@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use stratavore_model::forge::PullRecord;
 use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Priority, Service};
 use stratavore_model::inbox::{ALLOW, DENY, OPTIONS, PLAN, QuestionRecord};
+use stratavore_model::runner::QUOTA_REACHED;
 use stratavore_model::state::canonical;
-use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, session};
+use stratavore_model::{Code, EventKind, Millis, ProjectName, RecordedEvent, State, session};
 
 use super::classify::{self, Person};
 use super::outbox::{Batch, REMINDER_PRIORITY};
@@ -390,7 +391,7 @@ fn build_title(
         EventKind::TaskAccepted => "was accepted",
         EventKind::RunnerLost => "is lost: its host does not answer",
         EventKind::RunnerRestarted => "is restarting or moving to another host",
-        EventKind::RunnerQueued => "waits for a place in a quota",
+        EventKind::RunnerQueued => describe_wait(&event.reason),
         EventKind::SessionChecksPassed => "has passed its checks",
         EventKind::SessionChecksFailed => "has failed its checks",
         EventKind::SessionOverlapped => "has conflicting changes",
@@ -407,6 +408,17 @@ fn build_title(
         kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
     };
     format!("{} {what_happened}", subject.as_deref().unwrap_or("A session"))
+}
+
+/// Words the reason of the event `runner.queued`.
+fn describe_wait(reason: &str) -> &'static str {
+    match reason {
+        QUOTA_REACHED => "waits for a place in a quota",
+        _ if reason == Code::NoCapacity.as_str() => "waits for room on a host",
+        _ if reason == Code::NoSuitableHost.as_str() => "waits for a suitable host",
+        _ if reason.starts_with("waits for ") => "waits for its predecessors",
+        _ => "is queued to start",
+    }
 }
 
 /// Joins several messages into one that has a line for each, in order.

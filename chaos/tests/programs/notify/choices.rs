@@ -131,3 +131,22 @@ fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
         ["own"]
     );
 }
+
+#[test]
+fn a_wait_is_announced_with_its_reason() {
+    let farm = Plan::default().slots(1).start();
+    farm.cli(&words("new web --max-runners 3")).ok();
+    let receiver = webhook(&farm, "waits", "--events runner.queued");
+    farm.running("web", &words("--name first --workspace scratch"), &["sh", "-c", "read line"]);
+    for (name, flags, title) in [
+        ("next", "--after first", "waits for its predecessors"),
+        ("crowded", "--workspace scratch", "waits for room on a host"),
+        ("picky", "--workspace scratch --label gpu=yes", "waits for a suitable host"),
+        ("surplus", "--workspace scratch", "waits for a place in a quota"),
+    ] {
+        drop(farm.launch("web", &words(&format!("--name {name} {flags}")), &["true"]));
+        receiver.accepted(&format!("{name} in web {title}"));
+    }
+    farm.cli(&["send", "first", "go\n"]).ok();
+    receiver.accepted("next in web is queued to start");
+}

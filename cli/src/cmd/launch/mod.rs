@@ -3,6 +3,7 @@
 
 mod dry_run;
 mod file;
+mod file_warnings;
 pub(super) mod session_args;
 pub(super) mod tuning;
 mod workflow;

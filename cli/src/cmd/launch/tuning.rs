@@ -55,7 +55,10 @@ pub(super) fn read_project_file(dir: &Path) -> Result<ProjectFile> {
             .cause(cause)
             .advise("correct that file; nothing was launched")
     })?;
-    print_notes(&file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>());
+    print_notes_about(
+        dir,
+        &file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>(),
+    );
     Ok(file)
 }
 
@@ -77,8 +80,15 @@ pub(super) fn project_file_to_proto(file: ProjectFile) -> v1::ProjectFile {
 /// Prints the notes that have not been printed yet. `launch -f` reads many launches from a file, and each launch might produce
 /// the same note.
 pub(crate) fn print_notes(notes: &[String]) {
+    print_notes_about(Path::new("."), notes);
+}
+
+fn print_notes_about(dir: &Path, notes: &[String]) {
     let mut printed = PRINTED_NOTES.lock();
-    for note in notes.iter().filter(|note| printed.insert((*note).clone())) {
+    for note in super::file_warnings::without_repeated(dir, notes)
+        .into_iter()
+        .filter(|note| printed.insert((*note).clone()))
+    {
         view::print_message(&filter::one_line(note));
     }
 }
