@@ -125,7 +125,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
                 secret.name.as_str().into(),
                 owner.into(),
                 time::format_age(secret.set_at_unix_ms).into(),
-                crate::filter::one_line(secret.plain_value.as_deref().unwrap_or("[secret]")).into(),
+                crate::filter::one_line(secret.plain_value.as_deref().unwrap_or("(hidden)")).into(),
             ]);
         }
         table
