@@ -257,7 +257,7 @@ fn a_colleague_gives_no_input_under_an_account_that_reaches_projects_closed_to_t
     bob(&farm, &["send", &name, "say: welcome\n"]).ok();
     let shell =
         farm.running("web", &words("--isolation user --workdir /"), &["sh", "-c", "echo ready; exec cat"]);
-    let asking = farm.asking(&words("--isolation user --chat"), &["claude", "--permission-mode", "default"]);
+    let asking = farm.asking(&words("--isolation user --chat"), &stratavore_chaos::inbox::ASKING_CLAUDE);
     bob(&farm, &words("inbox policy add allow --project web --tool Bash")).ok();
     farm.project("payroll");
     let question = farm.ask(&asking, "quince");
@@ -283,8 +283,11 @@ fn a_colleague_gives_no_input_under_an_account_that_reaches_projects_closed_to_t
         let send = |message| requests.try_send(v1::AttachRequest { message: Some(message) }).unwrap();
         send(Message::Open(open));
         let mut client = v1::terminal_service_client::TerminalServiceClient::new(channel);
-        let mut replies =
-            client.attach(tokio_stream::wrappers::ReceiverStream::new(stream)).await.unwrap().into_inner();
+        let mut replies = client
+            .attach(tonic::codegen::tokio_stream::wrappers::ReceiverStream::new(stream))
+            .await
+            .unwrap()
+            .into_inner();
         assert!(replies.message().await.unwrap().is_some(), "an observer is let in");
         send(Message::TakeDriver(true));
         let refusal = loop {
