@@ -163,9 +163,13 @@ impl Api {
             result => result?,
         };
         self.raft.read(|state| caller.require_permission(state, Some(&row.project)))?;
-        Ok(GetSessionResponse {
-            session: Some(self.raft.read(|state| session_for(caller.actor(), &row, state))),
-        })
+        let notice = Box::pin(self.sessions.confirm_resting(&row)).await;
+        let mut session = self.raft.read(|state| session_for(caller.actor(), &row, state));
+        if let Some(notice) = notice {
+            let missing = &mut session.summary.get_or_insert_default().missing;
+            *missing = if missing.is_empty() { notice } else { format!("{missing}; {notice}") };
+        }
+        Ok(GetSessionResponse { session: Some(session) })
     }
 
     /// Looks up a found session by a unique prefix of its id. If there are at most [`PAGE_FOUND_MAX`] found sessions, `text` can

@@ -71,6 +71,7 @@ pub(crate) struct Sessions {
     /// The gRPC connections to the other nodes.
     channels: Channels,
     earlier_runs: Arc<restored::EarlierRuns>,
+    resent: Arc<resend::Resent>,
     repositories: Arc<repositories::Repositories>,
     overlap_problems: Arc<overlaps::Problems>,
     started_at: Instant,
@@ -111,6 +112,7 @@ impl Sessions {
             hub,
             channels,
             earlier_runs: Arc::default(),
+            resent: Arc::default(),
             repositories: Arc::new(repositories::Repositories::new(data_dir)),
             overlap_problems: Arc::default(),
         })

@@ -1,14 +1,17 @@
-//! Before a session's first run after a recovery, makes the hosts send what they have of it (rule S6 in docs/internals/protocol.md).
+//! Before a session is first run or read after a recovery, makes the hosts send what they have of it (rule S6 in docs/internals/protocol.md).
 //!
 //! The row cannot say where the session has worked since the backup. Hosts send their journals again by themselves, but a start that
 //! came first would fix its resume point before them, and so drop those turns from the conversation.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use stratavore_journal::names;
-use stratavore_model::{Actor, HostRecord, HostState, SessionRecord, State, session};
+use stratavore_model::{Actor, HostId, HostRecord, HostState, SessionRecord, State, session};
 use stratavore_proto::v1::{self, stream_header};
+use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
@@ -29,6 +32,10 @@ pub(super) struct UnconfirmedHost {
     pub(super) is_worth_waiting: bool,
 }
 
+/// The sessions that each host has sent at this node's request. A reader does not make it send them again.
+#[derive(Default)]
+pub(super) struct Resent(Mutex<BTreeSet<(Uuid, HostId)>>);
+
 /// Whether the session might have had runs that a recovery has removed from the state.
 fn might_have_lost_runs(state: &State, session: &SessionRecord, run: SessionRun) -> bool {
     let previous = session.resume_point.and_then(|point| match point.epoch == run.epoch {
@@ -46,7 +53,11 @@ fn hosts_to_ask(state: &State, session: &SessionRecord, run: SessionRun) -> Vec<
     if !might_have_lost_runs(state, session, run) {
         return Vec::new();
     }
-    let hosts = state.hosts().filter(|host| host.id != run.host && host.state != HostState::Removed);
+    session_hosts(state).into_iter().filter(|host| host.id != run.host).collect()
+}
+
+fn session_hosts(state: &State) -> Vec<HostRecord> {
+    let hosts = state.hosts().filter(|host| host.state != HostState::Removed);
     let runs_sessions = |host: &&HostRecord| {
         state.is_forgotten(host) || host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE)
     };
@@ -61,10 +72,29 @@ impl Sessions {
         run: SessionRun,
     ) -> Vec<UnconfirmedHost> {
         let hosts = self.raft.read(|state| hosts_to_ask(state, session, run));
+        self.ask_to_resend(hosts, session.id).await
+    }
+
+    /// Makes the hosts send a session that has rested since before a recovery. Returns a notice if the store may still lack turns of it.
+    pub(crate) async fn confirm_resting(&self, session: &SessionRecord) -> Option<String> {
+        let mut hosts = self.raft.read(|state| {
+            let is_earlier = session.resume_point?.epoch.incarnation < state.incarnation();
+            (is_earlier && session.owning_runner(state).is_none()).then(|| session_hosts(state))
+        })?;
+        hosts.retain(|host| !self.resent.0.lock().contains(&(session.id, host.id)));
+        let unconfirmed = self.ask_to_resend(hosts, session.id).await;
+        let names = Vec::from_iter(unconfirmed.into_iter().map(|host| host.name));
+        (!names.is_empty()).then(|| {
+            format!("the cluster was restored, and later turns and files may be on hosts that have not answered since: {}", names.join(", "))
+        })
+    }
+
+    async fn ask_to_resend(&self, hosts: Vec<HostRecord>, session: Uuid) -> Vec<UnconfirmedHost> {
         let ask = |host: HostRecord| async move {
             let is_ready = host.state == HostState::Ready;
-            let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.has_resent(&host, run));
+            let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.has_resent(&host, session));
             if is_ready && answer.await.unwrap_or(false) {
+                self.resent.0.lock().insert((session, host.id));
                 return None;
             }
             let might_return = host.is_runner_list_missing && self.started_at.elapsed() < RETURN_TIME;
@@ -76,11 +106,11 @@ impl Sessions {
         unconfirmed
     }
 
-    async fn has_resent(&self, host: &HostRecord, run: SessionRun) -> bool {
+    async fn has_resent(&self, host: &HostRecord, session: Uuid) -> bool {
         let Some((route, _)) = HostRoute::for_host(host, self.node, &self.hub, &self.channels) else {
             return false;
         };
-        let request = stream_header::Request::Resend(v1::ResendStream { session: run.session.to_string() });
+        let request = stream_header::Request::Resend(v1::ResendStream { session: session.to_string() });
         let Ok((_requests, mut replies)) = route.open(host.id, &Actor::Node(self.node), request).await else {
             return false;
         };
