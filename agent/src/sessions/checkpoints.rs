@@ -313,6 +313,7 @@ impl SessionRun {
             agent: Some((self.plan.start.kind, self.session_dir.coding_agent_home())),
             base: permanent.clone(),
             last: newest.clone(),
+            baseline: self.plan.work.terms.baseline.clone(),
             secrets: self.secrets(),
         };
         let new_checkpoint = self
@@ -409,9 +410,9 @@ impl SessionRun {
             None => false,
         };
         if !store_has_all_packs && self.plan.has_tree() {
-            // Forget the earlier checkpoints, so that the new one does not build on missing packs.
+            // Forget the base, so that the new checkpoint builds on no missing pack. The newest one still passes on its lineage.
             self.with_journal(|_, journal| {
-                (journal.permanent_checkpoint, journal.newest_checkpoint) = (None, None);
+                journal.permanent_checkpoint = None;
                 Ok(())
             })
             .await?;

@@ -25,8 +25,8 @@ use stratavore_adapter::mail::{self, Handed, Outbox};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{
-    CheckSettings, Checkpoint, CheckpointRequest, History, NewCheckpoint, Pack, PackDir, RemoteBranch,
-    Settings, SharedHistory, Side, TestChanges, Vault,
+    Baseline, CheckSettings, Checkpoint, CheckpointRequest, Conflict, History, MergePlan, Merged,
+    NewCheckpoint, Pack, PackDir, RemoteBranch, Settings, SharedHistory, TestChanges, Vault,
 };
 use stratavore_journal::Terms;
 
@@ -117,7 +117,9 @@ jobs! {
     LONG_TIMEOUT missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
     LONG_TIMEOUT restore(target: RestoreTarget, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
     LONG_TIMEOUT import(vault: PathBuf, checkpoint: Checkpoint) -> ();
-    LONG_TIMEOUT merge(vault: PathBuf, first: (String, Checkpoint), sides: Vec<Side>, tree: PathBuf) -> Vec<String>;
+    LONG_TIMEOUT merge(vault: PathBuf, plan: MergePlan, branch: Option<RemoteBranch>) -> Merged;
+    LONG_TIMEOUT record_conflicts(tree: PathBuf, conflicts: Vec<Conflict>) -> Vec<String>;
+    LONG_TIMEOUT baseline(tree: PathBuf, inherited: Option<String>) -> Baseline;
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
     LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings) -> TestChanges;
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
@@ -181,6 +183,7 @@ pub(super) struct CheckpointSource {
     pub(super) base: Option<Checkpoint>,
     /// The newest checkpoint, whether permanent or temporary.
     pub(super) last: Option<Checkpoint>,
+    pub(super) baseline: Option<Baseline>,
     /// A changed file is left out of the checkpoint if it contains one of these values.
     pub(super) secrets: Vec<String>,
 }
@@ -373,12 +376,20 @@ fn take(
     histories: Vec<History>,
     status_writer: StatusWriter,
 ) -> Result<Option<NewCheckpoint>, Error> {
-    let CheckpointSource { vault, tree, agent, base, last, secrets } = &checkpoint_source;
+    let CheckpointSource { vault, tree, agent, base, last, baseline, secrets } = &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
     let agent_files = &agent.as_ref().map(|(kind, dir)| kind.files_to_checkpoint(dir)).unwrap_or_default();
     let (base, last) = (base.as_ref(), last.as_ref());
-    let request =
-        CheckpointRequest { tree, agent_dir, agent_files, base, last, histories: &histories, secrets };
+    let request = CheckpointRequest {
+        tree,
+        agent_dir,
+        agent_files,
+        base,
+        last,
+        baseline: baseline.as_ref(),
+        histories: &histories,
+        secrets,
+    };
     Ok(Vault::open(vault)?.take(&request, &|step| status_writer.report_checkpoint_step(step))?)
 }
 
@@ -404,14 +415,16 @@ fn import(vault: PathBuf, checkpoint: Checkpoint) -> Result<(), Error> {
     Ok(Vault::open(&vault)?.import(&checkpoint)?)
 }
 
-/// Returns the paths that conflict.
-fn merge(
-    vault: PathBuf,
-    (name, first): (String, Checkpoint),
-    sides: Vec<Side>,
-    tree: PathBuf,
-) -> Result<Vec<String>, Error> {
-    Ok(Vault::open(&vault)?.merge((&name, &first), &sides, &tree)?)
+fn merge(vault: PathBuf, plan: MergePlan, branch: Option<RemoteBranch>) -> Result<Merged, Error> {
+    Ok(Vault::open(&vault)?.merge(&plan, branch.as_ref())?)
+}
+
+fn record_conflicts(tree: PathBuf, conflicts: Vec<Conflict>) -> Result<Vec<String>, Error> {
+    Ok(stratavore_checkpoint::record_conflicts(&tree, &conflicts)?)
+}
+
+fn baseline(tree: PathBuf, inherited: Option<String>) -> Result<Baseline, Error> {
+    Ok(Baseline::read(&tree, inherited)?)
 }
 
 /// Changes the files in `tree` from the checkpoint `current` to the checkpoint `to`.

@@ -121,7 +121,13 @@ fn renew(earlier: Option<Terms>, found: Terms) -> Terms {
     match earlier {
         None => found,
         Some(earlier) if found.settings_commit.is_none() && found.checks.commands.is_empty() => earlier,
-        Some(earlier) => Terms { first_commit: earlier.first_commit, conflicts: earlier.conflicts, ..found },
+        Some(earlier) => Terms {
+            first_commit: earlier.first_commit,
+            conflicts: earlier.conflicts,
+            merge_notes: earlier.merge_notes,
+            baseline: earlier.baseline,
+            ..found
+        },
     }
 }
 
@@ -144,7 +150,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
         problem,
         first_commit: git.commit_of("HEAD"),
         settings_commit,
-        conflicts: Vec::new(),
+        ..Terms::default()
     })
 }
 

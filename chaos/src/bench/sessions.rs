@@ -143,6 +143,7 @@ pub fn first_checkpoint() -> Vec<Figure> {
             agent_files: &[],
             base: None,
             last: None,
+            baseline: None,
             histories: &[],
             secrets: &[],
         };

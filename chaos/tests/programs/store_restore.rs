@@ -151,3 +151,16 @@ fn s6_a_resume_after_a_restore_names_the_host_that_stays_away_to_person_and_mode
         session["missing"].as_str().is_some_and(|missing| missing.contains(&notice))
     });
 }
+
+#[test]
+fn s6_a_pull_after_a_restore_names_the_host_that_is_away_and_then_gets_its_files() {
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
+    let (name, later, _) = restored_without_its_newest_turn(&mut farm);
+    let early = farm.cli(&["pull", &name]).ok();
+    assert!(early.stderr.contains(&format!("have not answered since: host-{later}")), "{early}");
+
+    farm.boot(later);
+    let pulled = farm.cli(&["pull", &name]).ok();
+    assert!(pulled.stdout.contains("1 changed file") && !pulled.stderr.contains("restored"), "{pulled}");
+    assert_eq!(farm.laptop(&format!("git show stratavore/{name}:plant")), "sorrel\n");
+}

@@ -7,11 +7,12 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use stratavore_adapter::Conversation;
-use stratavore_checkpoint::{Checkpoint, Error, PulledBranch};
+use stratavore_checkpoint::{BranchName, Checkpoint, Error, PullOptions, PulledBranch};
 use stratavore_proto::v1::Session;
 
 use crate::app::App;
 use crate::errors::{OK, Result};
+use crate::session::content::Content;
 use crate::session::tree::{self, TempVault};
 use crate::session::{self, content, env_variable, failed_to};
 use crate::{complete, filter, view};
@@ -72,30 +73,25 @@ pub(super) async fn pull_session(
     let mut fields = PulledJson { session: session.id.clone(), ..PulledJson::default() };
     // With `--conversation`, a session without a checkpoint is no error: only the conversation is pulled.
     if !(args.conversation && content.checkpoints.is_empty()) {
-        // `None` selects the newest checkpoint, rather than that of a particular turn of the conversation.
-        let checkpoint = content.checkpoint_of_turn(&session, None)?.checkpoint.clone();
-        let change_summary = format!(
-            "{} changed file{}",
-            checkpoint.files_changed,
-            if checkpoint.files_changed == 1 { "" } else { "s" }
-        );
+        let outcome = |place: String, count: u32| {
+            format!(
+                "{place} has the work of {}: {count} changed file{}",
+                session.name,
+                if count == 1 { "" } else { "s" }
+            )
+        };
         let wants_branch = args.into.is_none() && local_dir.ancestors().any(|dir| dir.join(".git").exists());
         if wants_branch
             && let Some(pulled) =
-                pull_into_branch(app, &session, checkpoint.clone(), local_dir, args.branch).await?
+                Box::pin(pull_into_branch(app, &session, &content, local_dir, args.branch)).await?
         {
-            sentence_parts
-                .push(format!("branch {} has the work of {}: {change_summary}", pulled.branch, session.name));
+            sentence_parts.push(outcome(format!("branch {}", pulled.branch), pulled.files_changed));
             (fields.branch, fields.commit) = (Some(pulled.branch), Some(pulled.commit));
             fields.other_branches = pulled.others;
         } else {
             let dir = args.into.unwrap_or_else(|| unused_sibling(local_dir, &session.name));
-            tree::restore(app, &session, checkpoint, &dir).await?;
-            sentence_parts.push(format!(
-                "{} has the work of {}: {change_summary}",
-                dir.display(),
-                session.name
-            ));
+            let count = Box::pin(pull_into_directory(app, &session, &content, &dir)).await?;
+            sentence_parts.push(outcome(dir.display().to_string(), count));
             fields.directory = Some(dir.to_string_lossy().into_owned());
         }
     }
@@ -120,11 +116,76 @@ pub(super) async fn pull_session(
     Ok((sentence_parts.join("; "), fields))
 }
 
-/// Creates a branch from the checkpoint. Returns `None` if `repository` is not a Git repository.
+/// Fetches the newest checkpoint, and says what is wrong with it.
+async fn fetch_newest(
+    app: &App,
+    session: &Session,
+    content: &Content,
+    vault: &TempVault,
+) -> Result<Checkpoint> {
+    let checkpoint = &content.checkpoint_of_turn(session, None)?.checkpoint;
+    vault.fetch(app, session, checkpoint).await?;
+    tree::warn_about_omitted_files(checkpoint);
+    if !content.conflicts.is_empty() {
+        let newest = checkpoint.clone();
+        let paths = content.conflicts.clone();
+        let left = vault
+            .run_blocking("look for conflicts", move |vault, _| vault.unresolved_conflicts(&newest, &paths))
+            .await?;
+        if !left.is_empty() {
+            view::print_message(&filter::one_line(&format!(
+                "Its predecessors still conflict in {}.",
+                left.join(", ")
+            )));
+        }
+    }
+    Ok(checkpoint.clone())
+}
+
+/// Fetches [`Content::root`]. After a restore the store can lack it, which must not keep the work from being pulled.
+async fn fetch_root(
+    app: &App,
+    session: &Session,
+    content: &Content,
+    vault: &TempVault,
+) -> Option<Checkpoint> {
+    let root = content.root()?;
+    let is_fetched = vault.fetch(app, session, root).await.is_ok();
+    if !is_fetched && content.chain_root.is_some() {
+        view::print_message(
+            "The files that its predecessors began with cannot be fetched, so only its own changes are counted.",
+        );
+    }
+    is_fetched.then(|| root.clone())
+}
+
+/// Writes the newest checkpoint into a new directory. Returns how many files the session and its predecessors have changed.
+async fn pull_into_directory(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<u32> {
+    let temp_vault = TempVault::new()?;
+    let action = format!("write {}", dir.display());
+    let target = std::path::absolute(dir).map_err(failed_to(&action))?;
+    let checkpoint = fetch_newest(app, session, content, &temp_vault).await?;
+    if let Some(worktree) = checkpoint.worktree() {
+        view::print_message(&filter::one_line(&format!("The work is in {}.", dir.join(worktree).display())));
+    }
+    let root = if content.chain_root.is_some() {
+        fetch_root(app, session, content, &temp_vault).await
+    } else {
+        None
+    };
+    let restored = temp_vault.run_blocking(&action, move |vault, progress| {
+        vault.restore(&checkpoint, &target, progress)?;
+        let changes = root.map(|root| vault.changed_files(&root, &checkpoint)).transpose()?;
+        Ok(changes.map_or(checkpoint.files_changed, |changes| changes.len() as u32))
+    });
+    restored.await
+}
+
+/// Creates a branch from the newest checkpoint. Returns `None` if `repository` is not a Git repository.
 pub(crate) async fn pull_into_branch(
     app: &App,
     session: &Session,
-    checkpoint: Checkpoint,
+    content: &Content,
     repository: &Path,
     branch: Option<String>,
 ) -> Result<Option<PulledBranch>> {
@@ -132,16 +193,18 @@ pub(crate) async fn pull_into_branch(
     let (temp_vault, repository) = (TempVault::new()?, repository.to_owned());
     // Reuse the objects that the local repository already has. If that fails, `fetch` downloads every object.
     temp_vault.vault.borrow_from(&repository).ok();
-    temp_vault.fetch(app, session, &checkpoint).await?;
-    tree::warn_about_omitted_files(&checkpoint);
-    let branch = branch.unwrap_or_else(|| format!("stratavore/{}", session.name));
+    let checkpoint = fetch_newest(app, session, content, &temp_vault).await?;
+    let root = fetch_root(app, session, content, &temp_vault).await;
+    let branch = branch
+        .map_or_else(|| BranchName::Preferred(format!("stratavore/{}", session.name)), BranchName::Exact);
     let message = format!(
         "Uncommitted work of session {}\n\n{}",
         session.name,
         filter::one_line(&session::latest_report(session).title)
     );
+    let options = PullOptions { session: session.id.clone(), branch, message: message.trim().into(), root };
     let pulled = temp_vault.run_blocking("make the branch", move |vault, progress| {
-        match vault.pull(&checkpoint, &repository, &branch, message.trim(), progress) {
+        match vault.pull(&checkpoint, &repository, &options, progress) {
             Err(Error::NoRepository { .. }) => Ok(None),
             pulled => pulled.map(Some),
         }

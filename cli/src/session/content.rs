@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::{CheckpointRecord, Point, Record};
 use stratavore_proto::SessionState;
@@ -34,6 +35,10 @@ pub(crate) struct Content {
     pub(crate) messages: Vec<TranscriptMessage>,
     /// The checkpoints, each with the journal position after its record.
     pub(crate) checkpoints: Vec<(Point, CheckpointRecord)>,
+    /// The files with which the session's predecessors began, if it has any.
+    pub(crate) chain_root: Option<Box<Checkpoint>>,
+    /// The files in which they conflicted.
+    pub(crate) conflicts: Vec<String>,
     /// The coding agent's own transcript files by name, if the caller asked for them.
     pub(crate) transcript_files: BTreeMap<String, String>,
 }
@@ -132,6 +137,8 @@ async fn collect_records(
             Record::Said { role, text } => content.messages.push(TranscriptMessage { turn, role, text }),
             Record::Turn(ended_turn) => turn = ended_turn.saturating_add(1),
             Record::Checkpoint(checkpoint) => content.checkpoints.push((records.position(), *checkpoint)),
+            Record::Handover(handover) => content.chain_root = Some(Box::new(handover.root)),
+            Record::Terms(terms) => content.conflicts = terms.conflicts,
             Record::Line { file, text, .. } if with_transcript_files => {
                 content.transcript_files.entry(file).or_default().extend([&text, "\n"])
             }
@@ -142,6 +149,11 @@ async fn collect_records(
 }
 
 impl Content {
+    /// The files with which the session or its chain of tasks began.
+    pub(crate) fn root(&self) -> Option<&Checkpoint> {
+        self.chain_root.as_deref().or_else(|| Some(&self.checkpoints.first()?.1.checkpoint))
+    }
+
     /// Returns the checkpoint taken at the end of `turn`, or the next one if that turn has none. Turn 0 is the start of the
     /// session. If `turn` is `None`, returns the newest checkpoint.
     pub(crate) fn checkpoint_of_turn(

@@ -110,6 +110,7 @@ pub(crate) async fn upload_first_checkpoint(
                 // There is no earlier checkpoint to build on or to compare with.
                 base: None,
                 last: None,
+                baseline: None,
                 histories: &histories,
                 // A checkpoint leaves out files that contain one of these secret values. None is known here.
                 secrets: &[],

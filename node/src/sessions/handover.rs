@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_checkpoint::{Checkpoint, Side};
+use stratavore_checkpoint::{Checkpoint, MergePlan, TaskRun, Tip};
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::{
     CheckpointReason, CheckpointRecord, Handover, Pinned, Point, Predecessor, Record, Terms, names,
 };
 use stratavore_model::workflow::Handed;
-use stratavore_model::{Code, Rejected, SessionRecord, State};
+use stratavore_model::{Code, Epoch, Rejected, SessionRecord, State};
 use stratavore_store::Error;
 use uuid::Uuid;
 
@@ -23,8 +23,10 @@ const ANSWERS_BYTES_MAX: usize = 64 << 10;
 /// What one run of a predecessor has left.
 struct Legacy {
     scope: String,
-    /// The files with which it began, after its own merge.
-    first: Checkpoint,
+    /// The commits of its checkpoints before `last`.
+    earlier: BTreeSet<String>,
+    /// The checkpoints of other sessions whose packs it has a copy of.
+    inherited: Vec<Checkpoint>,
     last: CheckpointRecord,
     /// See [`Handover::root`].
     root: Checkpoint,
@@ -33,45 +35,66 @@ struct Legacy {
     terms: Option<Box<Terms>>,
 }
 
-/// The earliest run of each session whose work is in the files of `handed`, which includes itself.
-fn ancestry(state: &State, handed: &Handed) -> BTreeMap<Uuid, Handed> {
-    let (mut found, mut open) = (BTreeMap::<Uuid, Handed>::new(), vec![handed]);
-    while let Some(next) = open.pop() {
-        let known = found.get(&next.session);
-        if known.is_none() {
-            open.extend(state.session(next.session).into_iter().flat_map(SessionRecord::handed));
-        }
-        if known.is_none_or(|known| next.epoch < known.epoch) {
-            found.insert(next.session, next.clone());
-        }
+/// Sorts a run after those that it builds on.
+type RunKey = (Epoch, Uuid);
+
+const fn key_of(run: &Handed) -> RunKey {
+    (run.epoch, run.session)
+}
+
+/// The runs in `handed` and all that they build on, each with its own predecessors.
+fn ancestry(state: &State, handed: &[&Handed]) -> BTreeMap<RunKey, (Handed, Vec<RunKey>)> {
+    let mut found = BTreeMap::new();
+    let mut open = handed.to_vec();
+    while let Some(run) = open.pop() {
+        found.entry(key_of(run)).or_insert_with(|| {
+            // One predecessor is merged with no other, so it needs no base.
+            let row = state.session(run.session).filter(|_| handed.len() > 1);
+            let after = Vec::from_iter(row.into_iter().flat_map(SessionRecord::handed));
+            open.extend(&after);
+            (run.clone(), after.into_iter().map(key_of).collect())
+        });
     }
     found
 }
 
-/// The predecessors whose files must be merged, by position, each with the newest work that it shares with those before it.
-/// One whose work another has already is left out.
-fn plan_merges(state: &State, handed: &[&Handed]) -> Vec<(usize, Option<Handed>)> {
-    if handed.len() == 1 {
-        return vec![(0, None)];
-    }
-    let ancestries = Vec::from_iter(handed.iter().map(|one| ancestry(state, one)));
-    let is_contained = |at: usize| {
-        let mut others = ancestries.iter().enumerate().filter(|(other, _)| *other != at);
-        others.any(|(_, theirs)| theirs.get(&handed[at].session) == Some(handed[at]))
-    };
-    let (mut merged, mut plan) = (BTreeMap::<Uuid, &Handed>::new(), Vec::new());
-    for at in (0..handed.len()).filter(|at| !is_contained(*at)) {
-        let earlier_of_both = |own: &'_ Handed| {
-            state.session(own.session).filter(|row| !row.deleted)?;
-            Some(std::cmp::min_by_key(*merged.get(&own.session)?, own, |run| run.epoch).clone())
+/// Describes the runs for [`MergePlan::new`]. A deleted session has no legacy, but its successors have copies of its files.
+fn task_runs(
+    ancestry: &BTreeMap<RunKey, (Handed, Vec<RunKey>)>,
+    legacies: &BTreeMap<RunKey, Legacy>,
+) -> Vec<TaskRun> {
+    let mut roots = BTreeMap::new();
+    let mut runs = Vec::new();
+    for (key, (run, predecessors)) in ancestry.iter().rev() {
+        let legacy = legacies.get(key);
+        let root = legacy.map(|legacy| &legacy.root).or_else(|| roots.get(key).copied());
+        roots.extend(predecessors.iter().filter_map(|predecessor| Some((predecessor, root?))));
+        let mut copies = legacies.values().flat_map(|legacy| &legacy.inherited);
+        let work = legacy
+            .map(|legacy| &legacy.last.checkpoint)
+            .or_else(|| copies.find(|copy| copy.commit == run.checkpoint));
+        // A later run of the same session builds on a run too, and so does a fork.
+        let builds_on = |other: &Handed| {
+            let is_forked = predecessors.is_empty()
+                && legacy.is_some_and(|legacy| legacy.earlier.contains(&other.checkpoint));
+            predecessors.contains(&key_of(other)) || other.session == run.session || is_forked
         };
-        // A run begins after those that it builds on, so the latest is the nearest.
-        plan.push((at, ancestries[at].values().filter_map(earlier_of_both).max_by_key(|run| run.epoch)));
-        for (session, run) in &ancestries[at] {
-            merged.entry(*session).or_insert(run);
-        }
+        let earlier = ancestry.range(..key).enumerate();
+        let after = earlier.filter(|(_, (_, (other, _)))| builds_on(other)).map(|(at, _)| at).collect();
+        runs.push(TaskRun { after, root: root.cloned().unwrap_or_default(), work: work.cloned() });
     }
-    plan
+    runs.reverse();
+    runs
+}
+
+/// Whether the task has asked for a branch. Otherwise it has that of a predecessor or, if none has any, the project's.
+fn names_own_branch(state: &State, session: &SessionRecord) -> bool {
+    let repository = |row: &SessionRecord| row.spec.session.as_ref()?.repository.clone();
+    let theirs = Vec::from_iter(session.handed().filter_map(|run| repository(state.session(run.session)?)));
+    repository(session).is_some_and(|own| {
+        theirs.iter().all(|other| other.branch != own.branch)
+            && (!theirs.is_empty() || own.branch != own.base_branch)
+    })
 }
 
 impl Sessions {
@@ -88,7 +111,10 @@ impl Sessions {
                 return Ok(());
             }
         }
-        let (mut legacies, mut predecessors) = (Vec::new(), Vec::new());
+        let ancestry = self.raft.read(|state| ancestry(state, &handed));
+        let mut legacies = BTreeMap::new();
+        let mut predecessors = Vec::new();
+        let mut tips = Vec::new();
         for (one, named) in handed.iter().zip(session.predecessors()) {
             let legacy = Box::pin(self.legacy(one, &named.name)).await?;
             let answer = legacy.answer[..legacy.answer.floor_char_boundary(ANSWERS_BYTES_MAX / handed.len())]
@@ -96,34 +122,33 @@ impl Sessions {
             let (is_cut, lacks) = (answer.len() < legacy.answer.len(), &legacy.last.checkpoint);
             let left_out = lacks.left_out.iter().take(lacks.unsaved as usize).cloned().collect();
             predecessors.push(Predecessor { name: named.name.clone(), answer, is_cut, left_out });
-            legacies.push(legacy);
+            tips.push(Tip { name: named.name.clone(), at: ancestry.range(..key_of(one)).count() });
+            legacies.insert(key_of(one), legacy);
         }
-        let mut plan = self.raft.read(|state| plan_merges(state, &handed)).into_iter();
-        let first_at = plan.next().map_or(0, |(at, _)| at);
-        let (first, mut copied, mut sides) = (&legacies[first_at], BTreeSet::new(), Vec::new());
-        for (at, shared) in plan {
-            let (other, name) = (&legacies[at], predecessors[at].name.clone());
-            let (base_scope, base) = match shared {
-                _ if other.first.tree == first.first.tree => (other.scope.clone(), other.first.clone()),
-                Some(shared) => {
-                    let shared = Box::pin(self.legacy(&shared, "an earlier task")).await?;
-                    (shared.scope, shared.last.checkpoint)
-                }
-                None => (other.scope.clone(), other.root.clone()),
-            };
-            self.copy_packs(&base, &base_scope, &scope, &mut copied).await?;
-            self.copy_packs(&other.last.checkpoint, &other.scope, &scope, &mut copied).await?;
-            sides.push(Side { name, base, work: other.last.checkpoint.clone() });
+        for (key, (run, _)) in &ancestry {
+            let exists = self.raft.read(|state| state.session(run.session).is_some_and(|row| !row.deleted));
+            if exists && !legacies.contains_key(key) {
+                legacies.insert(*key, Box::pin(self.legacy(run, "an earlier task")).await?);
+            }
         }
-        for checkpoint in [&first.root, &first.last.checkpoint] {
-            self.copy_packs(checkpoint, &first.scope, &scope, &mut copied).await?;
-        }
+        let plan = MergePlan::new(&task_runs(&ancestry, &legacies), &tips);
+        let first = &legacies[&key_of(handed[plan.first()])];
         let handover = Handover {
-            first: predecessors[first_at].name.clone(),
+            first: predecessors[plan.first()].name.clone(),
             predecessors,
             root: first.root.clone(),
-            sides,
+            sides: plan.sides(),
+            plan: Some(plan),
+            merges_branch: self.raft.read(|state| names_own_branch(state, session)),
         };
+        let mut copied = BTreeSet::new();
+        for checkpoint in Vec::from_iter(handover.checkpoints()) {
+            let holder = legacies.values().find(|legacy| {
+                [&legacy.last.checkpoint, &legacy.root].contains(&checkpoint)
+                    || legacy.inherited.contains(checkpoint)
+            });
+            self.copy_packs(checkpoint, &holder.unwrap_or(first).scope, &scope, &mut copied).await?;
+        }
         self.append_all(&names::journal(&scope, 0), 0, first_journal(first, handover).into()).await.map(drop)
     }
 
@@ -142,18 +167,25 @@ impl Sessions {
         let mut records = Records::until(self, &scope, end).await?;
         let (mut first, mut last, mut root, mut answer, mut pinned, mut terms) =
             (None, None, None, String::new(), None, None);
+        let mut earlier = BTreeSet::new();
+        let mut inherited = Vec::new();
         while let Some(record) = records.next(self).await? {
             match record {
                 Record::Said { role, text } if role == "agent" => answer = text,
                 Record::Pinned(found) => pinned = Some(found),
                 Record::Terms(found) => terms = Some(found),
-                Record::Handover(handover) => root = Some(handover.root),
+                Record::Handover(handover) => {
+                    inherited.extend(handover.checkpoints().cloned());
+                    root = Some(handover.root);
+                }
                 Record::Checkpoint(found) => {
                     if first.is_none() && covers_turn(&found, 0) {
                         first = Some(found.checkpoint.clone());
                     }
                     if found.checkpoint.commit == handed.checkpoint {
                         last = Some(*found);
+                    } else if last.is_none() {
+                        earlier.insert(found.checkpoint.commit);
                     }
                 }
                 _ => {}
@@ -162,17 +194,22 @@ impl Sessions {
         // After a restore, its host sends it again.
         let last =
             last.ok_or_else(|| Error::Unavailable(format!("the store lacks the last files of {name}")))?;
-        let first = first.unwrap_or_else(|| last.checkpoint.clone());
-        Ok(Legacy { scope, root: root.unwrap_or_else(|| first.clone()), first, last, answer, pinned, terms })
+        let root = root.or(first).unwrap_or_else(|| last.checkpoint.clone());
+        Ok(Legacy { scope, root, earlier, inherited, last, answer, pinned, terms })
     }
 }
 
 fn first_journal(first: &Legacy, handover: Handover) -> Vec<u8> {
-    let has_merges = !handover.sides.is_empty();
+    let has_merges = handover.needs_merge();
     // The session's diff begins with its first checkpoint that is not `Work`, which the host takes after the merge.
     let why = if has_merges { CheckpointReason::Work } else { CheckpointReason::Start };
     let checkpoint = first.last.checkpoint.clone().into_beginning(has_merges);
-    let terms = first.terms.as_ref().map(|terms| Terms { conflicts: Vec::new(), ..(**terms).clone() });
+    let terms = first.terms.as_ref().map(|terms| Terms {
+        conflicts: Vec::new(),
+        merge_notes: Vec::new(),
+        baseline: None,
+        ..(**terms).clone()
+    });
     let records = [
         Some(Record::Begin(Box::default())),
         first.pinned.clone().map(Record::Pinned),

@@ -42,6 +42,10 @@ pub enum Error {
     RemoteAway { url: String, why: String },
     #[error("{url} refuses the login, or does not exist ({why})")]
     RemoteRefuses { url: String, why: String },
+    #[error(
+        "{url} has the branch {branch}, but git does not fetch it; check whether `git clone` gets that branch"
+    )]
+    BranchNotFetched { url: String, branch: String },
     #[error("the push to {branch} is refused ({why}); check the repository's rules for that branch")]
     PushRefused { branch: String, why: String },
     #[error("the branch {branch}, or the node's copy of it, has changed since the work was examined")]

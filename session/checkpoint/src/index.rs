@@ -29,7 +29,7 @@ pub(crate) struct Index {
     /// recreate the conflict.
     resolved: BTreeMap<ByteString, Vec<IndexEntry>>,
     /// Paths added with `git add --intent-to-add`.
-    intended: BTreeSet<ByteString>,
+    pub(crate) intended: BTreeSet<ByteString>,
     /// Paths with the `assume-unchanged` flag.
     pub(crate) assumed: BTreeSet<ByteString>,
     /// Paths with the `skip-worktree` flag.
@@ -37,7 +37,7 @@ pub(crate) struct Index {
 }
 
 /// Parses a record of `git ls-files --stage` into the path and its entry.
-fn parse_entry(record: &[u8]) -> Option<(&[u8], IndexEntry)> {
+pub(crate) fn parse_entry(record: &[u8]) -> Option<(&[u8], IndexEntry)> {
     let (fields, path) = split_once(record, b'\t')?;
     let mut words = str::from_utf8(fields).ok()?.split(' ');
     Some((

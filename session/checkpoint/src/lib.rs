@@ -27,9 +27,11 @@ mod history;
 mod index;
 mod inputs;
 mod linked;
+mod location;
 mod manifest;
 mod merge;
 mod mirror;
+mod outer_rules;
 mod pack;
 mod personal;
 mod pull;
@@ -55,8 +57,12 @@ use serde::{Deserialize, Serialize};
 pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
-pub use merge::{Side, has_conflict_markers};
+pub use location::{Baseline, WorkLocation, locate_work, work_directory};
+pub use merge::{
+    CONFLICT_LIST, Conflict, MergePlan, Merged, Side, TaskRun, Tip, record_conflicts, unresolved_conflicts,
+};
 pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
+pub use pull::{BranchName, PullOptions};
 pub use secrets::Secrets;
 pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
@@ -135,6 +141,14 @@ pub struct Checkpoint {
     pub line: Lineage,
 }
 
+impl Checkpoint {
+    /// See [`WorkLocation::worktree`].
+    #[must_use]
+    pub fn worktree(&self) -> Option<&str> {
+        self.line.location.as_ref()?.worktree.as_deref()
+    }
+}
+
 /// Data that each checkpoint of a session passes to the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -158,6 +172,9 @@ pub struct Lineage {
     /// The subdirectory of the tree in which the coding agent works. Empty for the top.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub start_in: String,
+    /// What [`locate_work`] said when the checkpoint was taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<Box<WorkLocation>>,
 }
 
 /// The arguments of [`Vault::take`].
@@ -171,8 +188,10 @@ pub struct CheckpointRequest<'a> {
     pub agent_files: &'a [PathBuf],
     /// The checkpoint whose packs the new checkpoint reuses. The cluster must have stored those packs, and must keep them.
     pub base: Option<&'a Checkpoint>,
-    /// The most recent checkpoint, which can be newer than `base`. If nothing has changed since then, no checkpoint is taken.
+    /// The most recent checkpoint, which can be newer than `base`. If there is a base and nothing has changed since then, no checkpoint is taken.
     pub last: Option<&'a Checkpoint>,
+    /// How the tree was when the session began.
+    pub baseline: Option<&'a Baseline>,
     /// The shared packs that the project already has.
     pub histories: &'a [History],
     /// An uncommitted file that contains one of these values is left out. Values that are committed or shorter than 8 bytes are ignored.
@@ -208,6 +227,8 @@ pub struct Change {
 pub struct PulledBranch {
     pub branch: String,
     pub commit: String,
+    /// How many files the session and its predecessors have changed on it.
+    pub files_changed: u32,
     /// The branches that were set for the session's worktrees and other branches.
     pub others: Vec<String>,
     /// Messages that tell the user which parts of the checkpoint the branch lacks.

@@ -102,12 +102,23 @@ impl Link {
     }
 }
 
+/// See [`crate::manifest::Manifest::worktree_of`].
+pub(crate) fn worktree_of<'a>(states: &'a [RepositoryState], path: &[u8]) -> &'a [u8] {
+    let worktrees =
+        states.iter().filter(|state| state.link.as_ref().is_some_and(|link| link.main.0.is_empty()));
+    worktrees.map(|state| &state.prefix.0[..]).rfind(|prefix| path.starts_with(prefix)).unwrap_or_default()
+}
+
+/// The commit at which a worktree was made, from the reflog of its HEAD.
+pub(crate) fn first_commit(log: &[u8]) -> Option<String> {
+    lossy_string(log).split(' ').nth(1).filter(|id| is_object_id(id)).map(str::to_owned)
+}
+
 /// `tree` with the files that each of the worktrees had when it was made, where it lacks that worktree. Compared with this, a new
 /// worktree shows its changes instead of a second copy of the repository.
 pub(crate) fn with_fresh_worktrees(store: &Store, tree: &str, states: &[RepositoryState]) -> String {
     let first_commit = |state: &RepositoryState| {
-        let log = state.files.get(&b"logs/HEAD"[..]).map(|log| lossy_string(&log.0)).unwrap_or_default();
-        log.split(' ').nth(1).filter(|id| is_object_id(id)).map(str::to_owned).or_else(|| state.head.clone())
+        state.files.get(&b"logs/HEAD"[..]).and_then(|log| first_commit(&log.0)).or_else(|| state.head.clone())
     };
     let worktrees: Vec<_> = states
         .iter()

@@ -49,6 +49,9 @@ pub(crate) struct SubtreeLocation {
     pub(crate) prefix: ByteString,
     /// The commit that the repository's `HEAD` points to, if any.
     pub(crate) head: Option<String>,
+    /// The ignore rules from above the subdirectory, as they apply inside it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ignore_rules: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -68,6 +71,11 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    /// The prefix of the top repository's linked worktree that has `path`. It is empty for a path of the top itself.
+    pub(crate) fn worktree_of(&self, path: &[u8]) -> &[u8] {
+        crate::linked::worktree_of(&self.repositories, path)
+    }
+
     /// Parses and validates a manifest. In the error messages, "it" is the checkpoint.
     pub(crate) fn parse(json: &[u8]) -> Result<Self> {
         let manifest: Self = serde_json::from_slice(json)
@@ -135,6 +143,16 @@ impl TreeMetadata {
     /// Returns metadata that gives every path the default permissions. Use it when the original permissions do not matter.
     pub(crate) fn with_default_permissions() -> Self {
         Self::from_entries(&[], &[])
+    }
+
+    /// What this says about the paths for which `new_path` gives a path.
+    pub(crate) fn select(&self, new_path: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Self {
+        let moved = |path: &ByteString| new_path(&path.0).map(ByteString);
+        Self {
+            usual: self.usual,
+            unusual: self.unusual.iter().filter_map(|(path, mode)| Some((moved(path)?, *mode))).collect(),
+            empty: self.empty.iter().filter_map(moved).collect(),
+        }
     }
 
     /// Takes over what `other` says about paths that this says nothing about.

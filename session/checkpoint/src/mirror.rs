@@ -62,6 +62,9 @@ pub struct Refs {
     pub default_branch: String,
     pub branches: BTreeMap<String, String>,
     tags: BTreeMap<String, String>,
+    /// The commits at which the history is cut off, if the remote is a shallow clone. Only a fetch finds them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shallow: Vec<String>,
 }
 
 impl Refs {
@@ -150,11 +153,22 @@ impl Mirror {
     /// Fetches, unless the copy has what [`Remote::list`] has found.
     pub fn update(&self, remote: &Remote, mut current: Refs) -> Result<()> {
         let store = Store::open(&self.0, current.format())?;
+        current.shallow = shallow_commits(&store);
         if !current.branches.is_empty() && self.refs().is_none_or(|(refs, _)| refs != current) {
             fetch(&store, remote).map_err(|error| remote.explain(error))?;
             // The remote may have moved on meanwhile.
             let listing = store.git("for-each-ref --format=%(objectname)%09%(refname)").run_to_string()?;
-            current = Refs { default_branch: current.default_branch, ..Refs::parse(&listing) };
+            let fetched = Refs::parse(&listing);
+            // Git only warns about a branch that it does not accept.
+            current.branches.retain(|name, _| !fetched.branches.contains_key(name));
+            if !current.branches.is_empty()
+                && let Some(branch) =
+                    remote.list()?.branches.into_keys().find(|name| current.branches.contains_key(name))
+            {
+                return Err(Error::BranchNotFetched { url: remote.url.clone(), branch });
+            }
+            current =
+                Refs { default_branch: current.default_branch, shallow: shallow_commits(&store), ..fetched };
         }
         let json = serde_json::to_vec(&current).map_err(std::io::Error::from).with_path(&self.0)?;
         store.write(&format!("../{REFS_FILE}"), &json)
@@ -172,7 +186,8 @@ impl Mirror {
         let wanted = ReachableObjects { tips: tips.cloned().collect(), ..ReachableObjects::default() };
         let (Some((refs, _)), Ok(store)) = (self.refs(), self.store()) else { return false };
         let complete = Vec::from_iter(refs.branches.into_values());
-        histories.iter().all(|history| history.lfs.is_empty())
+        refs.shallow.is_empty()
+            && histories.iter().all(|history| history.lfs.is_empty())
             && wanted.tips.iter().all(|id| is_object_id(id))
             && store.walk(store.git("rev-list --objects --quiet"), &wanted, &complete).is_ok()
     }
@@ -189,6 +204,13 @@ impl Mirror {
     }
 }
 
+fn shallow_commits(store: &Store) -> Vec<String> {
+    let file = fs::read_to_string(store.dir.join("shallow")).unwrap_or_default();
+    let mut commits = Vec::from_iter(file.lines().map(String::from));
+    commits.sort();
+    commits
+}
+
 fn fetch(store: &Store, remote: &Remote) -> Result<()> {
     // What a killed fetch has left would stop every later one.
     crate::vault::remove_debris(store);
@@ -200,7 +222,7 @@ fn fetch(store: &Store, remote: &Remote) -> Result<()> {
     let packs = PackDir(store.dir.join("objects"));
     let before = packs.pack_files();
     let git = store
-        .git("fetch -q --prune --no-tags --update-head-ok --no-write-fetch-head --no-recurse-submodules --");
+        .git("fetch -q --prune --update-shallow --no-tags --update-head-ok --no-write-fetch-head --no-recurse-submodules --");
     let git = remote.equip(git).with_config("fetch.unpackLimit", "1");
     let fetched = git.args([&remote.url, "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*"]).run();
     fetched.inspect_err(|_| crate::vault::remove_debris(store))?;
@@ -246,8 +268,8 @@ impl RemoteBranch {
         self.refs.branches.get(&self.name)
     }
 
-    /// Makes at `tree` what `git clone` would, but on `new_branch`. `shared` must have the mirror's packs.
-    pub fn check_out(&self, tree: &Path, new_branch: &str, shared: &SharedHistory) -> Result<()> {
+    /// The state of a clone that is on `new_branch`.
+    pub(crate) fn state(&self, new_branch: &str) -> RepositoryState {
         let Self { url, name, refs } = self;
         let full = |prefix: &str, name: &str| ByteString([prefix, name].concat().into_bytes());
         let remote = refs.branches.iter().map(|(name, id)| (full("refs/remotes/origin/", name), id.clone()));
@@ -273,10 +295,16 @@ impl RemoteBranch {
             ],
             index: Default::default(),
             lfs: false,
-            reach: ReachableObjects::default(),
+            reach: ReachableObjects { shallow: refs.shallow.clone(), ..ReachableObjects::default() },
             link: None,
         };
         state.set_branch(&full("refs/heads/", new_branch).0);
+        state
+    }
+
+    /// Makes at `tree` what `git clone` would, but on `new_branch`. `shared` must have the mirror's packs.
+    pub fn check_out(&self, tree: &Path, new_branch: &str, shared: &SharedHistory) -> Result<()> {
+        let state = self.state(new_branch);
         create_directory_atomically(tree, |dir| {
             let repository = state.create_repository(dir, &state.config)?;
             shared.give_to(&repository.objects_dir())?;
@@ -299,6 +327,6 @@ mod tests {
             "ref: refs/heads/dev\tHEAD\n{a}\tHEAD\n{a}\trefs/heads/dev\n--x\trefs/heads/bad\n{b}\trefs/tags/v1\n{a}\trefs/tags/v1^{{}}\n{b}\trefs/pull/1/HEAD"
         ));
         let (branches, tags) = ([("dev".into(), a)].into(), [("v1".into(), b)].into());
-        assert_eq!(refs, Refs { default_branch: "dev".into(), branches, tags });
+        assert_eq!(refs, Refs { default_branch: "dev".into(), branches, tags, shallow: Vec::new() });
     }
 }

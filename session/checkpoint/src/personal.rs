@@ -13,7 +13,7 @@ use crate::state::RepositoryState;
 const INSTRUCTIONS: &str = "CLAUDE.local.md CLAUDE.md AGENTS.md AGENTS.override.md .claude";
 /// In any `.claude`.
 const FOLDERS: &str = "agents commands hooks output-styles rules skills";
-const LOCAL_SETTINGS: &str = ".claude/settings.local.json";
+pub(crate) const LOCAL_SETTINGS: &str = ".claude/settings.local.json";
 
 /// Whether an ignored path is included without being named under `carry`, because it decides how the coding agent behaves.
 ///
@@ -21,6 +21,9 @@ const LOCAL_SETTINGS: &str = ".claude/settings.local.json";
 /// to Claude Code's dialogs.
 pub(crate) fn is_always_carried(tree: &Path, path: &[u8], is_session: bool) -> bool {
     let name = lossy_string(path);
+    if Path::new(&name).starts_with(crate::merge::conflicts::DIRECTORY) {
+        return is_session;
+    }
     if Path::new(&name).ends_with(LOCAL_SETTINGS) {
         let may_have_key = |text: String| text.contains("\"env\"") || text.contains("Helper\"");
         return is_session
@@ -51,6 +54,14 @@ pub(crate) fn add_global_line_endings(repository: &Repository, state: &mut Repos
 
 /// Puts this machine's global ignore rules before those of `.git/info/exclude`, where they have the same effect on any host.
 pub(crate) fn add_global_ignore_rules(repository: &Repository, state: &mut RepositoryState) -> Result<()> {
+    if let Some(global) = global_ignore_rules(repository)? {
+        let own = state.files.entry(ByteString(b"info/exclude".into())).or_default();
+        own.0 = [&global[..], b"\n", &own.0].concat();
+    }
+    Ok(())
+}
+
+pub(crate) fn global_ignore_rules(repository: &Repository) -> Result<Option<Vec<u8>>> {
     let named =
         repository.query("config --path core.excludesFile").with_user_config().accept_exit_code(1).run()?;
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -60,9 +71,5 @@ pub(crate) fn add_global_ignore_rules(repository: &Repository, state: &mut Repos
             .map(|dir| dir.join("git/ignore")),
         named => Some(repository.top.join(bytes_to_path(named))),
     };
-    if let Some(global) = file.and_then(|file| read_regular_file(&file.canonicalize().ok()?)) {
-        let own = state.files.entry(ByteString(b"info/exclude".into())).or_default();
-        own.0 = [&global[..], b"\n", &own.0].concat();
-    }
-    Ok(())
+    Ok(file.and_then(|file| read_regular_file(&file.canonicalize().ok()?)))
 }

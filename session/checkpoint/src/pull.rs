@@ -5,9 +5,9 @@
 //! several repositories, such as submodules. Each has a `RepositoryState`, and a `prefix`, which is its path in the session's
 //! work tree.
 
+mod branch;
 mod other_work;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -18,17 +18,46 @@ use crate::manifest::{Manifest, SUBMODULE_MODE, TreeMetadata};
 use crate::repository::Repository;
 use crate::restore::{copy_lfs, repository_objects};
 use crate::state::RepositoryState;
-use crate::store::{Entry, Store, list_tree_files};
+use crate::store::{Entry, Files, Store, list_tree_files};
 use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed};
 use crate::vault::{Need, find_user_repository};
 use crate::{Checkpoint, Progress, PulledBranch, ReachableObjects, Vault, config};
 
 /// For each pulled branch, a ref under this prefix records the commit that the last pull set it to. A later pull uses the ref to
 /// detect commits that the user has added.
-pub(crate) const PULLED_REF_PREFIX: &str = "refs/stratavore/pulled/";
+const PULLED_REF_PREFIX: &str = "refs/stratavore/pulled/";
+
+/// Whether a ref only records what was pulled.
+pub(crate) fn is_bookkeeping(name: &[u8]) -> bool {
+    [PULLED_REF_PREFIX, branch::OWNER_REF_PREFIX].iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+}
+
+/// The name of the branch to set, and what happens if another session's work has it.
+#[derive(Debug, Clone)]
+pub enum BranchName {
+    /// The pull fails.
+    Exact(String),
+    /// A number is appended.
+    Preferred(String),
+}
+
+/// The arguments of [`Vault::pull`].
+#[derive(Debug, Clone)]
+pub struct PullOptions {
+    /// The session's id.
+    pub session: String,
+    pub branch: BranchName,
+    /// For the commit of the uncommitted work.
+    pub message: String,
+    /// What the session or its chain of tasks began with. `None` if the store has lost that.
+    pub root: Option<Checkpoint>,
+}
 
 #[derive(Clone, Copy)]
 struct Pull<'a> {
+    session: &'a str,
+    /// The top repository in [`PullOptions::root`].
+    at_start: Option<&'a RepositoryState>,
     store: &'a Store,
     manifest: &'a Manifest,
     checkpoint: &'a Checkpoint,
@@ -40,21 +69,19 @@ struct Pull<'a> {
     progress: Progress<'a>,
 }
 
-type Files = BTreeMap<Vec<u8>, Entry>;
-
 impl Vault {
-    /// Sets `branch` to the session's commits, plus one commit for its uncommitted work. It leaves the user's work tree, index
+    /// Sets a branch to the session's commits, plus one commit for its uncommitted work. It leaves the user's work tree, index
     /// and HEAD unchanged.
     pub fn pull(
         &self,
         checkpoint: &Checkpoint,
         repository: &Path,
-        branch: &str,
-        message: &str,
+        options: &PullOptions,
         progress: Progress<'_>,
     ) -> Result<PulledBranch> {
         let _lock = self.lock()?;
         let local = find_user_repository(repository)?;
+        let (BranchName::Exact(branch) | BranchName::Preferred(branch)) = &options.branch;
         // Fail early if the branch name is invalid.
         local.branch_ref(branch)?;
         // `Need::Heads` loads the files and the history of each repository's HEAD.
@@ -64,22 +91,82 @@ impl Vault {
         files.retain(|file| {
             !ancestors(&file.path).chain([&file.path[..]]).any(|name| manifest.carried.contains(name))
         });
-        let pull =
-            Pull { store: &store, manifest: &manifest, checkpoint, files: &files, branch, message, progress };
+        let root = options.root.as_ref().and_then(|root| Some((root, self.load(root, Need::Files).ok()?.1)));
+        let pull = Pull {
+            session: &options.session,
+            at_start: root
+                .iter()
+                .flat_map(|(_, manifest)| &manifest.repositories)
+                .find(|state| state.prefix.0.is_empty()),
+            store: &store,
+            manifest: &manifest,
+            checkpoint,
+            files: &files,
+            branch,
+            message: &options.message,
+            progress,
+        };
         // The first `unsaved` entries of `left_out` are paths that the checkpoint lacks although git does not ignore them.
         let unsaved = checkpoint.left_out.iter().take(checkpoint.unsaved as usize);
         let mut notes = unsaved
             .map(|what| format!("Not in the checkpoint: {}.", printable_tail(what.as_bytes(), 120)))
             .collect();
-        let commit = pull.create_commit(&local, b"", &mut notes)?;
+        let may_rename = matches!(options.branch, BranchName::Preferred(_));
+        let name = if may_rename { pull.known_name(&local, branch)? } else { branch.clone() };
+        let pull = Pull { branch: &name, ..pull };
+        let place = pull.find_work(&local)?;
+        let commit = pull.create_commit(&local, &place, &mut notes)?;
+        let name = if may_rename { pull.free_name(&local, &commit)? } else { branch.clone() };
+        if name != *branch {
+            notes.push(format!(
+                "An earlier pull has put other work in {branch}, so the branch is called {name}."
+            ));
+        }
+        let pull = Pull { branch: &name, ..pull };
+        pull.set_branch(&local, &commit)?;
         pull.name_inner_worktrees(&mut notes);
-        let mut pulled = PulledBranch { branch: branch.into(), commit, others: Vec::new(), notes };
-        pull.set_branches(&local, &mut pulled)?;
+        let counted =
+            root.as_ref().map(|(root, _)| pull.count_changes(&local, root, &place, &commit)).transpose()?;
+        let files_changed = counted.unwrap_or(checkpoint.files_changed);
+        let mut pulled =
+            PulledBranch { branch: name.clone(), commit, files_changed, others: Vec::new(), notes };
+        pull.set_other_branches(&local, &place, &mut pulled)?;
         Ok(pulled)
     }
 }
 
 impl Pull<'_> {
+    /// Counts the files that `commit` changes, without those that were so already, uncommitted, in `root`.
+    fn count_changes(
+        &self,
+        local: &Repository,
+        root: &Checkpoint,
+        place: &[u8],
+        commit: &str,
+    ) -> Result<u32> {
+        let within = root.line.within.as_ref();
+        let subdirectory = within.map_or(&[][..], |within| &within.prefix.0);
+        let below = |files: Vec<Entry>, prefix: &[u8]| {
+            Files::from_iter(
+                files.iter().filter_map(|file| Some(file.moved_to(file.path.strip_prefix(prefix)?.into()))),
+            )
+        };
+        let committed =
+            |commit: &str| Result::Ok(below(list_tree_files(local.git("ls-tree"), commit)?, subdirectory));
+        let before = self.store.files(&root.tree)?;
+        let after = below(self.store.list_folder(&self.checkpoint.commit, "tree")?, place);
+        let first_commit = within.map_or_else(|| self.at_start?.head.as_ref(), |within| within.head.as_ref());
+        let old = first_commit.and_then(|commit| committed(commit).ok()).unwrap_or_else(|| before.clone());
+        let new = committed(commit)?;
+        let is_changed = |file: &&Entry| {
+            let path = &file.path;
+            old.get(path) != new.get(path)
+                && (file.mode == SUBMODULE_MODE || before.get(path) != after.get(path))
+        };
+        let deleted = old.values().filter(|file| !new.contains_key(&file.path));
+        Ok(new.values().chain(deleted).filter(is_changed).count() as u32)
+    }
+
     /// Returns the position in the manifest and the state of the repository at `prefix`.
     fn find_repository(&self, prefix: &[u8]) -> Option<(usize, &RepositoryState)> {
         self.manifest.repositories.iter().enumerate().find(|(_, state)| state.prefix.0 == prefix)
@@ -272,7 +359,8 @@ impl Pull<'_> {
         };
         let commit = self.create_commit(&submodule, prefix, notes)?;
         if submodule.resolve("HEAD")?.as_ref() != Some(&commit) {
-            self.set_branch(&submodule, &commit)?;
+            Pull { branch: &self.free_name(&submodule, &commit)?, ..*self }
+                .set_branch(&submodule, &commit)?;
         }
         Ok(commit)
     }
@@ -349,40 +437,10 @@ impl Pull<'_> {
             git.run_with_input(&join_terminated([self.message.trim_end()], b'\n'))?.trim_ascii_end(),
         ))
     }
-
-    fn set_branch(&self, local: &Repository, commit: &str) -> Result<()> {
-        let (name, pulled_ref) =
-            (local.branch_ref(self.branch)?, format!("{PULLED_REF_PREFIX}{}", self.branch));
-        let refuse = |why| Err(Error::CannotSetBranch { branch: self.branch.into(), why });
-        let branch_update = match local.resolve(&name)? {
-            None => format!("create {name} {commit}\n"),
-            Some(current) if current == commit => return Ok(()),
-            Some(current) => {
-                let worktrees = local.query("worktree list --porcelain -z").run()?;
-                if split_at_nul(&worktrees).any(|line| line.strip_prefix(b"branch ") == Some(name.as_bytes()))
-                {
-                    return refuse("it is checked out, and a pull does not update checked-out files");
-                }
-                let last_pulled = local.resolve(&pulled_ref)?;
-                if !local
-                    .git("rev-list -1")
-                    .args([&current, "--not", commit])
-                    .args(last_pulled)
-                    .run_to_string()?
-                    .is_empty()
-                {
-                    return refuse("it has commits that did not come from the session");
-                }
-                format!("update {name} {commit} {current}\n")
-            }
-        };
-        let git = local.git("update-ref --stdin -m").args(["stratavore pull"]).with_user_config();
-        git.run_with_input(format!("{branch_update}update {pulled_ref} {commit}\n").as_bytes()).map(drop)
-    }
 }
 
 /// Returns the gitlinks (entries for submodules) in the session's index: those in `committed`, with the staged changes applied.
-fn submodule_gitlinks(committed: &Files, state: Option<&RepositoryState>) -> Files {
+pub(crate) fn submodule_gitlinks(committed: &Files, state: Option<&RepositoryState>) -> Files {
     let gitlinks = committed.values().filter(|entry| entry.mode == SUBMODULE_MODE);
     let mut gitlinks: Files = gitlinks.map(|entry| (entry.path.clone(), entry.clone())).collect();
     for (name, versions) in state.iter().flat_map(|state| &state.index.staged) {

@@ -84,9 +84,7 @@ impl RepositoryState {
         let refs = repository.query("for-each-ref --format=%(objectname):%(refname):%(symref)").run()?;
         for (id, rest) in refs.split(|byte| *byte == b'\n').filter_map(|line| split_once(line, b':')) {
             // `stratavore pull` turns a checkpoint into a branch in a user's repository. Its bookkeeping refs are left out.
-            match split_once(rest, b':')
-                .filter(|_| !rest.starts_with(crate::pull::PULLED_REF_PREFIX.as_bytes()))
-            {
+            match split_once(rest, b':').filter(|_| !crate::pull::is_bookkeeping(rest)) {
                 Some((name, b"")) => drop(state.refs.insert(ByteString(name.into()), lossy_string(id))),
                 Some((name, target)) => {
                     drop(state.symbolic.insert(ByteString(name.into()), ByteString(target.into())))

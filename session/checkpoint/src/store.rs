@@ -4,7 +4,7 @@
 //!
 //! A session's *vault* is its directory for checkpoints. It contains one store for each object format (SHA-1 or SHA-256).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -66,6 +66,16 @@ pub(crate) struct Entry {
     /// The git file mode.
     pub(crate) mode: u32,
     pub(crate) id: String,
+}
+
+/// Entries by their paths.
+pub(crate) type Files = BTreeMap<Vec<u8>, Entry>;
+
+impl Entry {
+    /// The same file at another path, as an item of [`Files`].
+    pub(crate) fn moved_to(&self, path: Vec<u8>) -> (Vec<u8>, Self) {
+        (path.clone(), Self { path, mode: self.mode, id: self.id.clone() })
+    }
 }
 
 /// Lists the files of `tree` recursively. `git` must be a prepared `git ls-tree` command.
@@ -261,6 +271,14 @@ impl Store {
     /// Reads the file `manifest` in a checkpoint's commit, which describes the checkpoint.
     pub(crate) fn read_manifest(&self, commit: &str) -> Result<Manifest> {
         Manifest::parse(&self.git("cat-file blob").args([format!("{commit}:manifest")]).run()?)
+    }
+
+    /// The files of a tree or commit.
+    pub(crate) fn files(&self, tree: &str) -> Result<Files> {
+        Ok(list_tree_files(self.git("ls-tree"), tree)?
+            .into_iter()
+            .map(|file| (file.path.clone(), file))
+            .collect())
     }
 
     /// The files in a folder of a checkpoint's commit.

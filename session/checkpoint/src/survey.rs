@@ -253,6 +253,8 @@ struct Region<'a> {
     repository: Option<Repository>,
     /// The bare git repository that holds the checkpoints.
     store: &'a Store,
+    /// A file with [`SubtreeLocation::ignore_rules`].
+    outer_rules: Option<&'a Path>,
 }
 
 impl Region<'_> {
@@ -264,6 +266,7 @@ impl Region<'_> {
             .map_or((&self.store.dir, &self.dir), |repository| (&repository.git_dir, &repository.top));
         // These queries do not need git's index, so git is pointed at an index file that does not exist.
         let git = Git::new(&self.dir, arguments).env("GIT_INDEX_FILE", self.store.scratch.join("no-index"));
+        let git = self.outer_rules.iter().fold(git, |git, file| git.with_config("core.excludesFile", file));
         git.with_user_config().with_short_timeout().env("GIT_DIR", git_dir).env("GIT_WORK_TREE", top)
     }
 
@@ -304,10 +307,12 @@ impl Survey {
     ///
     /// Files that git tracks are included even if they match an ignore rule. A tree that was restored without its `.git` has no
     /// index to name those files, so the caller names them in `tracked`. A repository that tracks files of the tree overrides it.
+    /// Such a tree also lacks the ignore rules of the directories above it, which are `outer_rules`.
     pub(crate) fn scan(
         tree: &Path,
         enclosing: Option<Repository>,
         mut tracked: TrackedPaths,
+        outer_rules: &[String],
         store: &Store,
         is_session: bool,
     ) -> Result<Self> {
@@ -326,7 +331,15 @@ impl Survey {
             carry_patterns,
             is_session,
         };
-        let mut region = Region { prefix: Vec::new(), dir: tree.into(), repository: None, store };
+        let write_rules = || store.create_temporary_file(&join_terminated(outer_rules, b'\n'));
+        let rules = (!outer_rules.is_empty()).then(write_rules).transpose()?;
+        let mut region = Region {
+            prefix: Vec::new(),
+            dir: tree.into(),
+            repository: None,
+            store,
+            outer_rules: rules.as_deref(),
+        };
         match enclosing {
             Some(bare) if bare.git_dir == tree => return Err(Error::BareRepository { path: tree.into() }),
             Some(repository) if repository.top == tree => {
@@ -340,11 +353,13 @@ impl Survey {
                     .into_iter()
                     .filter_map(|(name, committed)| Some((name.strip_prefix(&prefix[..])?.into(), committed)))
                     .collect();
+                let ignore_rules = crate::outer_rules::read(&outer_repository, &prefix)?;
                 let outer_region = Region {
                     prefix: Vec::new(),
                     dir: outer_repository.top.clone(),
                     repository: Some(outer_repository),
                     store,
+                    outer_rules: None,
                 };
                 // The outer repository's ignore rules apply if it tracks files in the tree, or if it does not ignore the tree
                 // itself. Otherwise the tree is unrelated to it, like a project under a home directory that is a dotfiles
@@ -356,7 +371,7 @@ impl Survey {
                 }
                 if !tracked_in_tree.is_empty() {
                     survey.listing.left_out.insert((LeftOutReason::RepositoryAboveTree, b".git".into()));
-                    survey.within = Some(SubtreeLocation { prefix: ByteString(prefix), head });
+                    survey.within = Some(SubtreeLocation { prefix: ByteString(prefix), head, ignore_rules });
                     tracked = tracked_in_tree;
                 }
                 survey.walk(&region, tracked)?;
@@ -373,7 +388,13 @@ impl Survey {
         let (state, tracked) = RepositoryState::read(&repository, &prefix, store)?;
         self.repositories.push((repository.clone(), state));
         self.walk(
-            &Region { prefix, dir: repository.top.clone(), repository: Some(repository), store },
+            &Region {
+                prefix,
+                dir: repository.top.clone(),
+                repository: Some(repository),
+                store,
+                outer_rules: None,
+            },
             tracked,
         )
     }

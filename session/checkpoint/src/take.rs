@@ -26,7 +26,7 @@ use crate::survey::{LeftOutReason, Listing, Survey};
 use crate::vault::{changed_files, remove_debris};
 use crate::{
     Checkpoint, CheckpointRequest, FILE_BYTES_MAX, History, NewCheckpoint, Progress, ReachableObjects, Vault,
-    databases, personal,
+    WorkLocation, databases, linked, personal,
 };
 
 /// The maximum number of lines in the summary of paths that were left out of a checkpoint.
@@ -135,7 +135,10 @@ fn take_without(
     let tracked = origin_files.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
     // The survey lists the files to record, and the repositories in the work tree.
     let is_session = request.agent_dir.is_some();
-    let mut survey = Survey::scan(request.tree, enclosing_repository, tracked, store, is_session)?;
+    let location = locate_work(request, enclosing_repository.as_ref());
+    let outer_rules = lineage.within.as_ref().map_or(&[][..], |within| &within.ignore_rules);
+    let mut survey =
+        Survey::scan(request.tree, enclosing_repository, tracked, outer_rules, store, is_session)?;
     for (repository, state) in survey.repositories.iter_mut().filter(|_| !is_session) {
         personal::add_global_ignore_rules(repository, state)?;
         personal::add_global_line_endings(repository, state)?;
@@ -156,10 +159,12 @@ fn take_without(
         (create_commit(store, request, survey, commit_entries, hasher), pack_thread.map(join_thread))
     });
     let (mut checkpoint, states) = commit_result?;
-    if let Some(last) = request.last.filter(|last| last.commit == checkpoint.commit) {
+    if let Some(last) = request.last.filter(|last| request.base.is_some() && last.commit == checkpoint.commit)
+    {
         // What is left out does not change the commit, but must still be named.
         let Checkpoint { left_out, unsaved, .. } = checkpoint;
-        let checkpoint = Checkpoint { left_out, unsaved, ..last.clone() };
+        let mut checkpoint = Checkpoint { left_out, unsaved, ..last.clone() };
+        checkpoint.line.location = location;
         return Ok((checkpoint != *last).then_some(NewCheckpoint {
             checkpoint,
             new_packs: Vec::new(),
@@ -167,7 +172,8 @@ fn take_without(
         }));
     }
     let (shared_packs, new_history) = early_shared_packs.unwrap_or_else(prepare_shared_packs)?;
-    checkpoint.line = crate::Lineage { within: checkpoint.line.within.or(lineage.within), ..lineage };
+    checkpoint.line =
+        crate::Lineage { within: checkpoint.line.within.or(lineage.within), location, ..lineage };
     let mut new_packs: Vec<_> = new_history.iter().map(|history| history.pack.clone()).collect();
     checkpoint.packs = base_checkpoint
         .as_ref()
@@ -199,17 +205,43 @@ fn take_without(
     lineage.anchors = lineage.anchors.take().and_then(|earlier_anchors| {
         pack::find_anchors(store, &states, base_checkpoint.as_ref(), &shared_packs, &earlier_anchors)
     });
-    let origin = crate::linked::with_fresh_worktrees(store, &lineage.origin, &states);
-    let changed_count =
-        changed_files(store, &origin, &checkpoint.tree).map(|files| files.len()).unwrap_or_else(|_| {
-            // Either this is the first checkpoint, or the `origin` tree is not on this machine. The new checkpoint becomes the
-            // origin, and `changed_before` keeps the count of files that had changed up to now.
-            lineage.origin.clone_from(&checkpoint.tree);
-            lineage.changed_before = request.last.or(request.base).map_or(0, |earlier| earlier.files_changed);
-            0
-        });
-    checkpoint.files_changed = lineage.changed_before.saturating_add(changed_count as u32);
+    count_changed_files(store, request, &states, &mut checkpoint);
     Ok(Some(NewCheckpoint { checkpoint, new_packs, history: new_history }))
+}
+
+/// A broken worktree must not keep the files from being stored.
+fn locate_work(
+    request: &CheckpointRequest<'_>,
+    repository: Option<&Repository>,
+) -> Option<Box<WorkLocation>> {
+    let top = repository.filter(|repository| repository.top == request.tree)?;
+    let location = crate::location::locate_in(top, request.baseline?).unwrap_or_else(|error| {
+        let unknown = format!("any work in linked worktrees, which cannot be read ({error})");
+        Some(WorkLocation { worktree: None, elsewhere: vec![unknown] })
+    });
+    location.map(Box::new)
+}
+
+fn count_changed_files(
+    store: &Store,
+    request: &CheckpointRequest<'_>,
+    states: &[RepositoryState],
+    checkpoint: &mut Checkpoint,
+) {
+    let origin = linked::with_fresh_worktrees(store, &checkpoint.line.origin, states);
+    let mut changes = changed_files(store, &origin, &checkpoint.tree).unwrap_or_else(|_| {
+        // Either this is the first checkpoint, or the `origin` tree is not on this machine. The new checkpoint becomes the
+        // origin, and `changed_before` keeps the count of files that had changed up to now.
+        checkpoint.line.origin.clone_from(&checkpoint.tree);
+        checkpoint.line.changed_before =
+            request.last.or(request.base).map_or(0, |earlier| earlier.files_changed);
+        Vec::new()
+    });
+    if checkpoint.line.location.is_some() {
+        let work = checkpoint.worktree().unwrap_or_default().as_bytes();
+        changes.retain(|change| linked::worktree_of(states, change.path.as_bytes()) == work);
+    }
+    checkpoint.files_changed = checkpoint.line.changed_before.saturating_add(changes.len() as u32);
 }
 
 /// Selects the shared packs that the checkpoint builds on. If the request names no base, this also builds and returns a new

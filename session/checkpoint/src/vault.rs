@@ -94,7 +94,8 @@ impl Vault {
         if repository.top.join(".gitmodules").exists() {
             // Scan the work tree, only because the scan makes the store borrow from each submodule that it finds.
             // A failure is harmless; it only means that more packs have to be fetched.
-            Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &store, false).ok();
+            Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &[], &store, false)
+                .ok();
         }
         store.write(BORROWING_MARKER, b"")
     }
@@ -217,8 +218,24 @@ impl Vault {
     /// Loads two checkpoints, and returns the trees to compare.
     pub(crate) fn load_pair(&self, from: &Checkpoint, to: &Checkpoint) -> Result<(Store, [String; 2])> {
         let ((_, earlier), (store, later)) = (self.load(from, Need::Files)?, self.load(to, Need::Files)?);
-        let trees = [(from, later), (to, earlier)]
+        let trees = [(from, &later), (to, &earlier)]
             .map(|(one, other)| crate::linked::with_fresh_worktrees(&store, &one.tree, &other.repositories));
+        // The files of the worktree with the work get the paths that they are pulled under, unless that would hide other changes.
+        if let Some(worktree) = to.worktree()
+            && changed_files(&store, &trees[0], &trees[1])?
+                .iter()
+                .all(|change| change.path.starts_with(worktree))
+        {
+            let inside = |tree: &String| {
+                store
+                    .git("rev-parse -q --verify")
+                    .args([format!("{tree}:{worktree}")])
+                    .run_to_optional_string()
+            };
+            if let Some(inner) = inside(&trees[0])?.zip(inside(&trees[1])?) {
+                return Ok((store, inner.into()));
+            }
+        }
         Ok((store, trees))
     }
 
@@ -227,7 +244,7 @@ impl Vault {
         let _lock = self.lock()?;
         let (store, trees) = self.load_pair(from, to)?;
         let git = store.git("diff-tree -r -M --no-ext-diff --no-textconv");
-        git.args([if stat_only { "--stat" } else { "--patch" }]).args(trees).run()
+        git.args([if stat_only { "--stat" } else { "--patch" }]).args(trees).args(only_work()).run()
     }
 
     /// Returns the first `max_bytes` bytes of the patch, and whether the patch is longer than that.
@@ -240,7 +257,7 @@ impl Vault {
         let _lock = self.lock()?;
         let (store, trees) = self.load_pair(from, to)?;
         let git = store.git("diff-tree -r -M --no-ext-diff --no-textconv --patch");
-        git.args(trees).run_streaming(b"", |output| {
+        git.args(trees).args(only_work()).run_streaming(b"", |output| {
             let mut patch = Vec::new();
             Read::take(&mut *output, max_bytes as u64).read_to_end(&mut patch).with_path(&self.dir)?;
             Ok((patch, io::copy(output, &mut io::sink()).with_path(&self.dir)? > 0))
@@ -264,7 +281,7 @@ pub fn would_leave_out(tree: &Path) -> Result<Vec<String>> {
         repository.as_ref().map_or(Format::Sha1, |repository| repository.format),
     )?;
     let Listing { files, left_out, .. } =
-        Survey::scan(&tree, repository, TrackedPaths::new(), &store, false)?.listing;
+        Survey::scan(&tree, repository, TrackedPaths::new(), &[], &store, false)?.listing;
     let too_large =
         files.into_iter().filter(|file| file.size > crate::FILE_BYTES_MAX && file.committed.is_none());
     let all = too_large.map(|file| (LeftOutReason::TooLarge, file.path)).chain(left_out);
@@ -314,11 +331,17 @@ fn read_manifest_if_complete(store: &Store, checkpoint: &Checkpoint, need: Need)
     }
 }
 
+/// The arguments that keep the notes about a merge's conflicts out of a comparison.
+fn only_work() -> [String; 2] {
+    ["--".into(), format!(":(exclude){}", crate::merge::conflicts::DIRECTORY)]
+}
+
 pub(crate) fn changed_files(store: &Store, from: &str, to: &str) -> Result<Vec<Change>> {
     if !is_object_id(from) {
         return Err(damaged_error("one of its ids is not a hash"));
     }
-    let output = store.git("diff-tree -r -z --name-status --no-renames").args([from, to]).run()?;
+    let output =
+        store.git("diff-tree -r -z --name-status --no-renames").args([from, to]).args(only_work()).run()?;
     let change = |(letter, name): (&[u8], &[u8])| {
         let kind = match letter {
             b"A" => "added",

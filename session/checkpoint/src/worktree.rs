@@ -81,7 +81,7 @@ fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing<'_>) -> R
         }
         // List the files to copy, and find the repositories: the outer one and any that are nested in it.
         let Survey { mut listing, repositories, .. } =
-            Survey::scan(&source, Some(repository), TrackedPaths::new(), &scratch_store, false)?;
+            Survey::scan(&source, Some(repository), TrackedPaths::new(), &[], &scratch_store, false)?;
         // The destination might lie inside the source, and must not be copied into itself.
         let canonical_dir = dir.canonicalize().with_path(dir)?;
         listing.directories.retain(|directory| source.join(bytes_to_path(&directory.path)) != canonical_dir);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{CheckSettings, Checkpoint, Side, TestChanges};
+use stratavore_checkpoint::{Baseline, CheckSettings, Checkpoint, MergePlan, Side, TestChanges};
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -66,8 +66,15 @@ pub struct Handover {
     pub predecessors: Vec<Predecessor>,
     /// The name of the predecessor into whose files `sides` are merged.
     pub first: String,
+    /// What hosts of release 0.3.0 merge. They know no `plan`.
     pub sides: Vec<Side>,
-    /// The files with which the chain of tasks began. A later merge needs them if it finds no nearer base.
+    /// `None` from a node of release 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<MergePlan>,
+    /// The task names a branch of its own, which is merged too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub merges_branch: bool,
+    /// The files with which the chain of tasks began.
     pub root: Checkpoint,
 }
 
@@ -85,7 +92,16 @@ pub struct Predecessor {
 
 impl Handover {
     pub fn checkpoints(&self) -> impl Iterator<Item = &Checkpoint> {
-        self.sides.iter().flat_map(|side| [&side.base, &side.work]).chain([&self.root])
+        let planned = self.plan.iter().flat_map(MergePlan::checkpoints);
+        self.sides.iter().flat_map(|side| [&side.base, &side.work]).chain(planned).chain([&self.root])
+    }
+
+    /// Whether the task begins with other files than those of `first`.
+    #[must_use]
+    pub fn needs_merge(&self) -> bool {
+        !self.sides.is_empty()
+            || self.merges_branch
+            || self.plan.as_ref().is_some_and(MergePlan::changes_files)
     }
 }
 
@@ -100,9 +116,15 @@ pub struct Terms {
     pub first_commit: Option<String>,
     /// The commit from which a guarded session has its settings (rule G5).
     pub settings_commit: Option<String>,
-    /// The files in which its predecessors conflict. It has not succeeded while one of them has markers.
+    /// The files in which its predecessors conflict. It has not succeeded while one of them is unresolved.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conflicts: Vec<String>,
+    /// What else the merge of its predecessors has found, for the briefing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub merge_notes: Vec<String>,
+    /// Tells where the session has worked. `None` if it began under an earlier release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
 }
 
 /// How far a runner's checks and its commit have got. The default says that its task begins anew.

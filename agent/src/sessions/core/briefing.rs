@@ -1,21 +1,28 @@
 //! What a task is told about the tasks that it comes after.
 
 use stratavore_adapter::mail::{NOTICE_MARK, quoted};
-use stratavore_journal::Handover;
+use stratavore_checkpoint::CONFLICT_LIST;
+use stratavore_journal::{Handover, Terms};
 
 const CONFLICTS_NAMED_MAX: usize = 50;
 
+#[must_use]
+pub fn how_to_resolve() -> String {
+    format!(
+        "Resolve the conflicts at the top of the tree, keep the intent of both sides, and remove the markers. Each conflict that has no \
+         markers has a line in {CONFLICT_LIST}, and each task's version of the file is in that folder. Change or delete such a file. \
+         To keep it as it is, delete its line."
+    )
+}
+
 /// For the model. Another model has written the answers, so they are quoted.
 #[must_use]
-pub fn for_model(handover: &Handover, conflicts: &[String]) -> String {
+pub fn for_model(handover: &Handover, terms: &Terms) -> String {
     let mut parts = Vec::from_iter(
-        for_person(handover, conflicts).iter().map(|note| format!("{NOTICE_MARK}Note that {note}.")),
+        for_person(handover, terms).iter().map(|note| format!("{NOTICE_MARK}Note that {note}.")),
     );
-    if !conflicts.is_empty() {
-        parts.push(format!(
-            "{NOTICE_MARK}Resolve these conflicts first: keep the intent of both sides, and remove the markers. A file without markers is \
-             not text, or one side has deleted or moved it; decide whether it should stay as it is."
-        ));
+    if !terms.conflicts.is_empty() {
+        parts.push(format!("{NOTICE_MARK}Do this first. {}", how_to_resolve()));
     }
     for predecessor in handover.predecessors.iter().filter(|predecessor| !predecessor.answer.is_empty()) {
         let cut = if predecessor.is_cut { ", without its end, which was too long" } else { "" };
@@ -30,7 +37,7 @@ pub fn for_model(handover: &Handover, conflicts: &[String]) -> String {
 
 /// Notes for the session's terminal and conversation.
 #[must_use]
-pub fn for_person(handover: &Handover, conflicts: &[String]) -> Vec<String> {
+pub fn for_person(handover: &Handover, terms: &Terms) -> Vec<String> {
     let names = Vec::from_iter(handover.predecessors.iter().map(|predecessor| predecessor.name.as_str()));
     let merged = if names.len() > 1 { "merged " } else { "" };
     let mut notes = vec![format!("this task starts from the {merged}files of {}", names.join(", "))];
@@ -41,6 +48,8 @@ pub fn for_person(handover: &Handover, conflicts: &[String]) -> Vec<String> {
             predecessor.left_out.join(", ")
         ));
     }
+    notes.extend(terms.merge_notes.iter().cloned());
+    let conflicts = &terms.conflicts;
     if !conflicts.is_empty() {
         let (named, rest) = conflicts.split_at(conflicts.len().min(CONFLICTS_NAMED_MAX));
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };

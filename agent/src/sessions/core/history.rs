@@ -148,7 +148,7 @@ impl History {
                 (self.newest_checkpoint, self.is_merge_due) = (Some(*checkpoint), false);
             }
             Record::Handover(handover) => {
-                (self.is_merge_due, self.handover) = (!handover.sides.is_empty(), Some(*handover))
+                (self.is_merge_due, self.handover) = (handover.needs_merge(), Some(*handover))
             }
             // A run writes its first totals at the end of its preparation. Journal 0 is what the session was created with.
             Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::{Kind, Mode};
-use stratavore_checkpoint::Checkpoint;
+use stratavore_checkpoint::{Checkpoint, Remote};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
@@ -25,7 +25,7 @@ use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
 use super::core::opening::Circumstances;
 use super::journal::{self, Journal};
 use super::owner::{Access, RestoreTarget};
-use super::repository::Fetch;
+use super::repository::{Fetch, Repository};
 use super::start_log::{Phase, Progress};
 use super::{
     Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, mail, now_ms, run_blocking, terms,
@@ -48,7 +48,7 @@ struct Preparation<'a> {
     gaps: Vec<String>,
     unconfirmed_hosts: Vec<String>,
     /// Set if this preparation has merged the work of predecessors.
-    conflicts: Option<Vec<String>>,
+    merge: Option<predecessors::MergeReport>,
 }
 
 /// Prepares the run, and returns its plan marked as ready.
@@ -80,7 +80,7 @@ pub(super) async fn prepare(
         records: Vec::new(),
         gaps: Vec::new(),
         unconfirmed_hosts: Vec::new(),
-        conflicts: None,
+        merge: None,
     };
     let mut journal = progress.time(Phase::Conversation, preparation.fetch_conversation()).await?;
     if preparation.plan.after_lack_of_memory {
@@ -229,7 +229,6 @@ impl Preparation<'_> {
         }
         Box::pin(self.clear_old_tree()).await?;
         Box::pin(self.create_tree(journal, workspace, uses_project_dir)).await?;
-        Box::pin(self.merge_predecessors(journal)).await?;
         self.plan_setup(journal, true).await.map(|()| false)
     }
 
@@ -246,6 +245,9 @@ impl Preparation<'_> {
         self.plan.start.tree.clone_from(&session_tree);
         // Use the newest checkpoint if there is one. Otherwise the tree comes from the project's directory, or starts empty.
         match journal.newest_checkpoint.clone() {
+            Some(newest) if let Some(handover) = predecessors::due_handover(journal) => {
+                Box::pin(self.restore_predecessors(handover, newest.checkpoint, branch)).await?
+            }
             // Even a session's first run can have a checkpoint, for example if the session is a fork of another, or if
             // `launch --from` uploaded its files. Only the first run creates the session's git branch.
             Some(newest) => {
@@ -257,9 +259,7 @@ impl Preparation<'_> {
             }
             None if let Some(repository) = &self.plan.repository => {
                 let Self { progress, session_dir, .. } = *self;
-                let login = terms::login(self.gateway, self.plan.work.publishing.is_some()).await?;
-                let listed = self.plan.sandbox.as_ref().map_or(&[][..], |sandbox| &sandbox.listed_remotes);
-                let remote = &self.sessions.remote(repository, login, listed, self.plan.account.is_some())?;
+                let remote = &self.remote(repository).await?;
                 let fetch = Fetch { progress, session_dir, project: &self.plan.project, repository, remote };
                 if repository.is_base(&Box::pin(fetch.make_tree(&branch)).await?) {
                     self.plan.recipe.person.clear();
@@ -311,14 +311,38 @@ impl Preparation<'_> {
         Ok(())
     }
 
+    async fn remote(&self, repository: &Repository) -> Result<Remote, Error> {
+        let login = terms::login(self.gateway, self.plan.work.publishing.is_some()).await?;
+        let listed = self.plan.sandbox.as_ref().map_or(&[][..], |sandbox| &sandbox.listed_remotes);
+        self.sessions.remote(repository, login, listed, self.plan.account.is_some())
+    }
+
+    /// Notes how the tree is before the session's first program runs, which later tells where it has worked.
+    async fn record_baseline(&mut self, journal: &Journal) {
+        let owner = self.session_dir.owner.clone();
+        let tree = self.plan.start.tree.clone();
+        let newest = journal.newest_checkpoint.as_ref().filter(|_| self.merge.is_none());
+        let inherited = newest.and_then(|record| record.checkpoint.worktree()).map(String::from);
+        match run_blocking(move || owner.baseline(tree, inherited)).await {
+            Ok(baseline) => self.plan.work.terms.baseline = Some(baseline),
+            Err(error) => self.show_and_record_note(format!(
+                "work in linked worktrees will be neither checked nor handed on: {error}"
+            )),
+        }
+    }
+
     /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
     /// that no program has worked in the tree. The project's own directory is never set up.
     async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
         let work = terms::settle(self.progress, (self.session_dir, &self.plan), journal.terms.clone());
         self.plan.work = Box::pin(work).await?;
         self.plan.work.settle_mode(&mut self.plan.start);
-        if let Some(conflicts) = self.conflicts.take() {
-            self.plan.work.terms.conflicts = conflicts;
+        if journal.previous_run.is_none() || self.merge.is_some() {
+            self.record_baseline(journal).await;
+        }
+        if let Some(merge) = self.merge.take() {
+            self.plan.work.terms.conflicts = merge.conflicts;
+            self.plan.work.terms.merge_notes = merge.notes;
         }
         if journal.terms.as_ref() != Some(&self.plan.work.terms) {
             self.records.push(Record::Terms(self.plan.work.terms.clone().into()));

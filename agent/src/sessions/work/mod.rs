@@ -4,6 +4,7 @@
 pub(super) mod base_trial;
 mod branch;
 pub mod checks;
+mod conflicts;
 mod git;
 mod guard;
 mod leftovers;
@@ -329,19 +330,7 @@ impl<'a> Steward<'a> {
 
     /// The conflicts between the task's predecessors that are still there.
     fn unmerged_predecessors(&self) -> Option<Finding> {
-        let is_left = |path: &&String| {
-            let content = fs::read(self.start.tree.join(path)).unwrap_or_default();
-            stratavore_checkpoint::has_conflict_markers(&content)
-        };
-        let left = Vec::from_iter(self.work.terms.conflicts.iter().filter(is_left).map(PathBuf::from));
-        let advice = "Resolve the conflicts, keep the intent of both sides, and remove the markers.";
-        (!left.is_empty()).then(|| {
-            Finding::new(
-                "merge of the predecessors",
-                format!("has left conflicts in {}", names(&left)),
-                Some(advice.into()),
-            )
-        })
+        conflicts::find_unresolved(&self.start.tree, &self.work.terms.conflicts)
     }
 
     fn end(mut self, mut verdict: Verdict, findings: &[Finding]) -> u8 {

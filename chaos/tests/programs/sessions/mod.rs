@@ -10,6 +10,7 @@ mod demanding;
 mod habits;
 mod laptop;
 pub(crate) mod like;
+mod merges;
 mod messages;
 mod profiles;
 mod results;

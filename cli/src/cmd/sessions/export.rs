@@ -89,7 +89,7 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
 
 async fn export_to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
     // `None` selects the newest checkpoint, rather than that of a particular turn of the conversation.
-    let checkpoint = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
+    let checkpoint = &content.checkpoint_of_turn(session, None)?.checkpoint;
     let action = format!("export to {}", dir.display());
     let dir = std::path::absolute(dir).map_err(failed_to(&action))?;
     let run_git = |args: &[&str]| match Command::new("git")
@@ -116,7 +116,7 @@ async fn export_to_git(app: &App, session: &Session, content: &Content, dir: &Pa
             if checkpoint.commit.len() > 40 { "--object-format=sha256" } else { "--object-format=sha1" },
         ])?;
     }
-    let pulled = pull::pull_into_branch(app, session, checkpoint, &dir, None).await?;
+    let pulled = Box::pin(pull::pull_into_branch(app, session, content, &dir, None)).await?;
     // `pulled` is `None` if the directory is not a repository. `next` gives the error a line of advice for the user.
     let pulled = pulled.ok_or_else(|| {
         failed_to(&action)("it is neither empty nor a repository")

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{PULLED_REF_PREFIX, Pull};
+use super::{PULLED_REF_PREFIX, Pull, is_bookkeeping};
 use crate::PulledBranch;
 use crate::error::{Error, Result};
 use crate::git::{is_object_id, join_terminated, lossy_string, printable_tail};
@@ -22,7 +22,7 @@ impl OwnTips {
         let pulled: BTreeSet<_> =
             refs().filter_map(|(_, name)| name.strip_prefix(PULLED_REF_PREFIX)).collect();
         let is_own = |name: &str| {
-            !name.starts_with(PULLED_REF_PREFIX)
+            !is_bookkeeping(name.as_bytes())
                 && !name.strip_prefix("refs/heads/").is_some_and(|branch| pulled.contains(branch))
         };
         Ok(Self(refs().filter(|(_, name)| is_own(name)).map(|(id, _)| id.to_owned()).collect()))
@@ -51,44 +51,72 @@ impl Pull<'_> {
         }));
     }
 
-    /// Sets the branch to `pulled.commit`, and `BRANCH-NAME` for each worktree and branch that has work which `local` lacks. If all
-    /// new files are in one worktree, as with `claude -w`, the branch itself gets them.
-    pub(super) fn set_branches(&self, local: &Repository, pulled: &mut PulledBranch) -> Result<()> {
+    /// The linked worktrees of the top repository, with their names.
+    fn worktrees(&self) -> impl Iterator<Item = (&RepositoryState, String)> {
+        self.manifest.repositories.iter().filter(|_| self.checkpoint.line.within.is_none()).filter_map(
+            |state| {
+                let link = state.link.as_ref().filter(|link| link.main.0.is_empty())?;
+                Some((state, lossy_string(&link.name.0)))
+            },
+        )
+    }
+
+    /// The prefix of the worktree that has the work, which is empty for the top.
+    pub(super) fn find_work(&self, local: &Repository) -> Result<Vec<u8>> {
+        if self.checkpoint.line.location.is_some() || self.worktrees().next().is_none() {
+            let recorded = self.checkpoint.worktree().filter(|_| self.checkpoint.line.within.is_none());
+            return Ok(self.manifest.worktree_of(recorded.unwrap_or_default().as_bytes()).into());
+        }
+        // Earlier releases recorded no location. They pulled a worktree if nothing else had new files.
+        let own = OwnTips::read(local)?;
+        let mut places = Vec::new();
+        for prefix in self.worktrees().map(|(state, _)| &state.prefix.0[..]).chain([&b""[..]]) {
+            if own.lack(local, &self.create_commit(local, prefix, &mut Vec::new())?, None)? {
+                places.push(prefix);
+            }
+        }
+        Ok(if let [only] = places[..] { only.into() } else { Vec::new() })
+    }
+
+    /// Whether the session has left a ref as it came: with its files, or by a pull into the directory that it works in.
+    fn is_unchanged(&self, local: &Repository, name: &[u8], id: &String) -> Result<bool> {
+        Ok(self.at_start.is_some_and(|state| state.refs.get(name) == Some(id))
+            || (name.starts_with(b"refs/") && local.resolve(&lossy_string(name))?.as_ref() == Some(id)))
+    }
+
+    /// Sets `BRANCH-NAME` for each branch, and each worktree but the one at `place`, in which the session has work that `local` lacks.
+    pub(super) fn set_other_branches(
+        &self,
+        local: &Repository,
+        place: &[u8],
+        pulled: &mut PulledBranch,
+    ) -> Result<()> {
         let Some((position, main)) =
             self.find_repository(b"").filter(|_| self.checkpoint.line.within.is_none())
         else {
-            return self.set_branch(local, &pulled.commit);
+            return Ok(());
         };
         let own = OwnTips::read(local)?;
-        let worktrees: Vec<_> = self
-            .manifest
-            .repositories
-            .iter()
-            .filter_map(|state| Some((state, state.link.as_ref().filter(|link| link.main.0.is_empty())?)))
-            .collect();
-
         let mut work = Vec::new();
-        for (state, link) in &worktrees {
-            let name = lossy_string(&link.name.0);
+        for (state, name) in self.worktrees() {
+            if state.prefix.0 == place {
+                pulled.notes.push(format!("The work was done in the session's worktree {name}."));
+                continue;
+            }
             let branch = format!("{}-{name}", self.branch);
             let commit =
                 Pull { branch: &branch, ..*self }.create_commit(local, &state.prefix.0, &mut pulled.notes)?;
             if own.lack(local, &commit, Some(&pulled.commit))? {
-                work.push(("worktree", name, commit, *state));
+                work.push(("worktree", name, commit));
             }
         }
-        if work.len() == 1
-            && !own.lack(local, &pulled.commit, None)?
-            && let Some((_, name, _, state)) = work.pop()
-        {
-            pulled.commit = self.create_commit(local, &state.prefix.0, &mut Vec::new())?;
-            pulled.notes.push(format!("The work was done in the session's worktree {name}."));
+        for what in self.checkpoint.line.location.iter().flat_map(|location| &location.elsewhere) {
+            pulled.notes.push(format!("{} lacks {}.", self.branch, printable_tail(what.as_bytes(), 200)));
         }
-        self.set_branch(local, &pulled.commit)?;
 
-        let checked_out: Vec<_> = worktrees
-            .iter()
-            .map(|(state, _)| *state)
+        let checked_out: Vec<_> = self
+            .worktrees()
+            .map(|(state, _)| state)
             .chain([main])
             .filter_map(|state| state.symbolic.get(&b"HEAD"[..]))
             .collect();
@@ -98,12 +126,15 @@ impl Pull<'_> {
             .iter()
             .filter(|(name, id)| is_object_id(id) && !own.0.contains(*id) && !checked_out.contains(name))
         {
+            if name.0.starts_with(b"refs/remotes/") || self.is_unchanged(local, &name.0, id)? {
+                continue;
+            }
             if let Some(branch) = name.0.strip_prefix(b"refs/heads/").map(lossy_string) {
                 let at_branch = RepositoryState { head: Some(id.clone()), lfs: false, ..main.clone() };
                 if work.len() >= BRANCHES_MAX || self.copy_commits(local, position, &at_branch).is_err() {
                     left.push(format!("the branch {branch}"));
                 } else if own.lack(local, id, Some(&pulled.commit))? {
-                    work.push(("branch", branch, id.clone(), main));
+                    work.push(("branch", branch, id.clone()));
                 }
             } else if let Some(tag) = name.0.strip_prefix(b"refs/tags/") {
                 left.push(format!("the tag {}", lossy_string(tag)));
@@ -112,19 +143,8 @@ impl Pull<'_> {
             }
         }
 
-        for (what, name, commit, _) in work {
-            let mut branch = format!("{}-{name}", self.branch);
-            branch += if pulled.others.contains(&branch) { "-branch" } else { "" };
-            match (Pull { branch: &branch, ..*self }).set_branch(local, &commit) {
-                Ok(()) => {
-                    pulled.notes.push(format!("The session's {what} {name} is in the branch {branch}."));
-                    pulled.others.push(branch);
-                }
-                Err(error @ (Error::CannotSetBranch { .. } | Error::Git { .. })) => {
-                    pulled.notes.push(format!("The session's {what} {name} is not pulled: {error}"))
-                }
-                Err(error) => return Err(error),
-            }
+        for (what, name, commit) in work {
+            self.set_other_branch(local, what, &name, &commit, pulled)?;
         }
         if !left.is_empty() {
             let more = if left.len() > 5 { format!(" and {} more", left.len() - 5) } else { String::new() };
@@ -133,6 +153,30 @@ impl Pull<'_> {
                 "Not pulled: {}{more}. `--into DIR` fetches the whole repository.",
                 printable_tail(left.join(", ").as_bytes(), 400)
             ));
+        }
+        Ok(())
+    }
+
+    fn set_other_branch(
+        &self,
+        local: &Repository,
+        what: &str,
+        name: &str,
+        commit: &str,
+        pulled: &mut PulledBranch,
+    ) -> Result<()> {
+        let mut wanted = format!("{}-{name}", self.branch);
+        wanted += if pulled.others.contains(&self.known_name(local, &wanted)?) { "-branch" } else { "" };
+        let branch = Pull { branch: &wanted, ..*self }.free_name(local, commit)?;
+        match (Pull { branch: &branch, ..*self }).set_branch(local, commit) {
+            Ok(()) => {
+                pulled.notes.push(format!("The session's {what} {name} is in the branch {branch}."));
+                pulled.others.push(branch);
+            }
+            Err(error @ (Error::CannotSetBranch { .. } | Error::Git { .. })) => {
+                pulled.notes.push(format!("The session's {what} {name} is not pulled: {error}"))
+            }
+            Err(error) => return Err(error),
         }
         Ok(())
     }

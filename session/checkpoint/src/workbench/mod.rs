@@ -15,8 +15,8 @@ use std::path::Path;
 
 pub use examine::{Examination, Target};
 pub use keys::find as find_keys;
-pub(crate) use overlaps::commit_tree;
 pub use overlaps::{Conflicts, Contender, Pairing};
+pub(crate) use work::{Stage, Work};
 
 use crate::error::{Error, Result, damaged_error};
 use crate::git::{Git, is_object_id, lossy_string, split_at_nul};

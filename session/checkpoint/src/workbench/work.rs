@@ -51,16 +51,21 @@ pub(super) fn is_plain(file: &Entry) -> bool {
 }
 
 /// A temporary index and work tree.
-pub(super) struct Stage<'a> {
+pub(crate) struct Stage<'a> {
     store: &'a Store,
     dir: tempfile::TempDir,
 }
 
 impl<'a> Stage<'a> {
-    /// The index has `tree`, and the work tree is empty.
-    pub(super) fn of(store: &'a Store, tree: &str) -> Result<Self> {
+    pub(crate) fn empty(store: &'a Store) -> Result<Self> {
         let stage = Self { store, dir: tempfile::tempdir_in(&store.scratch).with_path(&store.scratch)? };
         std::fs::create_dir(stage.top()).with_path(&store.scratch)?;
+        Ok(stage)
+    }
+
+    /// The index has `tree`, and the work tree is empty.
+    pub(super) fn of(store: &'a Store, tree: &str) -> Result<Self> {
+        let stage = Self::empty(store)?;
         stage.git("read-tree").args([tree]).run()?;
         Ok(stage)
     }
@@ -69,12 +74,12 @@ impl<'a> Stage<'a> {
         self.dir.path().join("tree")
     }
 
-    pub(super) fn git(&self, arguments: &str) -> Git {
+    pub(crate) fn git(&self, arguments: &str) -> Git {
         let git = self.store.git_in(&self.top(), arguments).env("GIT_WORK_TREE", self.top());
         git.env("GIT_INDEX_FILE", self.dir.path().join("index"))
     }
 
-    pub(super) fn write(&self, files: &[Entry]) -> Result<()> {
+    pub(crate) fn write(&self, files: &[Entry]) -> Result<()> {
         let permissions = TreeMetadata::with_default_permissions();
         TreeWriter::for_private_directory(&self.top()).write_entries(self.store, files, &permissions, &|_| ())
     }
@@ -93,7 +98,7 @@ impl<'a> Stage<'a> {
             .collect())
     }
 
-    fn set<'e>(&self, files: impl Iterator<Item = &'e Entry>) -> Result<()> {
+    pub(crate) fn set<'e>(&self, files: impl Iterator<Item = &'e Entry>) -> Result<()> {
         let records =
             files.map(|file| [format!("{:o} {}\t", file.mode, file.id).as_bytes(), &file.path].concat());
         self.git("update-index -z --index-info").run_with_input(&join_terminated(records, 0)).map(drop)
@@ -101,19 +106,19 @@ impl<'a> Stage<'a> {
 }
 
 /// A checkpoint that has been taken in.
-pub(super) struct Work<'a> {
+pub(crate) struct Work<'a> {
     pub(super) store: &'a Store,
-    pub(super) checkpoint: &'a Checkpoint,
+    pub(crate) checkpoint: &'a Checkpoint,
     pub(super) manifest: Manifest,
 }
 
 impl<'a> Work<'a> {
-    pub(super) fn read(store: &'a Store, checkpoint: &'a Checkpoint) -> Result<Self> {
+    pub(crate) fn read(store: &'a Store, checkpoint: &'a Checkpoint) -> Result<Self> {
         Ok(Self { store, checkpoint, manifest: store.read_manifest(&checkpoint.commit)? })
     }
 
     /// The repository at `prefix` and its HEAD, if it has a commit.
-    pub(super) fn repository(&self, prefix: &[u8]) -> Option<(&RepositoryState, &str)> {
+    pub(crate) fn repository(&self, prefix: &[u8]) -> Option<(&RepositoryState, &str)> {
         let state = self.manifest.repositories.iter().find(|state| state.prefix.0 == prefix)?;
         Some((state, state.head.as_deref().filter(|_| state.format == self.store.format)?))
     }
@@ -132,7 +137,7 @@ impl<'a> Work<'a> {
     }
 
     /// The tree of a commit with all the work in one repository. A filter's changed files are in clear, so it must not be published.
-    pub(super) fn tree_to_commit(&self, state: &RepositoryState, head: &str) -> Result<String> {
+    pub(crate) fn tree_to_commit(&self, state: &RepositoryState, head: &str) -> Result<String> {
         let (stage, mut changes) = (Stage::of(self.store, head)?, self.changes(state, head)?);
         if !changes.is_empty() {
             let edited = changes.iter().filter(|change| is_plain(&change.old) && is_plain(&change.new));

@@ -8,7 +8,7 @@ use stratavore_checkpoint::{
     Checkpoint, CheckpointRequest, Error, NewCheckpoint, Result, Vault, clone_work_tree,
 };
 
-use crate::world::{SMALL, World, inner_home};
+use crate::world::{SMALL, World, inner_home, pull_to};
 
 #[test]
 fn a_hostile_repository_runs_nothing_and_is_not_written() {
@@ -60,13 +60,13 @@ fn a_forged_checkpoint_writes_nothing_outside_its_directory() {
         assert!(world.vault.restore(&bad, &world.at("b"), &|_| ()).is_err(), "{extra} {edit}");
         world.vault.restore_agent_files(&bad, &world.at("agent")).ok();
         world.vault.rewind(&bad, world.last(), &world.at("a")).ok();
-        world.vault.pull(&bad, &world.at("a"), "s", "Work", &|_| ()).ok();
+        world.vault.pull(&bad, &world.at("a"), &pull_to("s"), &|_| ()).ok();
         assert_eq!(world.sh("", "ls -A outside; find . -name x -o -name b; rm -f a/l"), "", "{extra} {edit}");
     }
     let edit = format!(r#"s|"config":\[|&["filter.x.clean","touch {}"],|"#, world.at("ran").display());
     let bad = forged(&world, r"100644 blob $out\tnew\n", &edit);
     world.vault.restore(&bad, &world.at("b"), &|_| ()).unwrap();
-    world.vault.pull(&bad, &world.at("a"), "t", "Work", &|_| ()).unwrap();
+    world.vault.pull(&bad, &world.at("a"), &pull_to("t"), &|_| ()).unwrap();
     world.sh("b", "git add .; test ! -e ~/ran");
 }
 
@@ -87,6 +87,7 @@ fn first(home: &Path) -> Result<Option<NewCheckpoint>> {
         agent_files: &[],
         base: None,
         last: None,
+        baseline: None,
         histories: &[],
         secrets: &[],
     };

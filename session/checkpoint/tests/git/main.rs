@@ -4,12 +4,15 @@
 
 mod bad_input;
 mod inputs;
+mod merge;
 mod mirror;
 mod overlaps;
 mod publish;
 mod pull;
+mod random_merges;
 mod speed;
 mod states;
 mod storage;
+mod workflow;
 mod worktree;
 mod world;

@@ -42,3 +42,15 @@ fn an_empty_repository_and_one_with_sha256_give_trees_too() {
     start(&world, "b", "full");
     assert_eq!(world.sh("full", "git fsck; git rev-parse --show-object-format; ls").trim(), "sha256\nfile");
 }
+
+#[test]
+fn a_shallow_repository_gives_what_a_clone_of_it_has() {
+    let mut world = World::new("git init -q; touch first; save first");
+    for tree in ["one", "two"] {
+        let renew = "rm -rf ../b; git clone -q --bare --depth 1 file://$PWD ../b";
+        world.sh("a", &format!("git commit -q --allow-empty -m gap; touch {tree}; save {tree}; {renew}"));
+        start(&world, "b", tree);
+        assert_eq!(world.sh(tree, "git fsck --no-dangling; git status -s; git log --format=%s"), tree);
+    }
+    world.round_trip("two", "moved");
+}

@@ -1,15 +1,15 @@
 //! Tests of pulling a session's work into the user's own repository as a branch.
 
-use stratavore_checkpoint::Error;
+use stratavore_checkpoint::{BranchName, Error, PullOptions};
 use stratavore_needs as needs;
 
-use crate::world::{SMALL, World};
+use crate::world::{SMALL, World, pull_to};
 
 /// Sets up a repository with `script`, restores a checkpoint of `from` in `b`, runs the script `work` there and takes another
 /// checkpoint.
 fn session_elsewhere(script: &str, from: &str, work: &str) -> World {
     let mut world = World::new(script);
-    world.take(from);
+    world.root = Some(world.take(from).checkpoint);
     world.restore("b");
     world.sh("b", work);
     world.take("b");
@@ -159,4 +159,49 @@ fn a_worktree_of_a_nested_repository_is_named() {
         session_elsewhere(SMALL, "a", "git clone -q . inner; git -C inner worktree add -q ../w; echo 2 >w/f");
     let notes = world.pull("a").unwrap().notes;
     assert!(notes.concat().contains("Not pulled: w/, a worktree"), "{notes:?}");
+}
+
+#[test]
+fn only_the_refs_that_the_session_has_changed_are_pulled() {
+    let script = format!(
+        "{SMALL}; for b in same moved; do git switch -qc $b main; touch $b; save $b; git tag v$b; done; git switch -q main"
+    );
+    let world = session_elsewhere(&script, "a", "git switch -q moved; touch x; save x; git switch -q main");
+    world.sh("a", "git branch -D same moved; git tag -d vsame vmoved");
+    assert_eq!(world.pull("a").unwrap().notes, ["The session's branch moved is in the branch s-moved."]);
+}
+
+#[test]
+fn the_branch_of_another_session_is_never_replaced() {
+    // The second is a branch that an earlier release has pulled.
+    for afterwards in [":", "git update-ref -d refs/stratavore/pulled-from/1/s"] {
+        let mut world = session_elsewhere(SMALL, "a", "echo 2 >f");
+        world.pull("a").unwrap();
+        world.sh("a", afterwards);
+        let exact = PullOptions { session: "2".into(), ..pull_to("s") };
+        let preferred = PullOptions { branch: BranchName::Preferred("s".into()), ..exact.clone() };
+        for content in [3, 4] {
+            world.sh("b", &format!("echo {content} >f"));
+            world.take("b");
+            assert!(matches!(world.pull_with("a", exact.clone()), Err(Error::CannotSetBranch { .. })));
+            assert_eq!(world.pull_with("a", preferred.clone()).unwrap().branch, "s.2");
+            assert_eq!(world.sh("a", "git show s:f s.2:f"), format!("2\n{content}"));
+        }
+        world.sh("a", "git branch -D s");
+        world.pull_with("a", exact).unwrap();
+    }
+}
+
+#[test]
+fn a_subdirectory_ignores_what_git_ignores_there() {
+    let script = "git init -q; mkdir -p apps/api .git/info; echo '!own.log' >apps/api/.gitignore; echo private >.git/info/exclude
+        printf '%s\\n' node_modules/ '*.log' /top '/apps/*/dist' '**/api/gen' 'apps/**/tmp' 'apps/web/x' 'a?ps/[a-c]pi/y' >.gitignore
+        printf '%s\\n' '!api/kept.log' /api/out/ >apps/.gitignore; save first";
+    let work = "for d in . deep; do mkdir -p $d/{node_modules,out}
+        touch $d/{node_modules/i,out/i,a.log,own.log,kept.log,top,dist,gen,tmp,x,y,private}; done";
+    let world = session_elsewhere(script, "a/apps/api", work);
+    let expected = world.sh("a/apps/api", &format!("{work}; git ls-files -o --exclude-standard"));
+    let changes = world.vault.changed_files(world.root.as_ref().unwrap(), world.last()).unwrap();
+    assert_eq!(Vec::from_iter(changes.iter().map(|change| &change.path)), Vec::from_iter(expected.lines()));
+    assert_eq!(world.pull("a").unwrap().files_changed as usize, changes.len());
 }

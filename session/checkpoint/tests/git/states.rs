@@ -164,6 +164,7 @@ fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
         agent_files: &[],
         base: last,
         last,
+        baseline: None,
         histories: &[],
         secrets: &[],
     };
@@ -184,6 +185,7 @@ fn take_with_secrets(world: &World, secrets: &[&str]) -> String {
         agent_files: &[],
         base: None,
         last: None,
+        baseline: None,
         histories: &[],
         secrets: &Vec::from_iter(secrets.iter().map(ToString::to_string)),
     };

@@ -2,7 +2,7 @@
 
 use stratavore_checkpoint::Error;
 
-use crate::world::{SMALL, World, sent};
+use crate::world::{SMALL, World, pull_to, sent};
 
 const NOISE: &str = "head -c 200000 /dev/urandom";
 
@@ -121,7 +121,7 @@ fn a_borrowed_repository_that_lacks_a_branch_is_enough_for_pull_but_not_restore(
     vault.borrow_from(&world.at("other")).unwrap();
     assert_eq!(vault.missing_packs(&checkpoint), checkpoint.packs[1..]);
     let vault = world.fetch(vault);
-    vault.pull(&checkpoint, &world.at("other"), "s", "Work", &|_| ()).unwrap();
+    vault.pull(&checkpoint, &world.at("other"), &pull_to("s"), &|_| ()).unwrap();
     assert!(matches!(vault.restore(&checkpoint, &world.at("b"), &|_| ()), Err(Error::MissingPack { .. })));
     world.fetch(vault).restore(&checkpoint, &world.at("b"), &|_| ()).unwrap();
 }

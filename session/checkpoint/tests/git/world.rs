@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use stratavore_checkpoint::{
-    Checkpoint, CheckpointRequest, History, NewCheckpoint, PackDir, PulledBranch, Result, SharedHistory,
-    Vault, Workbench,
+    Baseline, BranchName, Checkpoint, CheckpointRequest, History, NewCheckpoint, PackDir, PullOptions,
+    PulledBranch, Result, SharedHistory, Vault, Workbench,
 };
 
 pub(crate) const SECRET: &str = "made-up-key-0123456789";
@@ -18,6 +18,8 @@ pub(crate) struct World {
     pub(crate) vault: Vault,
     pub(crate) histories: Vec<History>,
     pub(crate) base: Option<Checkpoint>,
+    pub(crate) baseline: Option<Baseline>,
+    pub(crate) root: Option<Checkpoint>,
 }
 
 impl World {
@@ -25,7 +27,7 @@ impl World {
     pub(crate) fn new(script: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let vault = Vault::open(&dir.path().join("vault")).unwrap();
-        let world = Self { dir, vault, histories: Vec::new(), base: None };
+        let world = Self { dir, vault, histories: Vec::new(), base: None, baseline: None, root: None };
         let config = "[user]\nname=P\nemail=p@example.org\n[init]\ndefaultBranch=main\ntemplateDir=\n\
             [protocol]\nallow=always\n[gc]\nauto=0\n[maintenance]\nauto=false\n[uploadpack]\nallowFilter=true\n";
         fs::write(world.at(".gitconfig"), config).unwrap();
@@ -65,6 +67,7 @@ impl World {
             agent_files: &["plans".into(), "todo/s.json".into(), "absent".into()],
             base: self.base.as_ref(),
             last,
+            baseline: self.baseline.as_ref(),
             histories: &self.histories,
             secrets: &[SECRET.into(), "1".into()],
         };
@@ -160,9 +163,17 @@ impl World {
 
     /// Pulls the last checkpoint into `repository` as the branch `s`.
     pub(crate) fn pull(&self, repository: &str) -> Result<PulledBranch> {
+        self.pull_with(repository, pull_to("s"))
+    }
+
+    pub(crate) fn pull_with(&self, repository: &str, options: PullOptions) -> Result<PulledBranch> {
         let vault = self.new_vault();
         vault.borrow_from(&self.at(repository))?;
-        self.fetch(vault).pull(self.last(), &self.at(repository), "s", "Work", &|_| ())
+        for pack in self.root.iter().flat_map(|root| vault.missing_packs(root)) {
+            fs::copy(self.at("store").join(&pack.name), vault.pack_path(&pack)).unwrap();
+        }
+        let options = PullOptions { root: self.root.clone(), ..options };
+        self.fetch(vault).pull(self.last(), &self.at(repository), &options, &|_| ())
     }
 
     pub(crate) fn files(&self, tree: &str) -> String {
@@ -195,6 +206,15 @@ fn output(command: &mut Command) -> String {
     let text = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
     assert!(output.status.success(), "{command:?}\n{text}\n{}", String::from_utf8_lossy(&output.stderr));
     text
+}
+
+pub(crate) fn pull_to(branch: &str) -> PullOptions {
+    PullOptions {
+        session: "1".into(),
+        branch: BranchName::Exact(branch.into()),
+        message: "Work".into(),
+        root: None,
+    }
 }
 
 pub(crate) fn inner_home() -> Option<PathBuf> {

@@ -1,0 +1,96 @@
+//! Sets a pulled branch, and remembers whose it is.
+
+use super::{PULLED_REF_PREFIX, Pull};
+use crate::error::{Error, Result};
+use crate::git::split_at_nul;
+use crate::repository::Repository;
+
+/// `SESSION/BRANCH` below this says that the branch was pulled from that session.
+pub(super) const OWNER_REF_PREFIX: &str = "refs/stratavore/pulled-from/";
+
+/// Each pulled branch, after the id of its session.
+fn owners(local: &Repository) -> Result<Vec<(String, String)>> {
+    let refs =
+        local.query("for-each-ref --format=%(refname:lstrip=3)").args([OWNER_REF_PREFIX]).run_to_string()?;
+    let pairs = refs.lines().filter_map(|line| line.split_once('/'));
+    Ok(pairs.map(|(session, branch)| (session.into(), branch.into())).collect())
+}
+
+impl Pull<'_> {
+    /// The name under which this session has been pulled in place of `wanted`, or else `wanted`.
+    pub(super) fn known_name(&self, local: &Repository, wanted: &str) -> Result<String> {
+        let is_variant = |branch: &str| {
+            branch == wanted
+                || branch
+                    .rsplit_once('.')
+                    .is_some_and(|(stem, number)| stem == wanted && number.parse::<u32>().is_ok())
+        };
+        let known = owners(local)?
+            .into_iter()
+            .find(|(session, branch)| session == self.session && is_variant(branch));
+        Ok(known.map_or_else(|| wanted.into(), |(_, branch)| branch))
+    }
+
+    /// The first of `BRANCH`, `BRANCH.2` and so on that is not another session's.
+    pub(super) fn free_name(&self, local: &Repository, commit: &str) -> Result<String> {
+        let mut name = self.known_name(local, self.branch)?;
+        let mut number = 1;
+        while self.is_taken(local, &name, commit)? {
+            number += 1;
+            name = format!("{}.{number}", self.branch);
+        }
+        Ok(name)
+    }
+
+    fn is_taken(&self, local: &Repository, branch: &str, commit: &str) -> Result<bool> {
+        let Some(pulled) = local.resolve(&format!("{PULLED_REF_PREFIX}{branch}"))? else { return Ok(false) };
+        if local.resolve(&format!("refs/heads/{branch}"))?.is_none() {
+            return Ok(false);
+        }
+        Ok(match owners(local)?.iter().find(|(_, owned)| owned == branch) {
+            Some((session, _)) => session != self.session,
+            // Earlier releases recorded no session, so their branch may move only if it loses nothing.
+            None => !local.git("rev-list -1").args([&pulled, "--not", commit]).run()?.is_empty(),
+        })
+    }
+
+    pub(super) fn set_branch(&self, local: &Repository, commit: &str) -> Result<()> {
+        let name = local.branch_ref(self.branch)?;
+        let pulled_ref = format!("{PULLED_REF_PREFIX}{}", self.branch);
+        let refuse = |why| Err(Error::CannotSetBranch { branch: self.branch.into(), why });
+        let mut updates = match local.resolve(&name)? {
+            None => format!("create {name} {commit}\n"),
+            Some(current) if current == commit => return Ok(()),
+            Some(_) if self.is_taken(local, self.branch, commit)? => {
+                return refuse("an earlier pull has put other work there");
+            }
+            Some(current) => {
+                let worktrees = local.query("worktree list --porcelain -z").run()?;
+                if split_at_nul(&worktrees).any(|line| line.strip_prefix(b"branch ") == Some(name.as_bytes()))
+                {
+                    return refuse("it is checked out, and a pull does not update checked-out files");
+                }
+                let last_pulled = local.resolve(&pulled_ref)?;
+                if !local
+                    .git("rev-list -1")
+                    .args([&current, "--not", commit])
+                    .args(last_pulled)
+                    .run()?
+                    .is_empty()
+                {
+                    return refuse("it has commits that did not come from the session");
+                }
+                format!("update {name} {commit} {current}\n")
+            }
+        };
+        for (session, branch) in owners(local)? {
+            if branch == self.branch && session != self.session {
+                updates += &format!("delete {OWNER_REF_PREFIX}{session}/{branch}\n");
+            }
+        }
+        updates += &format!("update {pulled_ref} {commit}\n");
+        updates += &format!("update {OWNER_REF_PREFIX}{}/{} {commit}\n", self.session, self.branch);
+        let git = local.git("update-ref --stdin -m").args(["stratavore pull"]).with_user_config();
+        git.run_with_input(updates.as_bytes()).map(drop)
+    }
+}
