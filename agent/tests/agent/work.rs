@@ -266,7 +266,9 @@ fn w5_work_in_a_worktree_is_checked_and_published() {
     let mut world = World::new(":");
     world.work.terms.checks.commands = vec!["! grep broken a".into()];
     world.work.publishing.as_mut().unwrap().pushed.clear();
-    world.session("git reset -q --hard main; git worktree add -q .claude/worktrees/w");
+    world.session("git reset -q --hard main");
+    world.work.terms.baseline = Some(stratavore_checkpoint::Baseline::read(&world.start.tree, None).unwrap());
+    world.session("git worktree add -q .claude/worktrees/w");
     for (content, state) in [("broken", "failed"), ("mended", "passed")] {
         world.session(&format!("echo {content} >.claude/worktrees/w/a"));
         assert_eq!(

@@ -15,6 +15,7 @@ use crate::errors::{OK, Result};
 use crate::session::content::Content;
 use crate::session::tree::{self, TempVault};
 use crate::session::{self, content, env_variable, failed_to};
+use crate::view::result::ResultJson;
 use crate::{complete, filter, view};
 
 #[derive(Debug, Clone, Args)]
@@ -50,6 +51,8 @@ pub(super) struct PulledJson {
     resume: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     other_branches: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<ResultJson>,
 }
 
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
@@ -95,6 +98,9 @@ pub(super) async fn pull_session(
             fields.directory = Some(dir.to_string_lossy().into_owned());
         }
     }
+    view::result::announce(&session);
+    warn_about_later_edits(&session, &content);
+    fields.result = session.result.as_ref().map(ResultJson::from);
     if args.conversation {
         // These are the coding agent's transcript files.
         let files = std::mem::take(&mut content.transcript_files)
@@ -114,6 +120,19 @@ pub(super) async fn pull_session(
         fields.resume = Some(command);
     }
     Ok((sentence_parts.join("; "), fields))
+}
+
+/// A pull has the newest files, so that no edit by `exec` or `cp` is lost. The result says nothing about those.
+fn warn_about_later_edits(session: &Session, content: &Content) {
+    let mut checkpoints = content.checkpoints.iter().map(|(_, record)| &record.checkpoint);
+    let judged = checkpoints.find(|checkpoint| {
+        session.result.as_ref().is_some_and(|result| result.checkpoint == checkpoint.commit)
+    });
+    if judged.zip(checkpoints.next_back()).is_some_and(|(judged, newest)| judged.tree != newest.tree) {
+        view::print_message(
+            "note: its files have changed since that result, and no check has seen those changes",
+        );
+    }
 }
 
 /// Fetches the newest checkpoint, and says what is wrong with it.

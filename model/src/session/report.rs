@@ -22,6 +22,7 @@ pub struct TaskReport {
     pub edited_tests: Vec<String>,
     pub added_tests: u32,
     pub rewritten: Vec<String>,
+    pub elsewhere: Vec<String>,
 }
 
 impl TaskReport {
@@ -30,7 +31,13 @@ impl TaskReport {
         self.answer_is_cut |= self.answer.len() > ANSWER_BYTES_MAX;
         self.answer.truncate(self.answer.floor_char_boundary(ANSWER_BYTES_MAX));
         self.problem.iter_mut().for_each(shorten);
-        for list in [&mut self.denied, &mut self.left_running, &mut self.edited_tests, &mut self.rewritten] {
+        for list in [
+            &mut self.denied,
+            &mut self.left_running,
+            &mut self.edited_tests,
+            &mut self.rewritten,
+            &mut self.elsewhere,
+        ] {
             if list.len() > ENTRIES_MAX {
                 let rest = list.split_off(ENTRIES_MAX);
                 list.push(format!("and {} more", rest.len()));
@@ -52,6 +59,7 @@ impl TaskReport {
     pub(super) fn remarks(&self) -> impl Iterator<Item = String> {
         [
             ("it has changed existing tests or checks", &self.edited_tests),
+            ("this is neither checked nor handed on", &self.elsewhere),
             ("these tool calls were denied", &self.denied),
             ("this was still running, and was stopped", &self.left_running),
             ("these files change whenever the checks run", &self.rewritten),

@@ -43,6 +43,7 @@ fn verdict(state: &State, session: &SessionRecord, spec: &RunnerSpec) -> Verdict
             Progress::Succeeded(done, checkpoint) => handed.extend(done.resume_point.map(|point| Handed {
                 session: done.id,
                 epoch: point.epoch,
+                accepted_despite: done.result(state).and_then(|result| result.reason),
                 checkpoint,
             })),
         }

@@ -79,6 +79,9 @@ pub struct Handed {
     pub session: Uuid,
     pub epoch: Epoch,
     pub checkpoint: String,
+    /// Why it has not succeeded, if a person has accepted it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted_despite: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

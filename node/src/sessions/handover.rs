@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use stratavore_adapter::answer::Answer;
 use stratavore_checkpoint::{Checkpoint, MergePlan, TaskRun, Tip};
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::{
@@ -121,7 +122,13 @@ impl Sessions {
                 .to_owned();
             let (is_cut, lacks) = (answer.len() < legacy.answer.len(), &legacy.last.checkpoint);
             let left_out = lacks.left_out.iter().take(lacks.unsaved as usize).cloned().collect();
-            predecessors.push(Predecessor { name: named.name.clone(), answer, is_cut, left_out });
+            predecessors.push(Predecessor {
+                name: named.name.clone(),
+                accepted_despite: one.accepted_despite.clone(),
+                answer,
+                is_cut,
+                left_out,
+            });
             tips.push(Tip { name: named.name.clone(), at: ancestry.range(..key_of(one)).count() });
             legacies.insert(key_of(one), legacy);
         }
@@ -166,12 +173,12 @@ impl Sessions {
         let end = conversation::journal_ends(self, &scope).await?.into_iter().find(|end| end.epoch == epoch);
         let mut records = Records::until(self, &scope, end).await?;
         let (mut first, mut last, mut root, mut answer, mut pinned, mut terms) =
-            (None, None, None, String::new(), None, None);
+            (None, None, None, Answer::default(), None, None);
         let mut earlier = BTreeSet::new();
         let mut inherited = Vec::new();
         while let Some(record) = records.next(self).await? {
             match record {
-                Record::Said { role, text } if role == "agent" => answer = text,
+                Record::Said { role, text } => answer.see(&role, &text),
                 Record::Pinned(found) => pinned = Some(found),
                 Record::Terms(found) => terms = Some(found),
                 Record::Handover(handover) => {
@@ -195,6 +202,7 @@ impl Sessions {
         let last =
             last.ok_or_else(|| Error::Unavailable(format!("the store lacks the last files of {name}")))?;
         let root = root.or(first).unwrap_or_else(|| last.checkpoint.clone());
+        let answer = answer.text().unwrap_or_default().into();
         Ok(Legacy { scope, root, earlier, inherited, last, answer, pinned, terms })
     }
 }

@@ -109,7 +109,7 @@ message!(model::workflow::Task as Task { project, name, count, no_queue, spec, a
 numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);
 message!(model::workflow::Step as Step { after, skipped_because, attempt });
 message!(model::workflow::Predecessor as Predecessor { id, name, handed });
-message!(model::workflow::Handed as Handed { session, epoch, checkpoint });
+message!(model::workflow::Handed as Handed { session, epoch, checkpoint, accepted_despite });
 message!(model::workflow::Attempt as Attempt { task, name, rule, publishes, is_chosen });
 message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });

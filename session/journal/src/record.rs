@@ -82,7 +82,10 @@ pub struct Handover {
 #[serde(default)]
 pub struct Predecessor {
     pub name: String,
-    /// What its model said last.
+    /// Why it has not succeeded, if a person has accepted it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted_despite: Option<String>,
+    /// What its model has said last about its task.
     pub answer: String,
     /// `answer` lacks its end.
     pub is_cut: bool,

@@ -48,6 +48,10 @@ pub fn for_person(handover: &Handover, terms: &Terms) -> Vec<String> {
             predecessor.left_out.join(", ")
         ));
     }
+    notes.extend(handover.predecessors.iter().filter_map(|predecessor| {
+        let failure = predecessor.accepted_despite.as_ref()?;
+        Some(format!("a person has accepted {}, which had not succeeded ({failure})", predecessor.name))
+    }));
     notes.extend(terms.merge_notes.iter().cloned());
     let conflicts = &terms.conflicts;
     if !conflicts.is_empty() {

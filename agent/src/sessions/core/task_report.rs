@@ -21,6 +21,8 @@ pub struct Expectations {
 pub(super) fn of_history(history: &History) -> TaskReport {
     let facts = history.reader.task_facts();
     let answer = history.answer.text().unwrap_or_default();
+    let location =
+        history.newest_checkpoint.as_ref().and_then(|newest| newest.checkpoint.line.location.as_ref());
     TaskReport {
         answer: answer[..answer.floor_char_boundary(ANSWER_BYTES_MAX)].into(),
         answer_is_cut: answer.len() > ANSWER_BYTES_MAX,
@@ -30,6 +32,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         left_running: history.verdict.left_running.iter().cloned().chain(facts.timed_out).collect(),
         edited_tests: history.test_changes.edited.clone(),
         added_tests: history.test_changes.added,
+        elsewhere: location.map(|location| location.elsewhere.clone()).unwrap_or_default(),
         rewritten: history.verdict.rewritten.clone(),
     }
 }

@@ -193,7 +193,11 @@ impl Branch<'_> {
         if self.git.is_ancestor(&tip, "HEAD") {
             return Ok(None);
         }
-        self.bring_in(&tip, None, true).map(|_| Some(path))
+        self.bring_in(&tip, None, true)?;
+        if self.conflicts()?.is_empty() {
+            self.commit(&subject())?;
+        }
+        Ok(Some(path))
     }
 
     /// The newest commit of HEAD that the remote branch is known to have had.

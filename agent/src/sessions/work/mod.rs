@@ -304,7 +304,7 @@ impl<'a> Steward<'a> {
 
     /// The top of the tree, or the linked worktree that has the work.
     fn work_directory(&self) -> io::Result<PathBuf> {
-        stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.first_commit.as_deref())
+        stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
             .map_err(io::Error::other)
     }
 
@@ -325,7 +325,28 @@ impl<'a> Steward<'a> {
             let failure = format!("has left conflicts in {}", names(&conflicts));
             return Ok(vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]);
         }
-        self.unmerged_predecessors().map_or_else(|| self.check(round), |finding| Ok(vec![finding]))
+        self.unmerged_predecessors()
+            .or_else(|| self.scattered_work())
+            .map_or_else(|| self.check(round), |finding| Ok(vec![finding]))
+    }
+
+    /// Checks that pass on a part of the work say nothing about the task.
+    fn scattered_work(&self) -> Option<Finding> {
+        let is_due = self.work.has_check_commands() || self.work.publishing.is_some();
+        let location = stratavore_checkpoint::locate_work(
+            &self.start.tree,
+            self.work.terms.baseline.as_ref().filter(|_| is_due),
+        )
+        .ok()??;
+        let others =
+            Vec::from_iter(location.elsewhere.into_iter().filter(|place| place.contains("in the worktree")));
+        let place = self.start.tree.join(location.worktree.unwrap_or_default());
+        let advice = format!(
+            "Only the files in {} are checked and handed on. Bring there what belongs to the task, and remove the other worktrees that you have made.",
+            place.display()
+        );
+        (!others.is_empty())
+            .then(|| Finding::new("git worktree", format!("leaves out {}", others.join(", ")), Some(advice)))
     }
 
     /// The conflicts between the task's predecessors that are still there.

@@ -74,8 +74,12 @@ fn play(habits: &[Habit]) -> SessionFarm {
     for habit in habits {
         let name = habit.name;
         let next = format!("{name}-next");
-        farm.launch("web", &["--from", ".", "--name", name], &habit.command());
-        farm.launch("web", &["--after", name, "--name", &next], &["sh", "-c", &format!("({FILES}) >.seen")]);
+        drop(farm.launch("web", &["--from", ".", "--name", name], &habit.command()));
+        drop(farm.launch(
+            "web",
+            &["--after", name, "--name", &next],
+            &["sh", "-c", &format!("({FILES}) >.seen")],
+        ));
         let (files, answer) = habit.run_directly(&farm);
 
         let waited = farm.cli(&["wait", name, "--propagate-exit"]);
@@ -152,6 +156,8 @@ fn a_model_that_uses_git() {
             .with(&["-w", "w"])
             .in_worktree()
             .ends("checks_failed", "sh test.sh"),
+        habit("scatters", "run: touch out ;; worktree: w ;; run: echo broken >file")
+            .ends("checks_failed", "worktrees/w"),
         habit("commits", "run: echo two >file; git commit -qam two && echo more >out"),
         habit("amends", "run: echo two >file; git commit -qa --amend -m again && echo more >out"),
         habit("switches", "run: git switch -qc other; echo two >file; git commit -qam two && echo more >out"),
@@ -184,22 +190,22 @@ fn a_slash_command_gets_the_briefing_and_a_stopped_or_acp_task_its_result() {
     farm.laptop("mkdir -p .claude/commands; echo 'Implement [$ARGUMENTS].' >.claude/commands/implement.md");
     farm.repository();
     let flags = ["--from", ".", "--name", "plan", "--check", "true", "--task", "say: Use quinces"];
-    farm.launch("web", &flags, &["opencode", "acp"]);
+    drop(farm.launch("web", &flags, &["opencode", "acp"]));
     for (name, format) in [("driven", &[][..]), ("own", &["--output-format=json"])] {
         let task = format!("/implement {name}");
-        farm.launch(
+        drop(farm.launch(
             "web",
             &["--after", "plan", "--name", name, "--task", &task],
             &[&CLAUDE[..], format].concat(),
-        );
+        ));
         farm.cli(&["wait", name, "--propagate-exit"]).ok();
         assert!(farm.request_with(&format!("Implement [{name}].")).contains("> Use quinces"));
     }
-    farm.launch(
+    drop(farm.launch(
         "web",
         &words("--from . --name slow"),
         &["claude", "-p", "--output-format=json", "wait: 300"],
-    );
+    ));
     farm.request_with("wait: 300");
     farm.cli(&["kill", "slow"]).ok();
     assert_ne!(farm.cli(&words("wait slow --propagate-exit")).says(&["slow: stopped"]).code, Some(0));

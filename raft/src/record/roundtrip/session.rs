@@ -58,7 +58,12 @@ fn session_record() -> SessionRecord {
     let phases = vec![Phase { name: "files".into(), ms: 9 }];
     let start =
         Some(Box::new(Start { phases, waits_for: "w".into(), notes: vec!["n".into()], inputs: "i".into() }));
-    let handed = Some(Handed { session: SESSION_ID, epoch: EPOCH, checkpoint: "c".into() });
+    let handed = Some(Handed {
+        session: SESSION_ID,
+        epoch: EPOCH,
+        checkpoint: "c".into(),
+        accepted_despite: Some("f".into()),
+    });
     let attempt = Attempt {
         task: SESSION_ID,
         name: "t".into(),
