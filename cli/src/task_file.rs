@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use stratavore_settings::yaml_lint::{self, Finding, Usage};
 
 pub const ENTRIES_MAX: usize = 1000;
 
@@ -22,6 +23,17 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, String> {
         1..=ENTRIES_MAX => Ok(entries),
         count => Err(format!("the file has {count} entries; 1 to {ENTRIES_MAX} are allowed")),
     }
+}
+
+/// Where YAML changes a prompt or a command.
+#[must_use]
+pub fn lint(text: &str) -> Vec<Finding> {
+    yaml_lint::lint(text, |keys| match keys.strip_prefix(&["<<"]).unwrap_or(keys) {
+        ["task" | "message"] => Usage::Prompt,
+        ["check" | "checks"] => Usage::Shell,
+        ["command" | "env", ..] => Usage::Argument,
+        _ => Usage::Other,
+    })
 }
 
 /// Converts the value of one key of an entry to option values. A list gives one option value for each item. A map, as used for

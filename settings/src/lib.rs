@@ -30,6 +30,7 @@ pub mod timer;
 mod tree;
 pub mod write;
 mod yaml;
+pub mod yaml_lint;
 
 pub use error::{ConfigError, format_error_chain};
 pub use layers::load;

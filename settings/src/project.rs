@@ -1,5 +1,5 @@
 //! Reads `.stratavore.yaml`, the project settings at the top of a work tree, when a runner is launched. The sections `workspace` and
-//! `checks` are skipped here; a session's host reads them with the crate `checkpoint`.
+//! `checks` are only linted here; a session's host reads them with the crate `checkpoint`.
 
 use std::fs::File;
 use std::io::Read;
@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::quotas::{self, Quota};
 use crate::yaml::{self, Leaf};
+use crate::yaml_lint::{self, Finding, Usage};
 use crate::{amount, file};
 
 pub const NAME: &str = ".stratavore.yaml";
@@ -72,6 +73,11 @@ impl ProjectFile {
             format!("line {line}: {}", why.replace("log: {level: info}", "quotas: {max_runners: 3}"))
         })?;
         let mut parsed = Self::default();
+        let findings = lint(text);
+        if let Some(error) = findings.iter().find(|finding| finding.is_error()) {
+            return Err(error.to_string());
+        }
+        parsed.warnings = warnings(&findings);
         for mut leaf in leaves {
             leaf.path = leaf.path.trim().to_lowercase().replace('-', "_");
             let renamed = quotas::rename(&mut leaf);
@@ -141,6 +147,24 @@ impl ProjectFile {
             None => Ok(()),
         }
     }
+}
+
+/// Where YAML changes a command of the file.
+#[must_use]
+pub fn lint(text: &str) -> Vec<Finding> {
+    yaml_lint::lint(text, |keys| match keys {
+        ["checks"] | ["checks", "commands"] | ["workspace", "setup" | "refresh"] => Usage::Shell,
+        // `! secret.env` would carry the very file that was to be left out.
+        ["workspace", "carry" | "inputs"] => Usage::Argument,
+        _ => Usage::Other,
+    })
+}
+
+/// The first findings that are not errors, as they are shown.
+#[must_use]
+pub fn warnings(findings: &[Finding]) -> Vec<String> {
+    let warnings = findings.iter().filter(|finding| !finding.is_error());
+    warnings.take(WARNINGS_MAX).map(|finding| format!("{NAME}, {finding}")).collect()
 }
 
 /// Makes untrusted text from a repository safe to store and print: one line of limited length without control characters.

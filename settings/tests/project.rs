@@ -58,3 +58,54 @@ fn a_file_with_an_unreadable_limit_is_refused_with_the_cause() {
     std::os::unix::fs::symlink(".stratavore.yml", dir.path().join(NAME)).unwrap();
     assert!(ProjectFile::read(dir.path()).unwrap_err().contains("symbolic link"));
 }
+
+#[test]
+fn a_command_that_yaml_would_invert_or_break_is_refused() {
+    for (text, cause) in [
+        ("checks:\n  - make\n  - ! grep -q TODO file\n", "line 3: YAML takes `!` for a tag"),
+        ("\u{feff}# é\r\nChecks:\r\n  commands: !grep -q TODO file\r\n", "line 3: YAML takes `!grep`"),
+        ("checks:\n  - ! [ -f core ]\n", "for a tag"),
+        ("checks: [ ! -f core ]\n", "for a tag"),
+        ("checks: [ -f out ]\n", "leaves the command `-f out`"),
+        ("checks: [cut -d, -f1 file]\n", "leaves the command `-f1 file`"),
+        ("workspace:\n  setup: ! test -e done && make\n", "for a tag"),
+        ("workspace:\n  carry:\n    - ! secret.env\n", "for a tag"),
+    ] {
+        let outcome = read(text);
+        assert!(outcome.as_ref().is_err_and(|why| why.contains(cause)), "{text}: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_command_that_yaml_changes_gets_one_warning() {
+    for (text, warning) in [
+        ("checks: grep -q 'é #12' log\n", "line 1: YAML takes `#12' log` for a comment"),
+        ("checks: &>log make\n", "for an anchor"),
+        ("checks:\n  make lint\n  make test\n", "line 2: YAML joins"),
+        ("checks: >\n  make lint\n  make test\n", "joins"),
+        ("checks:\n  - make lint\n    - make test\n", "joins"),
+        ("workspace:\r\n  refresh: make \\\r\n    -j2\r\n", "joins"),
+        ("checks: [cargo test --features a,b]\n", "at the comma"),
+        ("checks: \"grep '\\bword' file\"\n", "control character"),
+    ] {
+        let warnings = read(text).unwrap().warnings;
+        assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{text}: {warnings:?}");
+    }
+}
+
+#[test]
+fn yaml_that_is_meant_as_such_gets_no_warning() {
+    for text in [
+        "checks: '! grep -q \"a #b\" file' # no leftovers\n",
+        "checks: make test # it's slow\n",
+        "checks: echo \"it's\" \\' a#b # fine\n",
+        "checks: |\n  ! grep -q TODO file\n  make # all\n",
+        "checks: >- # long\n  cargo test\n  --workspace &&\n  make\n",
+        "checks: >\n  make lint\n\n  make test\n",
+        "checks: !!str make\n",
+        "workspace: {setup: &build make}\nchecks: [*build, make test]\n",
+        "{\"checks\" : [\"a\",\"b\\nc\"]}",
+    ] {
+        assert_eq!(read(text).unwrap().warnings, [""; 0], "{text}");
+    }
+}

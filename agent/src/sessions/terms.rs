@@ -10,7 +10,7 @@ use stratavore_adapter::Start;
 use stratavore_checkpoint::{CheckSettings, Settings, SharedHistory};
 use stratavore_journal::{Terms, Verdict};
 use stratavore_proto::v1::{self, host_call::Call};
-use stratavore_settings::project::NAME;
+use stratavore_settings::project::{self, NAME};
 
 use super::journal::redact;
 use super::owner::Access;
@@ -143,7 +143,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
     } else if let Ok(file) = super::Owner::default().open(&tree.join(NAME), Access::Read) {
         file.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
     }
-    let checks = CheckSettings::parse(&content);
+    let checks = lint(&content, "checks").and_then(|_| CheckSettings::parse(&content));
     let problem = checks.as_ref().err().map(|why| format!("{why:.300}"));
     Ok(Terms {
         checks: checks.unwrap_or_default(),
@@ -156,10 +156,28 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
 
 /// A job: reads the section `workspace` from the `trusted` commit, or without one from the tree.
 pub(super) fn settings(tree: PathBuf, trusted: Option<String>) -> Result<Settings, Error> {
-    Ok(match trusted {
-        Some(commit) => Settings::parse(&Git(&tree).file(&commit, NAME)?.unwrap_or_default())?,
-        None => Settings::read(&tree)?,
-    })
+    let content;
+    let settings = if let Some(commit) = trusted {
+        content = Git(&tree).file(&commit, NAME)?.unwrap_or_default();
+        Settings::parse(&content)?
+    } else {
+        // This refuses a pipe or a huge file.
+        let settings = Settings::read(&tree)?;
+        content = std::fs::read(tree.join(NAME)).unwrap_or_default();
+        settings
+    };
+    let invalid = |why| stratavore_checkpoint::Error::InvalidSettings { path: NAME.into(), why };
+    Ok(Settings { warnings: lint(&content, "workspace").map_err(invalid)?, ..settings })
+}
+
+/// Refuses a command of `section` that YAML has changed beyond use. Returns the warnings about the whole file.
+fn lint(content: &[u8], section: &str) -> Result<Vec<String>, String> {
+    let text = stratavore_settings::file::decode(content);
+    let findings = project::lint(&text.unwrap_or_else(|_| String::from_utf8_lossy(content).into()));
+    match findings.iter().find(|finding| finding.is_error() && finding.section == section) {
+        Some(error) => Err(error.to_string()),
+        None => Ok(project::warnings(&findings)),
+    }
 }
 
 /// A job: does to the repository what a fetch of these branches would.

@@ -29,6 +29,9 @@ pub struct Settings {
     pub secrets: Vec<String>,
     /// How long each command may take.
     pub timeout: Option<Duration>,
+    /// What the person should know about the file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The whole settings file.
@@ -181,7 +184,7 @@ fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
         [section.setup, section.refresh].map(|command| command.filter(|command| !command.trim().is_empty()));
     let (secrets, timeout) =
         (section.secrets.unwrap_or_default(), section.timeout.map(to_duration).transpose()?);
-    Ok(Settings { carry, setup, inputs: section.inputs, refresh, secrets, timeout })
+    Ok(Settings { carry, setup, inputs: section.inputs, refresh, secrets, timeout, warnings: Vec::new() })
 }
 
 /// Decodes UTF-8 or UTF-16. UTF-16 is recognized by its byte order mark, or by a zero among the first two bytes, which is how

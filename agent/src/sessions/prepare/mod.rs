@@ -378,6 +378,9 @@ impl Preparation<'_> {
         };
         let (recipe, problem) = run_blocking(read).await?;
         problem.into_iter().for_each(|problem| self.show_and_record_note(problem.to_string()));
+        for warning in recipe.settings.warnings.iter().filter(|_| is_new) {
+            self.show_and_record_note(warning.clone());
+        }
         self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
         self.plan.recipe = recipe;
         Ok(())

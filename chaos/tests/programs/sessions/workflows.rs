@@ -193,6 +193,59 @@ fn a_schedule_launches_a_file_and_a_dry_run_or_a_cycle_launches_nothing() {
 }
 
 #[test]
+fn what_yaml_would_change_in_a_task_file_is_named_and_an_empty_task_is_refused() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.cli(&["new", "web", "--", "claude"]).ok();
+    let file = farm.path("tasks.yaml");
+    let launch = |tasks: &str| {
+        std::fs::write(&file, tasks).unwrap();
+        farm.cli(&["launch", "web", "--dry-run", "-f", file.to_str().unwrap()])
+    };
+    for (tasks, code, words) in [
+        (
+            "- task: Fix issue #12 but keep the API",
+            0,
+            "line 1: YAML takes `#12 but keep the API` for a comment",
+        ),
+        ("- task: !urgent fix it", 0, "`!urgent` for a tag"),
+        ("- task: &str is wrong here", 0, "for an anchor"),
+        ("- {task: Fix a, b and c}", 0, "at the comma after `Fix a`"),
+        ("- command: [tail, -n, +2, log]", 0, "`+2` as a number"),
+        ("- {task: a, env: {DEBUG: True}}", 0, "`True` as a number or a boolean"),
+        ("- command: [cut, -f, 1,3]", 0, "at the comma after `1`"),
+        ("- task: a\n  checks:\n    make lint\n    make test", 0, "line 3: YAML joins"),
+        ("- task: a\n  checks:\n    - ! grep -q TODO file", 2, "line 3: YAML takes `!` for a tag"),
+        ("- command: [test, ! , -e, core]", 2, "for a tag"),
+        ("- task: #12 is broken", 2, "`#12 is broken` for a comment"),
+        ("- task: a\n- task:\n  name: b", 2, "entry 2: the task is empty"),
+        ("- Task: ' '", 2, "the task is empty"),
+    ] {
+        let ran = launch(tasks);
+        assert!(ran.code == Some(code) && ran.stderr.contains(words), "{tasks}: {ran}");
+    }
+    let meant =
+        launch("- task: 'Fix #12' # soon\n  name: a # short\n- task: One sentence\n    on two lines").ok();
+    assert!(!meant.stderr.contains("YAML"), "{meant}");
+}
+
+#[test]
+fn the_host_names_what_yaml_would_change_in_the_file_of_a_repository() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    let settings = "checks: ! test -e README\nworkspace:\n  setup: echo one\n    echo two\n";
+    std::fs::write(farm.work().join(".stratavore.yaml"), settings).unwrap();
+    farm.cli(&["launch", "web", "--from", ".", "--", "true"]).refused(2, &["line 1", "for a tag"]);
+    // The host sees its own disk in place of the farm's directory.
+    let copy = farm.disk(0).join("web.git");
+    farm.laptop(&format!("git add .; git commit -qm settings; git clone -q --bare . {}", copy.display()));
+    farm.cli(&["new", "web", "--repo", &format!("file://{}", farm.path("web.git").display())]).ok();
+    launch_file(&farm, &[], "- {name: a, task: hello}");
+    ends(&farm, "a", 10);
+    let logs = farm.cli(&["logs", "a"]).ok();
+    assert!(logs.stdout.contains("for a tag") && logs.stdout.contains("line 3: YAML joins"), "{logs}");
+}
+
+#[test]
 fn a_chain_of_a_thousand_tasks_is_one_request_and_takes_one_place() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();

@@ -9,11 +9,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
+use serde_json::Value;
 use stratavore_cli::task_file::{self, Entry, option_values};
 use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
-use super::{LaunchArgs, build_and_send, build_spec, dry_run, schedules, session_args, workflow};
+use super::{LaunchArgs, build_and_send, build_spec, dry_run, schedules, session_args, tuning, workflow};
 use crate::app::App;
 use crate::args::Globals;
 use crate::errors::{Failure, OK, Result};
@@ -107,6 +108,12 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
 fn read_entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let path = if path == "-" { Path::new("/dev/stdin") } else { path };
     let text = file::read(path).map_err(|error| error.to_string())?.ok_or("the file is larger than 1 MiB")?;
+    let findings = task_file::lint(&text);
+    if let Some(error) = findings.iter().find(|finding| finding.is_error()) {
+        return Err(error.to_string());
+    }
+    let warnings = findings.iter().map(|finding| format!("warning: {}, {finding}", path.display()));
+    tuning::print_notes(&Vec::from_iter(warnings));
     task_file::parse(&text)
 }
 
@@ -119,6 +126,11 @@ fn merge_entry(
     let (mut project, mut command, mut task, mut command_line) =
         (user_args.project.clone(), user_args.command.clone(), None, command_line.to_vec());
     let launch_parser = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
+    let is_blank =
+        |value: &Value| value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty());
+    if entry.iter().any(|(key, value)| key.eq_ignore_ascii_case("task") && is_blank(value)) {
+        return Err("the task is empty; write its prompt after `task:`, or leave the key out".into());
+    }
     for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
         let key = key.to_lowercase().replace('_', "-");
         // As .stratavore.yaml spells it.

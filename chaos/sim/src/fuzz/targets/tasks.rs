@@ -19,6 +19,9 @@ pub(super) const TARGET: Target = Target {
 
 fn run(input: &[u8]) -> u64 {
     let Ok(text) = file::decode(input) else { return 0 };
+    for finding in task_file::lint(&text) {
+        assert!(!finding.to_string().contains(char::is_control), "{finding:?}");
+    }
     let entries = match task_file::parse(&text) {
         Ok(entries) => entries,
         Err(why) => return kind_of(&why),
