@@ -95,3 +95,28 @@ fn a_conflict_with_the_base_is_named_and_so_is_a_base_that_cannot_be_read() {
     farm.cli(&["projects", "set", "web", "--branch", ""]).ok();
     await_overlaps(&farm, &json!([["web-1", null, ["README"]]]));
 }
+
+#[test]
+fn attempts_overlap_with_other_sessions_but_not_with_each_other() {
+    let farm = farm();
+    let script = "mktemp -u >README; sleep 1000";
+    farm.cli(&["launch", "web", "--from", ".", "--name", "try", "--attempts", "2", "--", "sh", "-c", script])
+        .ok();
+    launch_edit(&farm, "echo other >README");
+    await_overlaps(&farm, &json!([["try-1", "web-1", ["README"]], ["try-2", "web-1", ["README"]]]));
+}
+
+#[test]
+fn a_successor_overlaps_with_a_resumed_predecessor_only_over_what_that_has_changed_since() {
+    let farm = farm();
+    let tasks = "
+- {name: a, command: [touch, a]}
+- {name: b, command: [sh, -c, 'if test -e b; then echo b >late; sleep 1000; fi; echo b | tee b >README']}
+- {name: c, after: [a, b], command: [sh, -c, 'echo c >README; echo c >late; sleep 1000']}";
+    let file = farm.path("tasks.yaml");
+    std::fs::write(&file, tasks).unwrap();
+    farm.cli(&["launch", "web", "--from", ".", "-f", file.to_str().unwrap()]).ok();
+    farm.await_session("c", "running", |session| session["state"] == "running");
+    farm.cli(&["restart", "b"]).ok();
+    await_overlaps(&farm, &json!([["b", "c", ["late"]]]));
+}

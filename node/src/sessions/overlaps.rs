@@ -9,7 +9,8 @@ use stratavore_checkpoint::{Contender, Pairing, Remote};
 use stratavore_model::command::RecordOverlaps;
 use stratavore_model::session::Workspace;
 use stratavore_model::session::overlap::{FILES_MAX, OVERLAPS_MAX, Overlap};
-use stratavore_model::{Actor, Command, HostId, ProjectName, State, VERSION_7};
+use stratavore_model::workflow::Handed;
+use stratavore_model::{Actor, Command, HostId, ProjectName, SessionRecord, State, VERSION_7};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -46,6 +47,10 @@ struct Member {
     checkpoint: String,
     place: (Option<HostId>, String),
     works_in_place: bool,
+    /// Its own id, or the one that it shares with the other attempts.
+    task: Uuid,
+    /// What it has got from the tasks before it, directly or not, by their `task`.
+    builds_on: BTreeMap<Uuid, Handed>,
 }
 
 /// What the leader remembers of a project between two rounds.
@@ -94,6 +99,8 @@ fn fields(state: &State) -> BTreeMap<ProjectName, Field> {
                 .session
                 .as_ref()
                 .is_some_and(|spec| spec.workspace == Workspace::Path),
+            task: session.attempt().map_or(session.id, |attempt| attempt.task),
+            builds_on: builds_on(state, session),
         };
         fields.entry(session.project.clone()).or_default().members.insert(session.id, member);
     }
@@ -103,6 +110,19 @@ fn fields(state: &State) -> BTreeMap<ProjectName, Field> {
         field.members.len() > 1 || field.repository.is_some()
     });
     fields
+}
+
+fn builds_on(state: &State, session: &SessionRecord) -> BTreeMap<Uuid, Handed> {
+    let mut found = BTreeMap::<Uuid, Handed>::new();
+    let mut open = Vec::from_iter(session.predecessors());
+    while let Some(predecessor) = open.pop() {
+        let Some(handed) = &predecessor.handed else { continue };
+        if found.get(&predecessor.id).is_none_or(|known| known.epoch < handed.epoch) {
+            found.insert(predecessor.id, handed.clone());
+            open.extend(state.session(handed.session).into_iter().flat_map(SessionRecord::predecessors));
+        }
+    }
+    found
 }
 
 impl Sessions {
@@ -359,6 +379,19 @@ fn pair(ids: &[Uuid], field: &Field, trails: &BTreeMap<Uuid, Trail>) -> Vec<(Uui
         // Two checkpoints of one directory differ only in their times.
         if left.place == right.place && (left.works_in_place || right.works_in_place) {
             return None;
+        }
+        // Of the attempts at a task only one counts, so their work is never merged.
+        if left.task == right.task {
+            return None;
+        }
+        for (earlier, later) in [(one, right), (other, left)] {
+            let Some(handed) = later.builds_on.get(&field.members[&earlier].task) else { continue };
+            if handed.session != earlier {
+                return None;
+            }
+            if let inherited @ Some(_) = trails[&earlier].end_of_run(&handed.checkpoint) {
+                return Some((earlier, Pairing { sides, inherited }));
+            }
         }
         let shared = [(one, other), (other, one)]
             .map(|(own, its)| Some((own, trails[&own].shared_with(&trails[&its])?)));

@@ -19,6 +19,8 @@ pub(super) struct Trail {
     /// The last one that was copied from the session's origin, after how many different trees.
     copied: Option<(usize, Arc<Checkpoint>)>,
     trees: HashSet<String>,
+    /// The last checkpoint of each earlier run.
+    run_ends: Vec<Arc<Checkpoint>>,
 }
 
 impl Trail {
@@ -35,6 +37,9 @@ impl Trail {
         };
         while let Some(record) = records.next(sessions).await? {
             self.read_until = Some(records.position());
+            if matches!(record, Record::Begin(_)) {
+                self.run_ends.extend(self.newest.clone());
+            }
             let Record::Checkpoint(record) = record else { continue };
             let checkpoint = Arc::new(record.checkpoint);
             self.trees.insert(checkpoint.tree.clone());
@@ -45,6 +50,11 @@ impl Trail {
             self.newest = Some(checkpoint);
         }
         Ok(())
+    }
+
+    /// The checkpoint with this commit, if a run has ended with it.
+    pub(super) fn end_of_run(&self, commit: &str) -> Option<Arc<Checkpoint>> {
+        self.run_ends.iter().chain(&self.newest).find(|end| end.commit == commit).cloned()
     }
 
     /// The latest files with which this session began and which the other has had too, and a number that is larger for later ones.
