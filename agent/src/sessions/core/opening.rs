@@ -134,9 +134,15 @@ impl Circumstances {
             UNIX_EPOCH + Duration::from_millis(newest.at_ms.min(self.now_ms)),
         );
         let any = if is_certain { "" } else { "any " };
+        // The host may have had turns of which the store knows nothing, so "1 of 1" would promise too much.
+        let place = match history.turns {
+            turns if newest.turn < turns => format!(", after {} of {turns} turns", newest.turn),
+            turns if history.reader.summary().in_turn => format!(", before the end of turn {}", turns + 1),
+            0 => String::new(),
+            turns => format!(", after turn {turns}, the last one that was stored"),
+        };
         let about = format!(
-            "the previous host did not store the session's final state: the files date from {when}, after {} of {} turns; {any}later changes are missing",
-            newest.turn, history.turns
+            "the previous host did not store the session's final state: the files date from {when}{place}; {any}later changes are missing"
         );
         (is_certain || is_possible).then_some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain })
     }

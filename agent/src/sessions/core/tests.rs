@@ -115,7 +115,7 @@ fn a_finished_program_runs_again_only_if_the_cluster_knows_that_it_had_finished(
         end(&mut history, false, Ending { code: Some(3), was_asking: false });
         let opening = start(&mut history, 2, |circumstances| circumstances.known_exits = Some(known_exits));
         assert_eq!(
-            (opening.finished_with, opening.is_new_conversation),
+            (opening.finished_with, opening.message.is_some()),
             (finished_with, finished_with.is_none())
         );
     }
@@ -139,6 +139,25 @@ fn files_that_are_older_than_the_conversation_are_told_to_the_row_and_to_every_k
         assert_eq!(opening.message.is_some(), mode != Mode::Chat);
         assert!((opening.mail.notice + &opening.message.unwrap_or_default()).contains("after 0 of 1 turns"));
         assert!(history.facts(1).summary.missing.contains("later changes are missing"));
+    }
+}
+
+#[test]
+fn the_note_about_a_dead_host_does_not_claim_that_the_files_have_all_turns() {
+    for (next_message, place) in
+        [(None, "after turn 1, the last one that was stored"), (Some("more"), "before the end of turn 2")]
+    {
+        let mut history = after_one_turn();
+        let files = CheckpointRecord {
+            turn: 1,
+            why: CheckpointReason::Turn,
+            at_ms: 0,
+            checkpoint: Default::default(),
+        };
+        history.apply(Record::Checkpoint(files.into()));
+        next_message.into_iter().for_each(|text| say(&mut history, "user", text));
+        let notice = start(&mut history, 2, |found| found.is_same_tree = false).mail.notice;
+        assert!(notice.contains(place), "{notice}");
     }
 }
 
