@@ -59,6 +59,28 @@ pub(crate) struct SessionRun {
     has_started: AtomicBool,
 }
 
+/// Keeps a chat from beginning another turn, until it is dropped.
+pub(crate) struct TurnHold<'a>(&'a SessionRun);
+
+impl TurnHold<'_> {
+    /// Returns false if the program has ended instead.
+    pub(crate) async fn await_end_of_turn(&self) -> bool {
+        while !self.0.core.lock().has_ended() {
+            if self.0.core.lock().is_held_between_turns(self.0.now_ms()) {
+                return true;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        false
+    }
+}
+
+impl Drop for TurnHold<'_> {
+    fn drop(&mut self) {
+        self.0.observe(Event::TurnsReleased);
+    }
+}
+
 pub(super) fn outcome_of<T>(result: &Result<T, Error>) -> Result<(), String> {
     result.as_ref().map(drop).map_err(ToString::to_string)
 }
@@ -186,6 +208,11 @@ impl SessionRun {
     pub(super) fn observe(&self, event: Event) {
         self.core.lock().observe(event, self.now_ms());
         self.observed.notify_one();
+    }
+
+    pub(crate) fn hold_turns(&self) -> TurnHold<'_> {
+        self.observe(Event::TurnsHeld);
+        TurnHold(self)
     }
 
     pub(super) fn summary(&self) -> SessionSummary {

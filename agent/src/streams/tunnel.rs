@@ -35,6 +35,8 @@ use crate::sessions::{self, Exec, SessionRun, Sessions};
 const CHUNK_BYTES: usize = 64 * 1024;
 /// How long to wait for more output after a command has exited. Its background processes may hold the output open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a chat stays between two turns for a caller that neither moves it nor goes away.
+const HOLD_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The values of the `stderr` flag of an output message.
 const STDOUT: bool = false;
@@ -82,6 +84,10 @@ pub(super) async fn serve(
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let runs_command = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
+        Some(Purpose::Checkpoint(false)) => {
+            drop(dir_guard);
+            hold_turns(&session_run, writer, reader).await?;
+        }
         Some(Purpose::Checkpoint(_)) => session_run.checkpoint_now().await?,
         // Restores the files as they were at the end of `turn`.
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
@@ -114,6 +120,26 @@ pub(super) async fn serve(
         session_run.checkpoint_now().await.ok();
     }
     Ok(())
+}
+
+/// Keeps a chat from beginning another turn while the tunnel is open, and sends one output when its current turn has ended.
+async fn hold_turns(
+    session_run: &SessionRun,
+    writer: &mut Writer,
+    reader: FrameReader<RecvStream>,
+) -> ServeResult {
+    let hold = session_run.hold_turns();
+    let announce = async {
+        if hold.await_end_of_turn().await {
+            writer.write(output_reply("the turn has ended\n".into(), STDOUT)).await?;
+            tokio::time::sleep(HOLD_TIMEOUT).await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        announced = announce => announced,
+        () = forward_input(reader, tokio::io::sink(), None) => Err(StreamFailure::Closed),
+    }
 }
 
 /// Merges and commits in the session, and stores the result before it answers.

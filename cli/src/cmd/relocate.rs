@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use stratavore_proto::SessionState;
+use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{MoveSessionRequest, ReadLogsRequest, RunnerState, Session};
 
 use super::describe;
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
+use crate::session::tunnel::{self, TunnelReceiver, TunnelSender};
 use crate::{client, cluster_reads, complete, session, view};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,15 +67,11 @@ pub(super) async fn move_session(
         .or_else(|| hosts.iter().find(|host| host.id.starts_with(target)));
     // Wait for the turn to end. Skip the wait if the session is already on the target host, or if that host is unknown. For an
     // unknown host, the request below fails at once.
-    if !interrupt_turn && host.is_some_and(|host| host.name != session.host) {
-        let is_between_turns = async |current: &Session| {
-            // A session is closed once its coding agent has exited and the host has finished saving the session.
-            let is_closed = session::latest_report(current).closed;
-            Ok(is_closed || !(current.state() == SessionState::Starting || current.state().is_within_turn()))
-        };
-        poll_until(app, &session, "the end of its turn (--now interrupts it)", notify, is_between_turns)
-            .await?;
-    }
+    let _hold = if !interrupt_turn && host.is_some_and(|host| host.name != session.host) {
+        Box::pin(await_end_of_turn(app, &session, notify)).await?
+    } else {
+        None
+    };
     let failure = Failure::new(Exit::Generic, format!("cannot move {}", session.name));
     let moved = Box::pin(request_and_wait(app, &session, target, accept_loss, notify)).await?;
     let report = session::latest_report(&moved);
@@ -108,6 +106,33 @@ pub(super) async fn move_session(
         notify(&format!("{}: left behind on {}: {}", moved.name, session.host, report.left_out.join(", ")));
     }
     Ok(moved)
+}
+
+/// While this tunnel is open, the session's host begins no further turn.
+type TurnHold = (TunnelSender, TunnelReceiver);
+
+/// A chat with waiting messages goes from one turn straight to the next, so its host is asked to stop in between.
+async fn await_end_of_turn(app: &App, session: &Session, notify: &dyn Fn(&str)) -> Result<Option<TurnHold>> {
+    let is_between_turns = async |current: &Session| {
+        // A session is closed once its coding agent has exited and the host has finished saving the session.
+        let is_closed = session::latest_report(current).closed;
+        Ok(is_closed || !(current.state() == SessionState::Starting || current.state().is_within_turn()))
+    };
+    let idle =
+        poll_until(app, session, "the end of its turn (--now interrupts it)", notify, is_between_turns);
+    tokio::select! {
+        idle = Box::pin(idle) => idle.map(|_| None),
+        Some(hold) = Box::pin(hold_after_turn(app, session)) => Ok(Some(hold)),
+    }
+}
+
+/// `None` if the host does not hold the session, like that of an earlier release. The move then waits until the session is idle.
+async fn hold_after_turn(app: &App, session: &Session) -> Option<TurnHold> {
+    let has_backlog =
+        async |current: &Session| Ok(current.state().is_within_turn() && current.waiting_messages > 0);
+    poll_until(app, session, "a message", &|_| {}, has_backlog).await.ok()?;
+    let mut hold = tunnel::open(app, session, Purpose::Checkpoint(false)).await.ok()?;
+    hold.1.next().await.ok()?.map(|_| hold)
 }
 
 /// Whether the session is placed on a new host, and waits there because its last one has given up storing its work.

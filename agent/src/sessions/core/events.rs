@@ -108,6 +108,9 @@ pub enum Event {
     MemoryShort {
         force: bool,
     },
+    /// A move waits for the end of the turn, so the waiting messages stay in the cluster until `TurnsReleased`.
+    TurnsHeld,
+    TurnsReleased,
     /// The store has the tree from before a rewind.
     Rewound,
     /// How far the start has got.

@@ -23,6 +23,11 @@ const RETRY_DELAY_MS: u64 = 5000;
 const IDLE_FACTOR: u64 = 20;
 /// The next host goes on after two minutes without a word from this one, so a longer upload is reported as a problem.
 const SLOW_CLOSE_MS: u64 = 60_000;
+/// How long the next turn waits for the transcript to show the end of the last one. A slash command may never appear there.
+const TURN_END_WAIT_MS: u64 = 2000;
+/// How long it waits for the last turn's checkpoint. A program that is about to end has less patience.
+const TURN_CHECKPOINT_WAIT_MS: u64 = 15_000;
+const LAST_CHECKPOINT_WAIT_MS: u64 = 5000;
 /// The exit code of a runner that could not start its program, as `env` and shells have it.
 pub const NOT_STARTED: u8 = 125;
 
@@ -52,6 +57,10 @@ pub struct Run {
     /// The program's state when it last ran undisturbed. One that is being stopped ends its turn, and would look idle.
     undisturbed: SessionState,
     postman: Postman,
+    /// When the driver last asked for a message.
+    asked_at_ms: u64,
+    /// How many moves wait for the end of the turn.
+    turn_holds: u32,
     /// For each job: `None` while it is under way, else the time before which it is not begun again.
     jobs: BTreeMap<Job, Option<u64>>,
     uploaded: u64,
@@ -95,6 +104,39 @@ impl Run {
         self.undisturbed.is_within_turn()
     }
 
+    /// Whether a chat has ended its turn, and will not be given another while [`Event::TurnsHeld`] lasts.
+    #[must_use]
+    pub fn is_held_between_turns(&self, now_ms: u64) -> bool {
+        self.is_held()
+            && self.postman.is_asked()
+            && !self.is_under_way(Job::Mail)
+            && !self.is_saving_turn(now_ms)
+    }
+
+    /// A task takes all of its messages in one turn, so it need not be held.
+    fn is_held(&self) -> bool {
+        self.turn_holds > 0 && self.settings.mode == Mode::Chat
+    }
+
+    /// Whether the edits of a turn that began now could get into the checkpoint of the last one.
+    fn is_saving_turn(&self, now_ms: u64) -> bool {
+        let asking = &self.postman.asking;
+        let turns = self.journal.summary.turns;
+        let is_untaken = turns > self.attempted.1 || self.is_under_way(Job::Checkpoint);
+        let wait_ms = if turns > self.journal.checkpointed_turn && is_untaken {
+            if asking.wants == Wants::Last { LAST_CHECKPOINT_WAIT_MS } else { TURN_CHECKPOINT_WAIT_MS }
+        } else if asking
+            .done
+            .last()
+            .is_some_and(|id| self.journal.in_turn || self.journal.pending.contains(id))
+        {
+            TURN_END_WAIT_MS
+        } else {
+            0
+        };
+        now_ms < self.asked_at_ms + wait_ms
+    }
+
     pub fn observe(&mut self, event: Event, now_ms: u64) {
         match event {
             Event::Journal(journal) => {
@@ -119,6 +161,8 @@ impl Run {
                 (self.must_resend, self.reported, self.postman.is_empty) = (true, None, false)
             }
             Event::MemoryShort { force } => self.parks = Some(force),
+            Event::TurnsHeld => self.turn_holds += 1,
+            Event::TurnsReleased => self.turn_holds = self.turn_holds.saturating_sub(1),
             Event::Rewound => self.settings.summary.apart = true,
             Event::Starting(start) => self.settings.summary.start = Some(start),
         }
@@ -136,6 +180,9 @@ impl Run {
                 &self.journal,
                 now_ms,
             );
+            if asking.ticket != self.postman.asking.ticket {
+                self.asked_at_ms = now_ms;
+            }
             self.postman.asking = asking;
             // The transcripts are complete.
             if matches!(look.process, Process::Ended(_)) {
@@ -324,8 +371,11 @@ impl Run {
     /// What `job` has to do while the program runs.
     fn routine(&mut self, job: Job, now_ms: u64) -> Option<Action> {
         // On a full disk the program would drop the lines of a new turn.
-        let may_begin_turn =
-            self.look.process == Process::Running && self.parks.is_none() && self.disk_problem.is_empty();
+        let may_begin_turn = self.look.process == Process::Running
+            && self.parks.is_none()
+            && self.disk_problem.is_empty()
+            && !self.is_held()
+            && !self.is_saving_turn(now_ms);
         match job {
             Job::Park => self.parks.take().map(|force| Action::Park { force }),
             Job::Look => Some(Action::Look),

@@ -68,6 +68,38 @@ fn s11_waiting_messages_are_listed_withdrawn_and_outlive_a_drain_and_a_dead_host
 }
 
 #[test]
+fn a_move_waits_for_the_turn_and_takes_the_waiting_messages_along() {
+    let farm = farm();
+    let name = farm.chat(&[]);
+    let target = other_host(&farm, &name);
+    let step = |number| format!("run: sleep 3; echo {number} >>steps\n");
+    farm.say(&name, &String::from_iter((1..=200).map(step)));
+    // A move that is given up lets the session go on.
+    assert_ne!(farm.cli(&["move", &name, "--to", &target, "--timeout", "1s"]).code, Some(0));
+    farm.request_with("echo 2 ");
+    farm.cli(&["move", &name, "--to", &target, "--timeout", "1m"]).ok();
+    let turns = farm.session(&name)["turns"].as_u64().unwrap();
+    farm.await_session(&name, "a turn further", |session| session["turns"].as_u64() > Some(turns));
+    let steps = farm.beside(&name, "cat steps");
+    assert!(steps.lines().zip(1..).all(|(line, number)| line == format!("{number}")), "{steps}");
+    let said = farm.said(&name, "transcript", "person");
+    assert!(said.iter().all(|text| !text.contains("Continue.")), "a turn was interrupted: {said:?}");
+}
+
+#[test]
+fn the_checkpoint_of_a_turn_has_nothing_of_the_next_one_however_fast_the_model_is() {
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
+    farm.repository();
+    let name = farm.chat(&[]);
+    farm.say(&name, &String::from_iter((1..=8).map(|turn| format!("run: echo {turn} >turn\n"))));
+    farm.await_turn(&name, 8);
+    for turn in (1..8).map(|turn| turn.to_string()) {
+        farm.cli(&["rewind", &name, "--to", &turn]).ok();
+        assert_eq!(farm.beside(&name, "cat turn").trim(), turn);
+    }
+}
+
+#[test]
 fn a_line_that_is_typed_during_a_turn_comes_along_in_a_move() {
     let farm = farm();
     let name = farm.chat(&[]);
