@@ -5,7 +5,7 @@ use uuid::Uuid;
 use super::{Attempt, ChoiceRule, Progress};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, Kill, PublishSession, Selector};
+use crate::command::{CommandHandler, Kill, PublishSession, Selector, VERSION_8};
 use crate::event::EventKind;
 use crate::session::SessionRecord;
 use crate::state::State;
@@ -125,6 +125,23 @@ pub(crate) fn choose(tx: &mut Tx<'_>, task: Uuid, winner: Uuid) {
             // Stopping a live runner is never refused.
             Kill { selector: Selector::Runners(vec![rival.to_string()]), force: false }.apply(tx).ok();
         }
+    }
+}
+
+/// Once the chosen attempt is deleted, only a person chooses another. The rule would hand on and publish one that has lost.
+pub(super) fn end_rule_if_deleted(tx: &mut Tx<'_>, session: Uuid) {
+    let state = tx.state();
+    let deleted = state
+        .session(session)
+        .filter(|row| row.deleted && row.is_chosen() && state.is_version_at_least(VERSION_8));
+    let Some(attempt) = deleted.and_then(SessionRecord::attempt) else { return };
+    for mut rival in Vec::from_iter(state.attempts(attempt.task).into_iter().cloned()) {
+        rival
+            .step
+            .iter_mut()
+            .flat_map(|step| &mut step.attempt)
+            .for_each(|attempt| attempt.rule = ChoiceRule::Manual);
+        tx.put(rival.into());
     }
 }
 

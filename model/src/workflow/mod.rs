@@ -308,6 +308,7 @@ pub(crate) fn advance(tx: &mut Tx<'_>) {
     let mut changed: BTreeSet<Uuid> = tx.changed_sessions().collect();
     while let Some(id) = changed.pop_first() {
         gate::update(tx, id);
+        attempts::end_rule_if_deleted(tx, id);
         let task = tx.state().session(id).and_then(SessionRecord::attempt).map(|attempt| attempt.task);
         task.into_iter().for_each(|task| attempts::judge(tx, task));
         let successors =
