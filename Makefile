@@ -218,6 +218,7 @@ sim: packages cargo ## play 500 seeds of the simulation, two days of steady load
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" sessions --seeds 1..2001
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" store --seeds 1..501
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" pulls --seeds 1..501
+	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" workflows --seeds 1..2001
 
 mutants: packages cargo ## make mistakes on purpose, and see which seed notices each
 	@$(RELEASE_BUILD) --bin stratavore-sim --features stratavore-sim/mutants

@@ -231,6 +231,7 @@ simulation:
   gate:
     - "sim/"
   rest:
+    - "sim/pause::"
     - "sim/seeds::seeds_that_once_failed"
     - "sim/spending::each_"
     - "sim/spending::s10_budgets_and_a_schedule"

@@ -276,7 +276,11 @@ impl World {
     }
 }
 
-fn drawn_runner(state: &State, whom: u64, fits: impl Fn(&RunnerRecord) -> bool) -> Option<RunnerId> {
+pub(super) fn drawn_runner(
+    state: &State,
+    whom: u64,
+    fits: impl Fn(&RunnerRecord) -> bool,
+) -> Option<RunnerId> {
     let fitting: Vec<RunnerId> = state.runners().filter(|r| fits(r)).map(|runner| runner.id).collect();
     drawn(fitting, whom)
 }

@@ -112,8 +112,12 @@ impl World {
     fn identity(&self, machine: usize) -> Identity {
         let subject = &self.machines[machine];
         let fence = if subject.plan.weak { "weak" } else { "pidns" };
-        let facts =
-            v1::HostFacts { slots: subject.plan.slots, fence: fence.into(), ..v1::HostFacts::default() };
+        let facts = v1::HostFacts {
+            slots: subject.plan.slots,
+            fence: fence.into(),
+            features: vec![stratavore_model::command::PAUSE_FEATURE.into()],
+            ..v1::HostFacts::default()
+        };
         let instance = format!("{machine}-{}", subject.agent_life);
         Identity {
             host_id: subject.host.to_string(),
@@ -209,6 +213,7 @@ impl World {
             }
             SimEvent::DeliverDeadline(key) => self.deliver_deadline(machine, &key),
             SimEvent::Stop { key, force, reason } => self.order_stop(machine, &key, force, &reason),
+            SimEvent::SetPaused { key, paused } => self.set_paused(machine, &key, paused),
             SimEvent::Readopt(key) => self.readopt(machine, &key),
             SimEvent::Reap(key) => self.reap(machine, &key),
             SimEvent::CheckDisk => self.check_disk(machine),
@@ -289,8 +294,10 @@ impl World {
                     self.send_to_node(link, *message);
                 }
             }
-            // No simulated person pauses a runner.
-            Effect::ReportLoad | Effect::SetPaused { .. } => {}
+            Effect::SetPaused { key, paused } => {
+                self.at_agent(machine, MS, SimEvent::SetPaused { key, paused })
+            }
+            Effect::ReportLoad => {}
             Effect::Failover(request) => self.seek_other_node(machine, request.cause),
             Effect::Exit(finish) => self.finished(machine, finish),
         }

@@ -102,6 +102,8 @@ kinds! {
     BackAtFence = "back-at-fence", 40;
     /// Commands finish on a silent host that is being drained.
     DoneUnheard = "done-unheard", 30;
+    /// A person pauses a runner.
+    PauseRunner = "pause-runner", 100;
 }
 
 impl FaultKind {
@@ -197,6 +199,7 @@ impl World {
             }
             FaultKind::DoneUnheard => self.finish_unheard(machine, on),
             FaultKind::PauseShim => self.pause_shim(machine, fault.other, on),
+            FaultKind::PauseRunner => self.pause_runner(fault.whom, on),
             FaultKind::Suspend => self.suspend(machine, on),
             FaultKind::DiskFull => self.fill_disk(machine, on),
             FaultKind::CrashNode if on => self.crash_node(node, fault.lasts),

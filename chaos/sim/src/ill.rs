@@ -109,6 +109,7 @@ impl World {
             checkable
                 && runner.state == RunnerState::Pending
                 && runner.admitted
+                && !runner.run_details.is_paused
                 && runner.backoff_until(now).is_none()
         };
         for runner in state.runners().filter(waits) {

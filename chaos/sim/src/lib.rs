@@ -48,6 +48,7 @@ pub mod million;
 mod mutant;
 mod network;
 mod node;
+mod pause;
 mod plan;
 mod power;
 pub mod pulls;
@@ -68,6 +69,8 @@ mod story;
 mod taken;
 mod total;
 mod trace;
+mod tree;
+pub mod workflows;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

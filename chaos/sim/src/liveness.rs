@@ -200,7 +200,7 @@ impl World {
         }
         match runner.state {
             RunnerState::Starting => Some(format!("it is starting on {name} for ever")),
-            RunnerState::Running => {
+            RunnerState::Running | RunnerState::Paused => {
                 let runs = self.running_epochs(runner.id);
                 let exact = runs.len() == 1
                     && runs.iter().all(|(machine, key)| {
@@ -208,7 +208,9 @@ impl World {
                         self.machines[*machine].host == host
                             && Some((key.epoch().incarnation, key.epoch().index)) == epoch
                     });
-                (!exact).then(|| format!("it is running, and what runs is {runs:?}"))
+                (!exact)
+                    .then(|| format!("it is running, and what runs is {runs:?}"))
+                    .or_else(|| self.pause_discrepancy(runner))
             }
             _ => None,
         }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use stratavore_raft::fault::{self, DigestHandling};
-use stratavore_sim::{command, decisions, fuzz, hunt, million, pulls, spending, steady, store};
+use stratavore_sim::{command, decisions, fuzz, hunt, million, pulls, spending, steady, store, workflows};
 
 /// The same allocator as in the node, because the benchmarks measure the node's code.
 #[global_allocator]
@@ -42,6 +42,8 @@ enum Command {
     Store(store::Arguments),
     /// Issues become merged pull requests while leaders die, the forge loses answers and the cluster is restored.
     Pulls(pulls::Arguments),
+    /// Graphs of tasks and attempts while hosts fail, and a person pauses, kills, resumes, chooses and deletes.
+    Workflows(workflows::Arguments),
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
     /// Measures the planner with a million waiting runners on ten thousand hosts.
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
         Some(Command::Sessions(arguments)) => Ok(stratavore_sim::sessions::run(&arguments)),
         Some(Command::Store(arguments)) => Ok(store::run(&arguments)),
         Some(Command::Pulls(arguments)) => Ok(pulls::run(&arguments)),
+        Some(Command::Workflows(arguments)) => Ok(workflows::run(&arguments)),
         Some(Command::Decisions) => {
             decisions::run();
             Ok(true)

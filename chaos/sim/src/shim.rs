@@ -11,6 +11,7 @@ use stratavore_proto::v1;
 use super::agent::Agent;
 use super::clock::{MS, Ns, SECOND};
 use super::mutant::Mutant;
+use super::tree::Tree;
 use super::world::{SimEvent, World};
 
 /// The end reason of a runner that its shim stops at the deadline.
@@ -27,18 +28,6 @@ pub(super) enum Stage {
     Running,
     /// The runner has ended, and its outcome is recorded.
     Ended,
-}
-
-/// The process tree that runs under a shim.
-#[derive(Debug, Clone, Copy)]
-struct Tree {
-    alive: bool,
-    /// The global simulation time at which it ends, by itself or because of a signal.
-    ends_at: Option<Ns>,
-    status: i32,
-    ignores_term: bool,
-    /// No signal ends it: uninterruptible sleep.
-    stuck: bool,
 }
 
 #[derive(Debug)]
@@ -66,6 +55,10 @@ impl Shim {
 
     pub(super) const fn is_stuck(&self) -> bool {
         self.tree.stuck
+    }
+
+    pub(super) const fn is_frozen(&self) -> bool {
+        self.tree.frozen_at.is_some()
     }
 
     pub(super) const fn is_strong(&self) -> bool {
@@ -139,7 +132,14 @@ impl World {
             unresponsive_since: None,
             spawner: self.machines[machine].agent_life,
             strong: !self.machines[machine].plan.weak,
-            tree: Tree { alive: false, ends_at: None, status: 0, ignores_term: false, stuck: false },
+            tree: Tree {
+                alive: false,
+                ends_at: None,
+                status: 0,
+                ignores_term: false,
+                stuck: false,
+                frozen_at: None,
+            },
             wakes_at: Ns::MAX,
         };
         self.machines[machine].shims.insert(key.clone(), shim);
@@ -218,7 +218,14 @@ impl World {
         };
         let code = i32::try_from(self.random.below(3)).unwrap_or(0);
         let stuck = self.wrong.stuck > 0 && self.random.chance(300);
-        Tree { alive: true, ends_at, status: code << 8, ignores_term: self.random.chance(200), stuck }
+        Tree {
+            alive: true,
+            ends_at,
+            status: code << 8,
+            ignores_term: self.random.chance(200),
+            stuck,
+            frozen_at: None,
+        }
     }
 
     /// Does everything that is due for a shim, and schedules its next wake-up.
@@ -230,7 +237,7 @@ impl World {
         if shim.timer_ns().is_some_and(|timer_ns| timer_ns <= now_ns) {
             return self.shim_dies(machine, key, "its deadline has come");
         }
-        let over = shim.tree.ends_at.is_some_and(|ends_at| ends_at <= now);
+        let over = shim.tree.due_end().is_some_and(|ends_at| ends_at <= now);
         if over && !shim.tree.stuck {
             shim.tree.alive = false;
         }
@@ -277,10 +284,34 @@ impl World {
         self.schedule_wake(machine, key);
     }
 
+    /// The agent makes one attempt, which is lost if the shim does not answer.
+    pub(super) fn set_paused(&mut self, machine: usize, key: &RunnerKey, paused: bool) {
+        let now = self.now;
+        let lifts_deadline = self.is(Mutant::PauseLiftsDeadline);
+        let is_lost = !paused && self.is(Mutant::UnpauseIsLost);
+        let Some(shim) = self.shim(machine, key).filter(|shim| shim.answers() && !is_lost) else { return };
+        if shim.stage == Stage::Ended || shim.state.is_stop_requested() || shim.state.is_paused() == paused {
+            return;
+        }
+        if paused {
+            shim.tree.frozen_at = Some(now);
+        } else {
+            shim.tree.thaw(now);
+        }
+        if lifts_deadline {
+            shim.countdown.disarm();
+        }
+        shim.state.mark_paused(paused);
+        let report = shim.report();
+        self.notify_agent(machine, key, RunnerEvent::Observed(report));
+        self.schedule_wake(machine, key);
+    }
+
     fn apply_stop_action(&mut self, machine: usize, key: &RunnerKey, step: StopAction) {
         let (now, obeys_interrupt) = (self.now, self.random.chance(500));
         let Some(shim) = self.shim(machine, key) else { return };
         let tree = &mut shim.tree;
+        tree.thaw(now);
         let soon = now + 40 * MS;
         match step {
             StopAction::Interrupt if obeys_interrupt => {
@@ -459,7 +490,7 @@ impl World {
         let stop_sequence = shim.stop_sequence.deadline().filter(|_| runs).map(|ms| ms * MS);
         let countdown = shim.countdown.next_step_at_ms().filter(|_| runs).map(|ms| ms * MS);
         let local = [timer, stop_sequence, countdown].into_iter().flatten().min();
-        let end = shim.tree.ends_at.filter(|_| shim.tree.alive && !shim.tree.stuck);
+        let end = shim.tree.due_end().filter(|_| shim.tree.alive && !shim.tree.stuck);
         let wake = [local.map(|local| clock.when(local)), end].into_iter().flatten().min();
         let Some(wake) = wake.map(|wake| wake.max(now + 1)).filter(|wake| *wake < shim.wakes_at) else {
             return;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Case, FaultKind, Mutant};
 
 /// Incremented whenever the meaning of a seed changes, which makes old files invalid.
-const FORMAT: u64 = 3;
+const FORMAT: u64 = 4;
 
 /// A case with the digest of its run.
 #[derive(Debug, Clone, PartialEq, Eq)]

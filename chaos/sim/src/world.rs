@@ -164,6 +164,10 @@ pub(super) enum SimEvent {
         force: bool,
         reason: String,
     },
+    SetPaused {
+        key: RunnerKey,
+        paused: bool,
+    },
     Readopt(RunnerKey),
     Reap(RunnerKey),
     CheckDisk,

@@ -71,6 +71,8 @@ mutants! {
     SilenceIsAge = "silence-is-age";
     QuotaForNewcomers = "quota-for-newcomers";
     TrimByTheHour = "trim-by-the-hour";
+    PauseLiftsDeadline = "pause-lifts-deadline";
+    UnpauseIsLost = "unpause-is-lost";
     ProxyWithoutDeadline = "proxy-without-deadline";
     NoEstimate = "no-estimate";
     ReportsAddUp = "reports-add-up";

@@ -10,3 +10,4 @@ mod sessions;
 mod spending;
 mod steady;
 mod store;
+mod workflows;

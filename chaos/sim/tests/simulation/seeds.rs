@@ -88,6 +88,16 @@ fn hosts_come_back_and_their_work_goes_on() {
     }
 }
 
+#[test]
+fn p11_paused_runners_are_fenced_like_others_and_follow_their_orders() {
+    let faults = [FaultKind::PauseRunner, FaultKind::Partition, FaultKind::CrashAgent];
+    let outcomes =
+        Vec::from_iter((1..5).map(|seed| holds(&Case { only: faults.to_vec(), ..Case::new(seed, 4) })));
+    for event in ["runner.paused", "runner.resumed", "host.fenced"] {
+        assert!(outcomes.iter().any(|outcome| outcome.tally.contains_key(event)), "no seed has {event}");
+    }
+}
+
 /// The cluster of this seed is created at the first release's cluster version and is never finalized.
 #[test]
 fn p22_invariants_hold_in_a_cluster_that_is_not_finalized() {
