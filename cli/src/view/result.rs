@@ -84,10 +84,13 @@ fn advice(session: &Session, result: &TaskResult) -> Option<String> {
     let name = &session.name;
     let resume = match result.outcome.as_str() {
         "needs_answer" => format!("`stratavore resume {name} -m ANSWER` answers it"),
-        "failed" | "checks_failed" | "stopped" => match crate::session::coding_agent_kind(session) {
-            Kind::Command => format!("`stratavore resume {name}` runs it again"),
-            _ => format!("`stratavore resume {name} --task` continues it"),
-        },
+        "unstored" if result.checkpoint.is_empty() => return None,
+        "failed" | "checks_failed" | "stopped" | "unstored" => {
+            match crate::session::coding_agent_kind(session) {
+                Kind::Command => format!("`stratavore resume {name}` runs it again"),
+                _ => format!("`stratavore resume {name} --task` continues it"),
+            }
+        }
         _ => return None,
     };
     let accept = non_empty(&result.checkpoint)

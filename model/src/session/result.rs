@@ -158,6 +158,7 @@ impl SessionRecord {
             ];
             remarks.extend(doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()));
         }
+        remarks.extend(summary.describe_withheld().filter(|text| result.reason.as_ref() != Some(text)));
         remarks.extend(Some(&summary.missing).filter(|text| !text.is_empty()).cloned());
         remarks
     }
@@ -271,10 +272,14 @@ fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
 }
 
 fn failure_of_storing(session: &SessionRecord) -> Option<(Outcome, String)> {
-    let problem = &session.summary.problem;
-    let reason = if problem.is_empty() { "it has stored no files" } else { problem };
-    (session.stored_checkpoint().is_none() && !session.works_in_place())
-        .then(|| (Outcome::Unstored, reason.into()))
+    let summary = &session.summary;
+    let reason = match session.stored_checkpoint() {
+        _ if session.works_in_place() => return None,
+        Some(_) => summary.describe_withheld()?,
+        None if summary.problem.is_empty() => "it has stored no files".into(),
+        None => summary.problem.clone(),
+    };
+    Some((Outcome::Unstored, reason))
 }
 
 /// Stores the results of the sessions that the entry has changed.

@@ -254,6 +254,7 @@ impl SessionRecord {
             Outcome::NeedsAnswer => Progress::Failed(format!(
                 "{name} needs an answer; `stratavore resume {name} -m ANSWER` continues the rest"
             )),
+            Outcome::Unstored if result.checkpoint.is_some() => failed("has work that checkpoints leave out"),
             Outcome::Succeeded | Outcome::Accepted | Outcome::Unstored => match result.handed_checkpoint() {
                 Some(checkpoint) => Progress::Succeeded(self, checkpoint.clone()),
                 None if self.summary.problem.is_empty() => failed("has stored no files"),

@@ -257,7 +257,7 @@ fn w5_a_successor_starts_only_after_a_result_that_a_person_would_call_a_success(
         report(summary).was_blocked = true;
     };
     let asks: Change = |summary| report(summary).answer = "**Which one?**\n\n1. This\n2. That".into();
-    let cases: [(i32, u32, Change, Outcome); 12] = [
+    let cases: [(i32, u32, Change, Outcome); 13] = [
         (0, 0, |_| {}, Outcome::Succeeded),
         (1, 1, |_| {}, Outcome::Failed),
         (10, 1, |_| {}, Outcome::Failed),
@@ -279,6 +279,7 @@ fn w5_a_successor_starts_only_after_a_result_that_a_person_would_call_a_success(
             |summary| report(summary).answer = "A finding. ".repeat(80) + "Shall I mend it?",
             Outcome::Succeeded,
         ),
+        (0, 1, |summary| summary.withheld = 1, Outcome::Unstored),
         (0, 1, |summary| summary.problem = "not stored".into(), Outcome::Unstored),
     ];
     for (number, (code, files, change, expected)) in cases.into_iter().enumerate() {
