@@ -189,7 +189,7 @@ impl SessionRun {
     }
 
     /// Whether the coding agent runs or is paused, and is not being stopped.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         matches!(runner_state(&self.sessions, &self.plan), Some(RunnerState::Running | RunnerState::Paused))
     }
 

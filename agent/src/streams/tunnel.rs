@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
+use futures::future::maybe_done;
 use quinn::RecvStream;
 use rustix::process::{Pid, Signal};
 use rustix::pty::OpenptFlags;
@@ -35,6 +36,8 @@ use crate::sessions::{self, Exec, SessionRun, Sessions};
 const CHUNK_BYTES: usize = 64 * 1024;
 /// How long to wait for more output after a command has exited. Its background processes may hold the output open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long the end of a command waits for its changes to be stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a chat stays between two turns for a caller that neither moves it nor goes away.
 const HOLD_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -114,12 +117,19 @@ pub(super) async fn serve(
             ));
         }
     }
-    writer.write(attach_reply(Response::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
-    if runs_command && let Ok((session_run, _dir_guard)) = sessions.newest_run(&open.session_id).await {
-        // The command might have changed files, so take a checkpoint. If that fails, the session's row says so.
-        session_run.checkpoint_now().await.ok();
+    let mut checkpoint = Box::pin(maybe_done(async {
+        if runs_command && let Ok((session_run, _dir_guard)) = sessions.newest_run(&open.session_id).await {
+            // The command might have changed files, so take a checkpoint. If that fails, the session's row says so.
+            session_run.checkpoint_now().await.ok();
+        }
+    }));
+    // The person's next command trusts what is stored of a session that has ended, and does not ask its host.
+    if !session_run.is_running() {
+        tokio::time::timeout(STORE_TIMEOUT, &mut checkpoint).await.ok();
     }
-    Ok(())
+    let answered = writer.write(attach_reply(Response::Exit(v1::AttachExit { exit: Some(exit) }))).await;
+    checkpoint.await;
+    answered
 }
 
 /// Keeps a chat from beginning another turn while the tunnel is open, and sends one output when its current turn has ended.
