@@ -5,7 +5,8 @@ use stratavore_model::command::{
     JoinSession, Observation, PAUSE_FEATURE, RecordSessionSummaries, SessionNote,
 };
 use stratavore_model::session::Summary;
-use stratavore_model::{Command, Epoch, Exit, HostId, RunnerRecord, RunnerState, Want};
+use stratavore_model::session::report::TaskReport;
+use stratavore_model::{Command, Epoch, Exit, HostId, RunnerRecord, RunnerState, VERSION_8, Want};
 
 use super::Mistake;
 use super::truth::{Files, Process, Run, Work};
@@ -90,8 +91,12 @@ impl World {
         for (runner, epoch) in Vec::from_iter(ordered.filter_map(|runner| Some((runner.id, runner.epoch?)))) {
             self.hosts[host].seen = self.hosts[host].seen.max(Some(epoch));
             let session = self.session_of(runner)?;
+            let has_report = self.lab.state.is_version_at_least(VERSION_8);
             let work = Work {
-                passes: !self.goes_wrong(250),
+                passes: !self.goes_wrong(200),
+                gives_up: has_report && self.goes_wrong(80),
+                edits_tests: has_report && self.random.chance(250),
+                adds_test: has_report && self.random.chance(250),
                 files_changed: self.random.below(4).try_into()?,
                 tokens: self.random.below(1000),
             };
@@ -111,6 +116,7 @@ impl World {
                 reported: None,
                 revision: 0,
                 is_end_heard: false,
+                is_closed: false,
                 files: Files::OnHost,
             });
             let session = self.truth.sessions[session].id;
@@ -203,12 +209,24 @@ impl World {
         }
         let is_stored = closed && !is_refused;
         let names_last = is_stored && !self.makes(Mistake::ReportsOldCheckpoint);
+        let names_tests = run.work.edits_tests && !self.makes(Mistake::HidesEditedTests);
+        let report = TaskReport {
+            problem: run.work.gives_up.then(|| "it could not work".into()),
+            edited_tests: Vec::from_iter(names_tests.then(|| "test.sh".into())),
+            added_tests: run.work.adds_test.into(),
+            ..TaskReport::default()
+        };
         let summary = Summary {
             tree: "/tree".into(),
             checkpoint: if names_last { run.last_checkpoint() } else { format!("early-{}", run.epoch.index) },
             closed,
             problem: if is_refused { "the store is full" } else { "" }.into(),
-            files_changed: if self.makes(Mistake::MiscountsFiles) { 1 } else { run.work.files_changed },
+            files_changed: if self.makes(Mistake::MiscountsFiles) {
+                1
+            } else {
+                run.work.files_changed + report.added_tests
+            },
+            report: closed.then(|| report.into()),
             output_tokens: run.work.tokens,
             ..Summary::default()
         };
@@ -220,6 +238,7 @@ impl World {
             self.tell("stored", format!("{} in {}", session.name, run.epoch));
             self.truth.runs[at].files = Files::Stored;
         }
+        self.truth.runs[at].is_closed = closed;
         self.judge()
     }
 }

@@ -1,10 +1,11 @@
 //! Compares what the cluster has decided with what has really happened.
 
 use anyhow::{Context, Result, ensure};
+use stratavore_model::session::result::Outcome;
 use stratavore_model::workflow::Handed;
-use stratavore_model::{RunnerState, SessionRecord, Want};
+use stratavore_model::{RunnerState, SessionRecord, VERSION_8, Want};
 
-use super::truth::{Run, Standing};
+use super::truth::{Files, Run, Standing};
 use super::world::World;
 
 impl World {
@@ -61,6 +62,12 @@ impl World {
             Standing::Succeeded(_) => ensure!(is_done, "the success of {name} does not count"),
             other => ensure!(!is_done, "{name} counts as a success, but is {other:?}"),
         }
+        let stored = row.result.as_ref().map(|result| result.outcome);
+        ensure!(
+            stored.is_some_and(Outcome::is_success) == is_done
+                || !self.lab.state.is_version_at_least(VERSION_8),
+            "the stored result of {name} is {stored:?}"
+        );
         let task = &self.truth.tasks[session.task];
         let is_chosen = task.sessions.len() > 1 && task.chosen == Some(at);
         ensure!(
@@ -94,6 +101,7 @@ impl World {
                 session: self.truth.sessions[run.session].id,
                 epoch: run.epoch,
                 checkpoint: run.last_checkpoint(),
+                accepted_despite: self.truth.sessions[run.session].accepted.map(|_| String::new()),
             };
             let all: Option<Vec<_>> = predecessors
                 .iter()
@@ -106,7 +114,9 @@ impl World {
         }
         let row = self.row(at)?;
         let due = &self.truth.sessions[at].inheritance;
-        let given = Vec::from_iter(row.handed().cloned());
+        let mut given = Vec::from_iter(row.handed().cloned());
+        // The successor must be told of a failure, in whatever words.
+        given.iter_mut().flat_map(|handed| &mut handed.accepted_despite).for_each(String::clear);
         ensure!(
             given == due.as_deref().unwrap_or_default(),
             "{name} is given {given:?}, and should get {due:?}"
@@ -141,6 +151,14 @@ impl World {
             task.chosen.is_some_and(|chosen| chosen != at && self.truth.heirs(chosen).next().is_some());
         ensure!(!is_final, "the choice at {} changes after it was handed on", task.name);
         Ok(())
+    }
+
+    /// The cluster has let the person accept this session. Returns the run whose files that hands on.
+    pub(super) fn judge_acceptance(&self, at: usize) -> Result<usize> {
+        let session = &self.truth.sessions[at];
+        let last = self.truth.runs.iter().rposition(|run| run.session == at);
+        last.filter(|run| self.truth.runs[*run].files == Files::Stored && !session.is_live)
+            .with_context(|| format!("{} is accepted without its last files", session.name))
     }
 
     /// The cluster has let the person delete this session.

@@ -1,4 +1,4 @@
-//! `stratavore-sim workflows`: random graphs of tasks and attempts, with the product's apply and planner (rules W1 to W4).
+//! `stratavore-sim workflows`: random graphs of tasks and attempts, with the product's apply and planner (rules W1 to W5).
 //!
 //! Simulated are the hosts, their programs and a person. `truth` records what they have really done, and `judge` compares the
 //! replicated state with that after every entry.
@@ -38,6 +38,8 @@ pub enum Mistake {
     IgnoresRule,
     /// All attempts are reported with the same number of changed files.
     MiscountsFiles,
+    /// An attempt that has edited the tests is not marked.
+    HidesEditedTests,
     /// Deleting the chosen attempt chooses another, as in cluster version 7.
     ChoosesAgain,
     /// A task that has ended is started again.

@@ -1,7 +1,9 @@
 //! A person who launches graphs of tasks, and gives any command to any session at any time. A refused command changes nothing.
 
 use anyhow::{Context, Result};
-use stratavore_model::command::{ChooseAttempt, DeleteSession, Kill, PauseRunner, Restart, Selector};
+use stratavore_model::command::{
+    AcceptTask, ChooseAttempt, DeleteSession, Kill, PauseRunner, Restart, Selector,
+};
 use stratavore_model::session::{SESSIONS_FEATURE, Workspace};
 use stratavore_model::workflow::{self, ChoiceRule};
 use stratavore_model::{Command, Isolation, OnDisconnect, RestartPolicy, RunnerId, SessionSpec};
@@ -37,6 +39,8 @@ impl World {
             33..40 => self.pause(prefer(&|at| self.truth.sessions[at].is_paused), false),
             40..42 => self.choose(any),
             42..44 => self.delete(prefer(&started)),
+            44..46 => self.accept(any),
+            46..48 => self.accept(prefer(&|at| started(at) && self.truth.of_session(at) == Standing::Failed)),
             _ => Ok(()),
         }
     }
@@ -143,6 +147,7 @@ impl World {
     fn note_start(&mut self, at: usize) {
         let session = &mut self.truth.sessions[at];
         session.asked_at = self.lab.index;
+        session.accepted = None;
         session.is_stopped = false;
         session.is_paused = false;
     }
@@ -194,6 +199,15 @@ impl World {
         ) {
             self.judge_choice(at)?;
             self.truth.choose(at);
+        }
+        self.judge()
+    }
+
+    fn accept(&mut self, at: usize) -> Result<()> {
+        let accept = AcceptTask { session: self.truth.sessions[at].id, reason: None };
+        let has_succeeded = matches!(self.truth.of_session(at), Standing::Succeeded(_));
+        if self.ask("accept", at, Command::AcceptTask(accept)) && !has_succeeded {
+            self.truth.sessions[at].accepted = Some(self.judge_acceptance(at)?);
         }
         self.judge()
     }

@@ -34,6 +34,8 @@ pub(super) struct Session {
     pub(super) is_live: bool,
     /// Its newest run, unless it has been queued again since.
     pub(super) current: Option<usize>,
+    /// The failed run that the person has accepted, until the next start.
+    pub(super) accepted: Option<usize>,
     /// What it must start from, once its predecessors have succeeded.
     pub(super) inheritance: Option<Vec<Handed>>,
     /// The log index at which the person last asked for a start.
@@ -60,6 +62,8 @@ pub(super) struct Run {
     pub(super) revision: u64,
     /// The cluster has heard of its end before it gave up on it.
     pub(super) is_end_heard: bool,
+    /// The cluster has its last summary, with or without its files.
+    pub(super) is_closed: bool,
     pub(super) files: Files,
 }
 
@@ -67,6 +71,11 @@ pub(super) struct Run {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Work {
     pub(super) passes: bool,
+    /// It says that it could not work, whatever its exit code.
+    pub(super) gives_up: bool,
+    pub(super) edits_tests: bool,
+    pub(super) adds_test: bool,
+    /// Without the added test.
     pub(super) files_changed: u32,
     pub(super) tokens: u64,
 }
@@ -99,7 +108,7 @@ pub(super) enum Standing {
 impl Work {
     /// The lowest is the best.
     const fn rank(self) -> impl Ord {
-        (self.files_changed == 0, self.files_changed, self.tokens)
+        (self.edits_tests, self.files_changed == 0, self.files_changed, !self.adds_test, self.tokens)
     }
 }
 
@@ -120,11 +129,15 @@ impl Run {
 impl Truth {
     pub(super) fn of_session(&self, session: usize) -> Standing {
         let session = &self.sessions[session];
+        if let Some(run) = session.accepted.filter(|_| !session.is_deleted) {
+            return Standing::Succeeded(run);
+        }
         let passed =
             session.current.filter(|run| self.runs[*run].has_finished() && self.runs[*run].work.passes);
         match passed {
             _ if session.is_deleted => Standing::Failed,
             _ if session.is_live => Standing::Open,
+            Some(run) if self.runs[run].work.gives_up && self.runs[run].is_closed => Standing::Failed,
             Some(run) if self.runs[run].files == Files::Stored => Standing::Succeeded(run),
             Some(_) => Standing::Open,
             None => Standing::Failed,
@@ -155,16 +168,18 @@ impl Truth {
     /// The attempt that the task's rule chooses now.
     pub(super) fn due_choice(&self, task: &Task) -> Option<usize> {
         let standings = task.sessions.clone().map(|at| self.of_session(at));
-        let is_due = match task.rule {
-            ChoiceRule::First => true,
-            ChoiceRule::Best => standings.clone().all(|standing| standing != Standing::Open),
+        let have_all_ended = standings.clone().all(|standing| standing != Standing::Open);
+        let may_win = |run: &&Run| match task.rule {
+            ChoiceRule::First => have_all_ended || !run.work.edits_tests,
+            ChoiceRule::Best => have_all_ended,
             ChoiceRule::Manual => false,
         };
         let passed = standings.filter_map(|standing| self.successful_run(standing));
         passed
+            .filter(may_win)
             .min_by_key(|run| run.work.rank())
             .map(|run| run.session)
-            .filter(|_| is_due && task.chosen.is_none())
+            .filter(|_| task.chosen.is_none())
     }
 
     pub(super) fn successful_run(&self, standing: Standing) -> Option<&Run> {

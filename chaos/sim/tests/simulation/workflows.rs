@@ -3,7 +3,7 @@
 use stratavore_sim::workflows::{Mistake, play};
 
 #[test]
-fn w1_to_w4_successors_begin_once_from_true_successes_whatever_people_and_hosts_do() {
+fn w1_to_w5_successors_begin_once_from_true_successes_whatever_people_and_hosts_do() {
     let passes = |seed| play(seed, None).unwrap_or_else(|failure| panic!("{failure}\nseed {seed}"));
     let all = Vec::from_iter((1..41).map(passes));
     for kind in [
@@ -16,6 +16,7 @@ fn w1_to_w4_successors_begin_once_from_true_successes_whatever_people_and_hosts_
         "restart",
         "resume in a sandbox",
         "delete",
+        "accept",
         "unpause",
         "fenced while paused",
         "files lost",
@@ -35,6 +36,7 @@ fn the_judge_of_workflows_notices_each_mistake() {
         (Mistake::ForgetsPredecessors, "should get None"),
         (Mistake::IgnoresRule, "should not be chosen"),
         (Mistake::MiscountsFiles, "be chosen"),
+        (Mistake::HidesEditedTests, "be chosen"),
         (Mistake::ChoosesAgain, "should not be chosen"),
         (Mistake::RepeatsFinished, "nobody has asked"),
         (Mistake::SkipsForGood, "stays skipped"),
