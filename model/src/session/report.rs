@@ -23,6 +23,7 @@ pub struct TaskReport {
     pub added_tests: u32,
     pub rewritten: Vec<String>,
     pub elsewhere: Vec<String>,
+    pub withheld_from_start: u32,
 }
 
 impl TaskReport {

@@ -275,6 +275,14 @@ fn failure_of_storing(session: &SessionRecord) -> Option<(Outcome, String)> {
     let summary = &session.summary;
     let reason = match session.stored_checkpoint() {
         _ if session.works_in_place() => return None,
+        Some(_)
+            if summary
+                .report
+                .as_ref()
+                .is_some_and(|report| report.withheld_from_start >= summary.withheld) =>
+        {
+            return None;
+        }
         Some(_) => summary.describe_withheld()?,
         None if summary.problem.is_empty() => "it has stored no files".into(),
         None => summary.problem.clone(),

@@ -19,7 +19,10 @@ macro_rules! report {
     };
 }
 
-report! { answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere }
+report! {
+    answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
+    withheld_from_start
+}
 
 pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::TaskResult> {
     // Of a session that only the store has, nobody knows how it has ended.

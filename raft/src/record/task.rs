@@ -15,7 +15,8 @@ scalar!(Outcome as String: |outcome: &Self| outcome.as_str().to_owned(), |word: 
     Self::ALL.into_iter().find(|outcome| outcome.as_str() == word).ok_or(RecordError::Unknown("outcome of a task"))
 });
 message!(TaskReport as TaskReport {
-    answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere
+    answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
+    withheld_from_start
 });
 message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptance });
 message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });

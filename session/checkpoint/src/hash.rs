@@ -14,7 +14,7 @@ use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, join_terminated, lossy_string, path_to_bytes, quote_for_git, split_once};
 use crate::manifest::{DIRECTORY, LINK};
 use crate::secrets::Secrets;
-use crate::store::{Entry, Store};
+use crate::store::{Entry, Store, list_tree_files};
 use crate::survey::{DiskEntry, LeftOutReason, Listing, digest};
 use crate::{Progress, ProgressReport};
 
@@ -34,6 +34,8 @@ pub(crate) struct Hasher<'a> {
     /// The ids of the blobs that the checkpoint already contains as git-lfs objects. The limit on file size does not apply to
     /// them.
     pub(crate) lfs_blob_ids: HashSet<String>,
+    /// The work tree of a checkpoint that the cluster has. Leaving out a file that it has unchanged would hide no secret.
+    pub(crate) stored_tree: Option<&'a str>,
 }
 
 /// The result of sending one file to `git fast-import`.
@@ -52,7 +54,15 @@ impl<'a> Hasher<'a> {
         let mut cached_ids = HashMap::with_capacity(file.len() / record_size);
         let records = file.chunks_exact(record_size).filter_map(<[u8]>::split_first_chunk);
         cached_ids.extend(records.map(|(key, id)| (u64::from_le_bytes(*key), lossy_string(id))));
-        Self { store, secrets, progress, cached_ids, new_cache: Vec::new(), lfs_blob_ids: HashSet::new() }
+        Self {
+            store,
+            secrets,
+            progress,
+            cached_ids,
+            new_cache: Vec::new(),
+            lfs_blob_ids: HashSet::new(),
+            stored_tree: None,
+        }
     }
 
     pub(crate) fn save_cache(self) -> Result<()> {
@@ -97,9 +107,16 @@ impl<'a> Hasher<'a> {
             }
         }
         let outcomes = self.import(&listing.root, &mut to_import, file_bytes_max)?;
+        let mut stored_ids = None;
         for (file, outcome) in to_import.into_iter().zip(outcomes) {
             match outcome {
                 ImportOutcome::Stored => self.add_to_cache(file.stamp, &file.id),
+                ImportOutcome::LeftOut(LeftOutReason::Secret)
+                    if stored_ids.get_or_insert_with(|| self.stored_ids()).get(&file.path)
+                        == Some(&file.id) =>
+                {
+                    self.add_to_cache(file.stamp, &file.id)
+                }
                 ImportOutcome::Vanished => file.id.clear(),
                 ImportOutcome::Shrunk => left_out.push((LeftOutReason::Unreadable, file)),
                 ImportOutcome::LeftOut(reason) => left_out.push((reason, file)),
@@ -112,6 +129,12 @@ impl<'a> Hasher<'a> {
         }
         listing.files.retain(|file| !file.id.is_empty());
         Ok(())
+    }
+
+    /// The object ids of the files in `stored_tree`, by path. Empty if this machine lacks that tree.
+    fn stored_ids(&self) -> HashMap<Vec<u8>, String> {
+        let files = self.stored_tree.and_then(|tree| list_tree_files(self.store.git("ls-tree"), tree).ok());
+        files.into_iter().flatten().map(|file| (file.path, file.id)).collect()
     }
 
     /// Whether the file's content needs no storing, because it is committed or is a git-lfs object.

@@ -147,6 +147,7 @@ fn take_without(
     // if there is no base, or if the chosen checkpoint is not on this machine.
     let base_checkpoint = request.base.and_then(|base| BaseCheckpoint::choose(store, base));
     let mut hasher = Hasher::new(store, secrets, progress);
+    hasher.stored_tree = request.base.map(|base| base.tree.as_str()).filter(|tree| is_object_id(tree));
     let (commit_entries, committed_history) =
         record_repositories(store, &mut survey, &mut hasher, secrets, base_checkpoint.as_ref())?;
     let mut lfs_ids: Vec<_> = hasher.lfs_blob_ids.iter().cloned().collect();

@@ -33,8 +33,16 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         edited_tests: history.test_changes.edited.clone(),
         added_tests: history.test_changes.added,
         elsewhere: location.map(|location| location.elsewhere.clone()).unwrap_or_default(),
+        withheld_from_start: withheld_from_start(history).unwrap_or(0),
         rewritten: history.verdict.rewritten.clone(),
     }
+}
+
+fn withheld_from_start(history: &History) -> Option<u32> {
+    let first = history.first_checkpoint.as_ref()?;
+    let newest = &history.newest_checkpoint.as_ref()?.checkpoint;
+    let withheld = newest.left_out.iter().take(newest.unsaved as usize);
+    withheld.filter(|line| first.left_out.contains(line)).count().try_into().ok()
 }
 
 impl Expectations {

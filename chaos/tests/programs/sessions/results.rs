@@ -156,3 +156,23 @@ fn the_first_task_of_a_workflow_leaves_the_directory_of_the_project_alone() {
     ends(&farm, "next", "succeeded");
     assert!(!farm.disk(0).join("checkout/PLAN").exists());
 }
+
+#[test]
+fn a_withheld_edit_is_no_success_but_a_secret_that_came_with_the_tree_is_only_named() {
+    let farm = farm(
+        "echo .env >.gitignore; echo 'workspace: {carry: [.env]}' >.stratavore.yaml; echo made-up-value >.env",
+    );
+    farm.secret("PASSWORD", "made-up-value");
+    farm.laptop(&format!("cp -a . {}", farm.disk(0).join("checkout").display()));
+    let copied = format!("--workspace worktree --workdir {}", farm.path("checkout").display());
+    for (name, flags, script, outcome) in [
+        ("uploaded", "--from .", "grep -q value .env", "succeeded"),
+        ("copied", &copied, "grep -q value .env", "succeeded"),
+        ("leaks", "--from .", "cp .env config", "unstored"),
+    ] {
+        drop(farm.launch("web", &words(&format!("--name {name} {flags}")), &["sh", "-c", script]));
+        ends(&farm, name, outcome);
+    }
+    farm.cli(&words("launch web --name next --after leaks -- true")).ok();
+    ends(&farm, "next", "skipped");
+}

@@ -205,6 +205,26 @@ fn a_committed_value_is_no_secret_and_a_withheld_file_stays_out_when_the_secrets
 }
 
 #[test]
+fn an_uploaded_file_with_a_secret_is_withheld_only_once_it_is_edited() {
+    let mut world = World::new("git init -q; echo 1 >f; save first; echo uploaded-key | tee .env edited");
+    let upload = world.take("a").checkpoint;
+    world.restore("b");
+    world.sh("b", "echo more >>edited; cp .env copy");
+    let request = CheckpointRequest {
+        tree: &world.at("b"),
+        agent_dir: None,
+        agent_files: &[],
+        base: Some(&upload),
+        last: Some(&upload),
+        baseline: None,
+        histories: &[],
+        secrets: &["uploaded-key".into()],
+    };
+    let checkpoint = world.vault.take(&request, &|_| ()).unwrap().unwrap().checkpoint;
+    assert_eq!(checkpoint.left_out, ["copy (holds a secret)", "edited (holds a secret)"]);
+}
+
+#[test]
 fn a_database_that_is_being_written_is_sound_or_named() {
     if needs::lacks(needs::python_module("sqlite3")) {
         return;
