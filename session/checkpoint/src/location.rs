@@ -12,6 +12,8 @@ use sha2::{Digest, Sha256};
 
 use crate::error::{Error, Result, WithPath};
 use crate::git::{bytes_to_path, path_to_bytes, split_at_nul};
+use crate::index::parse_entry;
+use crate::manifest::SUBMODULE_MODE;
 use crate::repository::{Repository, read_regular_file};
 use crate::{FILE_BYTES_MAX, LAYER_MARKER, linked, personal};
 
@@ -139,11 +141,25 @@ impl Checkout {
                 && !path.ends_with(LAYER_MARKER)
         };
         let output = status.run()?;
-        let uncommitted = split_at_nul(&output)
+        let mut uncommitted: BTreeSet<_> = split_at_nul(&output)
             .filter_map(|record| record.get(3..))
             .filter(is_work)
             .map(Vec::from)
             .collect();
+        // `git status` would run the filters of a submodule to look into it.
+        if dir.join(".gitmodules").exists() {
+            let index = repository.query("ls-files -z --stage").run()?;
+            let entries = split_at_nul(&index).filter_map(parse_entry);
+            for (path, _) in entries.filter(|(_, (mode, ..))| *mode == SUBMODULE_MODE) {
+                let inner = dir.join(bytes_to_path(path));
+                if inner != dir
+                    && inner.canonicalize().is_ok_and(|real| real == inner)
+                    && let Some(submodule) = Self::read(top, &inner)?
+                {
+                    uncommitted.extend(submodule.uncommitted.iter().map(|name| [path, b"/", name].concat()));
+                }
+            }
+        }
         Ok(Some(Self { name: name_of(top, dir), head: repository.resolve("HEAD")?, repository, uncommitted }))
     }
 

@@ -214,3 +214,11 @@ fn the_same_files_are_checked_counted_pulled_and_handed_on() {
         }
     }
 }
+
+#[test]
+fn an_edit_in_a_submodule_is_work_at_the_top() {
+    let mut flow = Workflow::new(&format!("{SMALL}; {SUBMODULE}"));
+    flow.run(&[], "git worktree add -q w; touch w/other sub/new");
+    flow.run(&[0], "test -e sub/new");
+    assert!(flow.notes.contains("stays with t0: the work in the worktree w"), "{}", flow.notes);
+}
