@@ -156,11 +156,16 @@ fn s6_a_resume_after_a_restore_names_the_host_that_stays_away_to_person_and_mode
 fn s6_a_pull_after_a_restore_names_the_host_that_is_away_and_then_gets_its_files() {
     let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     let (name, later, _) = restored_without_its_newest_turn(&mut farm);
-    let early = farm.cli(&["pull", &name]).ok();
-    assert!(early.stderr.contains(&format!("have not answered since: host-{later}")), "{early}");
+    let early = farm.cli(&["pull", &name]);
+    let notice = early.stderr.lines().find(|line| line.contains("the cluster was restored"));
+    assert!(notice.is_some_and(|notice| notice.contains(&format!("host-{later}"))), "{early}");
 
     farm.boot(later);
-    let pulled = farm.cli(&["pull", &name]).ok();
-    assert!(pulled.stdout.contains("1 changed file") && !pulled.stderr.contains("restored"), "{pulled}");
+    eventually_true("a pull without the notice", TIMEOUT, || {
+        let pulled = farm.cli(&["pull", &name]);
+        let is_current = !pulled.stderr.contains("the cluster was restored");
+        assert!(!is_current || pulled.stdout.contains("1 changed file"), "{pulled}");
+        is_current
+    });
     assert_eq!(farm.laptop(&format!("git show stratavore/{name}:plant")), "sorrel\n");
 }

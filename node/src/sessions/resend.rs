@@ -22,6 +22,9 @@ use crate::peer::terminal::HostRoute;
 const RETURN_TIME: Duration = Duration::from_secs(30);
 /// A host that takes longer goes on sending, and is asked again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a reader waits for connected hosts. The command line gives a call 4 s.
+const READER_WAIT: Duration = Duration::from_millis(1500);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 const HOSTS_AT_ONCE: usize = 64;
 
 /// A host that has not confirmed that the store has all that it holds of a session.
@@ -77,15 +80,26 @@ impl Sessions {
 
     /// Makes the hosts send a session that has rested since before a recovery. Returns a notice if the store may still lack turns of it.
     pub(crate) async fn confirm_resting(&self, session: &SessionRecord) -> Option<String> {
-        let mut hosts = self.raft.read(|state| {
+        let hosts = self.raft.read(|state| {
             let is_earlier = session.resume_point?.epoch.incarnation < state.incarnation();
             (is_earlier && session.owning_runner(state).is_none()).then(|| session_hosts(state))
         })?;
-        hosts.retain(|host| !self.resent.0.lock().contains(&(session.id, host.id)));
-        let unconfirmed = self.ask_to_resend(hosts, session.id).await;
-        let names = Vec::from_iter(unconfirmed.into_iter().map(|host| host.name));
+        let unconfirmed = || {
+            let resent = self.resent.0.lock();
+            Vec::from_iter(hosts.iter().filter(|host| !resent.contains(&(session.id, host.id))).cloned())
+        };
+        // A host refuses while it is sending the session by itself.
+        let ask = async {
+            while unconfirmed().iter().any(|host| host.state == HostState::Ready) {
+                if !self.ask_to_resend(unconfirmed(), session.id).await.is_empty() {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        };
+        tokio::time::timeout(READER_WAIT, ask).await.ok();
+        let names = Vec::from_iter(unconfirmed().iter().map(|host| host.name.to_string()));
         (!names.is_empty()).then(|| {
-            format!("the cluster was restored, and later turns and files may be on hosts that have not answered since: {}", names.join(", "))
+            format!("the cluster was restored, and later turns and files may be on hosts that have not sent them yet: {}", names.join(", "))
         })
     }
 
