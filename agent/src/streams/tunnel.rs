@@ -87,7 +87,7 @@ pub(super) async fn serve(
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let runs_command = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
-        Some(Purpose::Checkpoint(false)) => {
+        Some(Purpose::HoldTurns(_)) => {
             drop(dir_guard);
             hold_turns(&session_run, writer, reader).await?;
         }

@@ -131,7 +131,7 @@ async fn hold_after_turn(app: &App, session: &Session) -> Option<TurnHold> {
     let has_backlog =
         async |current: &Session| Ok(current.state().is_within_turn() && current.waiting_messages > 0);
     poll_until(app, session, "a message", &|_| {}, has_backlog).await.ok()?;
-    let mut hold = tunnel::open(app, session, Purpose::Checkpoint(false)).await.ok()?;
+    let mut hold = tunnel::open(app, session, Purpose::HoldTurns(true)).await.ok()?;
     hold.1.next().await.ok()?.map(|_| hold)
 }
 

@@ -47,6 +47,7 @@ pub(crate) async fn open(
         Purpose::Exec(_) => "run a command in the directory of",
         Purpose::Port(_) => "connect to",
         Purpose::Checkpoint(_) => "save a checkpoint of",
+        Purpose::HoldTurns(_) => "wait for the turn of",
         Purpose::Rewind(_) => "rewind",
         Purpose::Commit(_) => "commit the work of",
     };
