@@ -378,10 +378,27 @@ impl Survey {
             }
             None => survey.walk(&region, tracked)?,
         }
+        survey.drop_directories_that_ignore_themselves();
         survey.listing.sort();
         survey.repositories.sort_by(|a, b| a.1.prefix.cmp(&b.1.prefix));
         linked::find_links(&mut survey.repositories);
         Ok(survey)
+    }
+
+    /// pytest and others write a `.gitignore` into their folder only when they create it. Restored empty, it would be ignored no more.
+    fn drop_directories_that_ignore_themselves(&mut self) {
+        let Listing { left_out, files, directories, .. } = &mut self.listing;
+        let ignored = left_out
+            .iter()
+            .filter(|(why, path)| *why == LeftOutReason::Ignored && path.ends_with(b"/.gitignore"));
+        let mut hollow = HashSet::<&[u8]>::from_iter(ignored.filter_map(|(_, path)| ancestors(path).next()));
+        if hollow.is_empty() {
+            return;
+        }
+        for parent in files.iter().chain(&*directories).filter_map(|entry| ancestors(&entry.path).next()) {
+            hollow.remove(parent);
+        }
+        directories.retain(|directory| !hollow.contains(&directory.path[..]));
     }
 
     fn walk_repository(&mut self, repository: Repository, prefix: Vec<u8>, store: &Store) -> Result<()> {

@@ -225,6 +225,16 @@ fn an_uploaded_file_with_a_secret_is_withheld_only_once_it_is_edited() {
 }
 
 #[test]
+fn a_cache_that_ignores_itself_does_not_come_back_empty() {
+    let mut world = World::new(
+        "git init -q; echo 1 >f; save first; mkdir -p empty cache/v kept; echo '*' | tee cache/v/x cache/.gitignore kept/.gitignore kept/f; git add -f kept/f",
+    );
+    world.take("a");
+    world.restore("b");
+    assert_eq!(world.sh("b", "echo *").trim(), "empty f kept");
+}
+
+#[test]
 fn a_database_that_is_being_written_is_sound_or_named() {
     if needs::lacks(needs::python_module("sqlite3")) {
         return;
