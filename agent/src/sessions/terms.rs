@@ -81,6 +81,7 @@ pub(super) async fn settle(
     earlier: Option<Terms>,
 ) -> Result<Work, Error> {
     let (mut work, is_guarded) = (plan.work.clone(), plan.start.is_guarded);
+    work.owns_tree = dir.owns_tree(&plan.start.tree);
     let mut trusted = Vec::from_iter(earlier.as_ref().and_then(|terms| terms.settings_commit.clone()));
     if let Some(publishing) = &mut work.publishing {
         check_owns_tree(dir, plan)?;

@@ -262,19 +262,27 @@ fn g6_a_death_during_the_trial_on_the_base_loses_no_file() {
 }
 
 #[test]
-fn w5_work_in_a_worktree_is_checked_and_published() {
-    let mut world = World::new(":");
-    world.work.terms.checks.commands = vec!["! grep broken a".into()];
-    world.work.publishing.as_mut().unwrap().pushed.clear();
-    world.session("git reset -q --hard main");
-    world.work.terms.baseline = Some(stratavore_checkpoint::Baseline::read(&world.start.tree, None).unwrap());
-    world.session("git worktree add -q .claude/worktrees/w");
-    for (content, state) in [("broken", "failed"), ("mended", "passed")] {
-        world.session(&format!("echo {content} >.claude/worktrees/w/a"));
+fn w5_work_in_a_worktree_joins_what_the_top_has_before_it_is_checked() {
+    for (script, state, files) in [
+        ("echo 2 >a", "passed", "2 a b deps draft"),
+        ("echo 2 >a; save own; touch more; ln -s ../deps deps", "passed", "2 a b deps draft more"),
+        ("echo broken >a", "failed", "broken a b deps draft"),
+        ("echo other >draft", "failed", "1 a b deps draft w"),
+    ] {
+        let mut world = World::new("echo deps/ >.gitignore");
+        world.work.terms.checks.commands = vec!["test -e deps/tool && ! grep broken a".into()];
+        world.session("mkdir deps; touch deps/tool; echo earlier >draft");
+        world.work.terms.baseline =
+            Some(stratavore_checkpoint::Baseline::read(&world.start.tree, None).unwrap());
+        world.work.owns_tree = true;
+        world.session(&format!("git worktree add -q --lock -b w w main; cd w; {script}"));
+        let verdict = world.run().1;
         assert_eq!(
-            (world.run().1.state.as_str(), world.session("git show HEAD:a").as_str()),
-            (state, content)
+            (verdict.state.as_str(), world.session("cat a; ls").as_str()),
+            (state, files),
+            "{verdict:?}"
         );
+        assert_eq!(world.session("git rev-list w ^HEAD"), "");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use stratavore_checkpoint::LAYER_MARKER;
 
@@ -21,8 +21,6 @@ const BEFORE_MERGE: &str = "refs/stratavore/before-merge";
 /// For one carried pattern. Each rule slows git down, and the leader looks for carried files too.
 const RULES_MAX: usize = 500;
 const SESSION_TRAILER: &str = "Stratavore-Session: ";
-/// Begins the line of `.git/info/exclude` that names the worktree whose work is published.
-const WORKTREE_MARK: &str = "# Stratavore publishes the worktree ";
 /// What Stratavore and coding agents leave in a tree.
 const NEVER_COMMITTED: [&str; 3] = [LAYER_MARKER, "**/.claude/settings.local.json", "**/.claude/worktrees/"];
 
@@ -159,45 +157,6 @@ impl Branch<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Merges the work of a coding agent that has entered a worktree, since only the top of the tree is checked and pushed. The top
-    /// has work of its own from then on, so the worktree is remembered. Returns its path if it had anything new.
-    pub(super) fn take_in_worktree(
-        &self,
-        work_directory: &Path,
-        subject: &dyn Fn() -> String,
-    ) -> io::Result<Option<String>> {
-        let found = work_directory
-            .strip_prefix(self.git.0)
-            .ok()
-            .and_then(Path::to_str)
-            .filter(|path| !path.is_empty());
-        let known = || {
-            self.git
-                .excluded()
-                .iter()
-                .rev()
-                .find_map(|line| line.strip_prefix(WORKTREE_MARK).map(String::from))
-        };
-        let Some(path) = found.map(String::from).or_else(known) else { return Ok(None) };
-        let directory = self.git.0.join(&path);
-        if !directory.join(".git").is_file() || !self.conflicts()?.is_empty() {
-            return Ok(None);
-        }
-        self.git.exclude([format!("{WORKTREE_MARK}{path}"), rule_for(path.as_ref())])?;
-        let worktree = Branch { git: Git(&directory), guard: None, ..*self };
-        worktree.commit(&subject())?;
-        let tip = worktree.git.run("rev-parse HEAD", &[])?;
-        self.commit(&subject())?;
-        if self.git.is_ancestor(&tip, "HEAD") {
-            return Ok(None);
-        }
-        self.bring_in(&tip, None, true)?;
-        if self.conflicts()?.is_empty() {
-            self.commit(&subject())?;
-        }
-        Ok(Some(path))
     }
 
     /// The newest commit of HEAD that the remote branch is known to have had.

@@ -9,6 +9,7 @@ mod git;
 mod guard;
 mod leftovers;
 mod round;
+mod worktree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -45,6 +46,8 @@ pub struct Work {
     pub is_task: bool,
     /// See [`v1::LaunchChoices::task_if_checked`].
     pub task_if_checked: bool,
+    /// The tree is not the project's own directory.
+    pub owns_tree: bool,
     /// Those of the launch, like `rounds`.
     pub checks: Vec<String>,
     pub rounds: Option<u32>,
@@ -166,6 +169,8 @@ pub struct Steward<'a> {
     /// As in [`Verdict`], like the next.
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
+    /// What the model is told with the next failure.
+    notes: Vec<String>,
 }
 
 impl<'a> Steward<'a> {
@@ -185,6 +190,7 @@ impl<'a> Steward<'a> {
                 .then(|| uuid::Uuid::new_v4().to_string()),
             left_running: BTreeSet::new(),
             rewritten: Vec::new(),
+            notes: Vec::new(),
         })
     }
 
@@ -244,10 +250,10 @@ impl<'a> Steward<'a> {
         }
         let code = stratavore_adapter::run(&start).map_err(io::Error::other)?;
         self.stop_leftovers();
-        if code != 0 || !self.work.is_task || !self.work.has_checks() {
+        if code != 0 || !self.work.is_task {
             return Ok(code);
         }
-        // A person has gone on with the task in a chat, and has ended that.
+        // The task has no checks, or a person has gone on with it in a chat and has ended that.
         let findings = self.examine(0)?;
         Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
     }
@@ -260,10 +266,9 @@ impl<'a> Steward<'a> {
         let mut message = (has_conflicts && !has_work && verdict.round == 0 && task.takes_messages())
             .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
         loop {
-            let mut stopped = None;
             if std::mem::take(&mut has_work) || message.is_some() {
                 let code = task.run(message).map_err(io::Error::other)?;
-                stopped = self.stop_leftovers();
+                self.stop_leftovers();
                 if code != 0 {
                     return Ok(code);
                 }
@@ -277,7 +282,8 @@ impl<'a> Steward<'a> {
             (verdict, message) =
                 verdict::judge(&findings, verdict.round, if task.takes_messages() { rounds } else { 0 });
             if let Some(message) = &mut message {
-                message.extend(stopped.map(|note| format!("\n\n{NOTICE_MARK}Note that {note}.")));
+                message
+                    .extend(self.notes.drain(..).map(|note| format!("\n\n{NOTICE_MARK}Note that {note}.")));
                 self.save(&verdict);
             }
             message = message.or_else(|| task.last_call());
@@ -287,66 +293,36 @@ impl<'a> Steward<'a> {
         }
     }
 
-    /// Returns what the person has been told.
-    fn stop_leftovers(&mut self) -> Option<String> {
-        let stopped =
-            Some(leftovers::stop(self.program_mark.as_ref()?)).filter(|stopped| !stopped.is_empty())?;
+    fn tell(&mut self, note: String) {
+        say(&note);
+        self.notes.push(note);
+    }
+
+    fn stop_leftovers(&mut self) {
+        let stopped = self.program_mark.as_deref().map(leftovers::stop).unwrap_or_default();
+        if stopped.is_empty() {
+            return;
+        }
         let note = format!(
             "this was still running, and was stopped: {:.1000}",
             redact(&self.secrets, stopped.join(", "))
         );
-        say(&note);
+        self.tell(note);
         self.left_running
             .extend(stopped.into_iter().map(|name| format!("{:.300}", redact(&self.secrets, name))));
         self.save(&Verdict::default());
-        Some(note)
-    }
-
-    /// The top of the tree, or the linked worktree that has the work.
-    fn work_directory(&self) -> io::Result<PathBuf> {
-        stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
-            .map_err(io::Error::other)
     }
 
     /// All that stands between the work and its success. Conflicts come first, since no check could pass with them.
     fn examine(&mut self, round: u32) -> io::Result<Vec<Finding>> {
-        if let Some(branch) = self.branch() {
-            match self.work_directory().and_then(|dir| branch.take_in_worktree(&dir, &|| self.subject())) {
-                Ok(None) => {}
-                Ok(Some(path)) => {
-                    say(&format!("the work in {path} was merged into the session's branch"));
-                    self.guard.as_ref().map(Guard::mask).transpose()?;
-                }
-                Err(error) => self.merge_problem = Some(error),
-            }
-        }
         let conflicts = self.conflicts();
         if !conflicts.is_empty() {
             let failure = format!("has left conflicts in {}", names(&conflicts));
             return Ok(vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]);
         }
-        self.unmerged_predecessors()
-            .or_else(|| self.scattered_work())
+        self.gather_work()?
+            .or_else(|| self.unmerged_predecessors())
             .map_or_else(|| self.check(round), |finding| Ok(vec![finding]))
-    }
-
-    /// Checks that pass on a part of the work say nothing about the task.
-    fn scattered_work(&self) -> Option<Finding> {
-        let is_due = self.work.has_check_commands() || self.work.publishing.is_some();
-        let location = stratavore_checkpoint::locate_work(
-            &self.start.tree,
-            self.work.terms.baseline.as_ref().filter(|_| is_due),
-        )
-        .ok()??;
-        let others =
-            Vec::from_iter(location.elsewhere.into_iter().filter(|place| place.contains("in the worktree")));
-        let place = self.start.tree.join(location.worktree.unwrap_or_default());
-        let advice = format!(
-            "Only the files in {} are checked and handed on. Bring there what belongs to the task, and remove the other worktrees that you have made.",
-            place.display()
-        );
-        (!others.is_empty())
-            .then(|| Finding::new("git worktree", format!("leaves out {}", others.join(", ")), Some(advice)))
     }
 
     /// The conflicts between the task's predecessors that are still there.

@@ -22,8 +22,9 @@ impl Steward<'_> {
             return Ok(Vec::new());
         }
         self.save(&Verdict { state: verdict::RUNNING.into(), round, ..Verdict::default() });
-        let top =
-            if self.work.publishing.is_some() { self.start.tree.clone() } else { self.work_directory()? };
+        // In the project's own directory, the work stays in its worktree.
+        let top = stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
+            .map_err(io::Error::other)?;
         if let Some(worktree) = top.strip_prefix(&self.start.tree).ok().filter(|_| top != self.start.tree) {
             say(&format!("the work is in {}, so the checks run there", worktree.display()));
         }

@@ -210,3 +210,18 @@ fn a_slash_command_gets_the_briefing_and_a_stopped_or_acp_task_its_result() {
     farm.cli(&["kill", "slow"]).ok();
     assert_ne!(farm.cli(&words("wait slow --propagate-exit")).says(&["slow: stopped"]).code, Some(0));
 }
+
+#[test]
+fn a_successor_that_enters_a_worktree_keeps_the_earlier_work_and_mends_a_failure_at_the_top() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    drop(farm.launch("web", &words("--from . --name a"), &["touch", "a"]));
+    let task =
+        |flags: &[&str], script| drop(farm.launch("web", flags, &[&CLAUDE[..], &["-p", script]].concat()));
+    task(&words("--after a --name b"), "worktree: w ;; run: touch b");
+    let check = "test -e d || { echo 'run: touch d'; false; }";
+    task(&["--after", "b", "--name", "c", "--check", check], "worktree: v ;; run: touch c");
+    assert_eq!(farm.cli(&words("wait c --propagate-exit")).code, Some(0), "{}", farm.cli(&words("logs c")));
+    farm.cli(&words("pull c")).ok();
+    assert_eq!(farm.laptop("git ls-tree --name-only stratavore/c | xargs"), "README a b c d\n");
+}
