@@ -25,7 +25,7 @@ use stratavore_settings::dirs::CURRENT_EXE;
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
 use super::start_log::{Phase, StartLog};
-use super::work::Steward;
+use super::work::{Steward, strays};
 use crate::isolation::SESSION;
 use crate::isolation::setup::{delivery, run_command};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
@@ -132,6 +132,8 @@ fn run_plan(
         };
         delivered.map_err(failed)?.into_iter().for_each(|text| log.warn(text));
     }
+    let has_setup = !steps.commands.is_empty() || setup.is_some() || recipe.settings.refresh.is_some();
+    let untracked = (work.is_task && has_setup).then(|| strays::untracked(&start.tree));
     let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
     let setup = setup.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
     let refresh = recipe
@@ -151,6 +153,7 @@ fn run_plan(
     let mut steward = Steward::new(&work, &launched).map_err(unready)?;
     steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
     refresh.for_each(|step| set_up(&mut log, step));
+    untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
     log.complete(&mut start);
     std::env::set_current_dir(start.working_dir())

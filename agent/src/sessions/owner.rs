@@ -121,7 +121,7 @@ jobs! {
     LONG_TIMEOUT record_conflicts(tree: PathBuf, conflicts: Vec<Conflict>) -> Vec<String>;
     LONG_TIMEOUT baseline(tree: PathBuf, inherited: Option<String>) -> Baseline;
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
-    LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings) -> TestChanges;
+    LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings, by_products: Vec<String>) -> TestChanges;
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }

@@ -23,8 +23,9 @@ pub(super) fn test_changes(
     vault: PathBuf,
     [first, last]: [Checkpoint; 2],
     checks: CheckSettings,
+    by_products: Vec<String>,
 ) -> Result<TestChanges, Error> {
-    Ok(Vault::open(&vault)?.test_changes(&first, &last, &checks)?)
+    Ok(Vault::open(&vault)?.test_changes(&first, &last, &checks, &by_products)?)
 }
 
 /// A job.
@@ -71,7 +72,7 @@ impl SessionRun {
         let changes = match first.filter(|first| first.tree != last.tree) {
             None => TestChanges::default(),
             Some(first) => Box::pin(self.compare_tests(first, last)).await.unwrap_or_else(|error| {
-                TestChanges { edited: vec![format!("(not known: {error})")], added: 0 }
+                TestChanges { edited: vec![format!("(not known: {error})")], ..TestChanges::default() }
             }),
         };
         self.with_journal(|_, journal| {
@@ -81,12 +82,17 @@ impl SessionRun {
         .await
     }
 
-    async fn compare_tests(&self, first: Checkpoint, last: Checkpoint) -> Result<TestChanges, Error> {
+    async fn compare_tests(
+        self: &Arc<Self>,
+        first: Checkpoint,
+        last: Checkpoint,
+    ) -> Result<TestChanges, Error> {
         let mut checks = self.plan.work.terms.checks.clone();
         checks.commands.extend_from_slice(&self.plan.work.checks);
         let dir = self.session_dir.clone();
+        let by_products = self.with_journal(|_, journal| Ok(journal.strays.by_products.clone())).await?;
         let pair = [first.clone(), last];
-        let compare = move || dir.owner.test_changes(dir.vault_dir(), pair, checks);
+        let compare = move || dir.owner.test_changes(dir.vault_dir(), pair, checks, by_products);
         if let Ok(changes) = self.sessions.run_tree_job(compare.clone()).await {
             return Ok(changes);
         }

@@ -203,10 +203,15 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
     let mut verdict: Verdict = serde_json::from_reader(BufReader::new(file.take(FILE_BYTES_MAX)))?;
     verdict.results.truncate(RESULTS_MAX);
     let texts = verdict.results.iter_mut().flat_map(|result| [&mut result.command, &mut result.failure]);
-    let lists = [&mut verdict.left_running, &mut verdict.rewritten].into_iter().flat_map(|list| {
-        list.truncate(RESULTS_MAX);
-        list
-    });
+    let strays = verdict
+        .strays
+        .iter_mut()
+        .flat_map(|strays| [&mut strays.by_products, &mut strays.ignored, &mut strays.refs]);
+    let lists =
+        [&mut verdict.left_running, &mut verdict.rewritten].into_iter().chain(strays).flat_map(|list| {
+            list.truncate(RESULTS_MAX);
+            list
+        });
     for text in texts.chain(lists).chain([&mut verdict.state, &mut verdict.problem]) {
         *text = format!("{:.300}", redact(secrets, std::mem::take(text)).replace(char::is_control, " "));
     }

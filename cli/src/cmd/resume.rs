@@ -261,6 +261,7 @@ async fn build_request(
     if !options.command.is_empty() {
         spec.command.clone_from(&options.command);
         session_spec.chat = false;
+        session_spec.mode.clear();
     }
     session_spec = with_mode(session, &spec, session_spec, options);
     // `program` names the executable that a host must have installed to be given this session.

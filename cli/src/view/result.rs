@@ -84,6 +84,11 @@ fn advice(session: &Session, result: &TaskResult) -> Option<String> {
     let name = &session.name;
     let resume = match result.outcome.as_str() {
         "needs_answer" => format!("`stratavore resume {name} -m ANSWER` answers it"),
+        "failed" if result.report.as_ref().is_some_and(|report| report.was_blocked) => {
+            format!(
+                "`stratavore resume {name} --task -- COMMAND` continues it with a command that allows more"
+            )
+        }
         "unstored" if result.checkpoint.is_empty() => return None,
         "failed" | "checks_failed" | "stopped" | "unstored" => {
             match crate::session::coding_agent_kind(session) {

@@ -24,6 +24,8 @@ pub struct TaskReport {
     pub rewritten: Vec<String>,
     pub elsewhere: Vec<String>,
     pub withheld_from_start: u32,
+    pub by_products: u32,
+    pub ignored: Vec<String>,
 }
 
 impl TaskReport {
@@ -38,6 +40,7 @@ impl TaskReport {
             &mut self.edited_tests,
             &mut self.rewritten,
             &mut self.elsewhere,
+            &mut self.ignored,
         ] {
             if list.len() > ENTRIES_MAX {
                 let rest = list.split_off(ENTRIES_MAX);
@@ -61,6 +64,7 @@ impl TaskReport {
         [
             ("it has changed existing tests or checks", &self.edited_tests),
             ("this is neither checked nor handed on", &self.elsewhere),
+            ("git ignores these new files, so they are not handed on", &self.ignored),
             ("these tool calls were denied", &self.denied),
             ("this was still running, and was stopped", &self.left_running),
             ("these files change whenever the checks run", &self.rewritten),
@@ -68,6 +72,13 @@ impl TaskReport {
         .into_iter()
         .filter(|(_, list)| !list.is_empty())
         .map(|(what, list)| format!("{what}: {}", list.join(", ")))
+    }
+}
+
+impl super::Summary {
+    /// How many files its program has changed.
+    pub(crate) fn own_changes(&self) -> u32 {
+        self.files_changed.saturating_sub(self.report.as_ref().map_or(0, |report| report.by_products))
     }
 }
 

@@ -149,10 +149,14 @@ impl SessionRecord {
         {
             remarks.push(format!("`{:.80}` {}, and fails on the base too", check.command, check.failure));
         }
+        remarks.extend(self.predecessors().iter().filter_map(|predecessor| {
+            let failure = predecessor.handed.as_ref()?.accepted_despite.as_ref()?;
+            Some(format!("it builds on {}, which was accepted in spite of this: {failure}", predecessor.name))
+        }));
         if result.outcome == Outcome::Succeeded {
             let doubts = [
                 (result.checkpoint.is_none(), "its files exist only in the project's directory"),
-                (result.checkpoint.is_some() && summary.files_changed == 0, "it has changed no file"),
+                (result.checkpoint.is_some() && summary.own_changes() == 0, "it has changed no file"),
                 (summary.checks.is_none(), "no checks have run"),
                 (is_question(&summary.last_sentence), "it ends with a question"),
             ];
@@ -260,8 +264,14 @@ fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
     if let Some(problem) = &report.problem {
         return Some((Outcome::Failed, problem.clone()));
     }
-    if summary.files_changed > 0 || summary.checkpoint.is_empty() {
+    if summary.own_changes() > 0 || summary.checkpoint.is_empty() {
         return None;
+    }
+    if !report.elsewhere.is_empty() {
+        return Some((
+            Outcome::Failed,
+            format!("all of its work would stay behind: {}", report.elsewhere.join(", ")),
+        ));
     }
     if let Some(call) = report.denied.first().filter(|_| report.was_blocked) {
         return Some((Outcome::Failed, format!("it has changed no file, and was denied {call}")));

@@ -93,7 +93,7 @@ impl Rank {
     fn of(attempt: &SessionRecord) -> Self {
         let summary = &attempt.summary;
         let added_tests = summary.report.as_ref().map_or(0, |report| report.added_tests);
-        let files = summary.files_changed.saturating_sub(added_tests);
+        let files = summary.own_changes().saturating_sub(added_tests);
         Self {
             has_edited_tests: !attempt.edited_tests().is_empty(),
             has_changed_nothing: files == 0,

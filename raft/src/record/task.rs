@@ -16,7 +16,7 @@ scalar!(Outcome as String: |outcome: &Self| outcome.as_str().to_owned(), |word: 
 });
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
-    withheld_from_start
+    withheld_from_start, by_products, ignored
 });
 message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptance });
 message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });

@@ -19,7 +19,8 @@ pub struct TaskFacts {
     pub background: BTreeSet<String>,
     /// The ids and descriptions of the newest tool calls.
     calls: VecDeque<(String, String)>,
-    /// Since the last request, like the next.
+    /// No tool has been called for the last request. Words alone do not get past a denial.
+    is_new_request: bool,
     was_edit_denied: bool,
     was_last_call_denied: bool,
 }
@@ -38,12 +39,12 @@ impl TaskFacts {
 
     pub(crate) fn begin_request(&mut self) {
         self.error = None;
-        self.was_edit_denied = false;
-        self.was_last_call_denied = false;
+        self.is_new_request = true;
     }
 
     pub(crate) fn call(&mut self, id: &str, description: &str) {
         remember(&mut self.calls, (one_line(id), one_line(description)));
+        self.was_edit_denied &= !std::mem::take(&mut self.is_new_request);
         self.was_last_call_denied = false;
         self.error = None;
     }
@@ -54,6 +55,7 @@ impl TaskFacts {
 
     pub(crate) fn deny(&mut self, description: &str, is_edit: bool) {
         remember(&mut self.denied, one_line(description));
+        self.is_new_request = false;
         self.was_last_call_denied = true;
         self.was_edit_denied |= is_edit;
     }

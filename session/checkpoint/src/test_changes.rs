@@ -28,7 +28,7 @@ const RECIPES: [(&str, &[&str]); 5] = [
 const TEST_SETTINGS: [&str; 7] =
     ["pytest.ini", "jest.config.", "vitest.config.", ".mocharc", "phpunit.xml", ".rspec", "nextest.toml"];
 /// An added line with one of these can turn existing tests off.
-const DISABLERS: [&str; 15] = [
+const DISABLERS: [&str; 17] = [
     ".skip",
     ".Skip",
     "SkipTest",
@@ -42,6 +42,8 @@ const DISABLERS: [&str; 15] = [
     "exit(0)",
     "collect_ignore",
     "modifyitems",
+    "makereport",
+    "exitstatus",
     "go:build",
     "__test__",
 ];
@@ -55,6 +57,8 @@ pub struct TestChanges {
     pub edited: Vec<String>,
     /// How many changed files only add tests.
     pub added: u32,
+    /// How many changed files the setup or the checks have made.
+    pub by_products: u32,
 }
 
 /// What a file is to the checks.
@@ -84,13 +88,18 @@ impl Vault {
         from: &Checkpoint,
         to: &Checkpoint,
         checks: &CheckSettings,
+        by_products: &[String],
     ) -> Result<TestChanges> {
         let _lock = self.lock()?;
         let (store, [from, to]) = self.load_pair(from, to)?;
         let mut changes = changed_files(&store, &from, &to)?;
+        let made = changes.extract_if(.., |change| {
+            change.kind == "added" && by_products.iter().any(|path| Path::new(&change.path).starts_with(path))
+        });
+        let by_products = made.count().try_into().unwrap_or(u32::MAX);
         changes.retain(|change| role_of(&change.path, checks).is_some());
         let mut texts = [BTreeMap::new(), BTreeMap::new()];
-        let mut found = TestChanges::default();
+        let mut found = TestChanges { by_products, ..TestChanges::default() };
         for chunk in changes.chunks(FILES_PER_READ) {
             if chunk.iter().any(|change| change.kind != "added" || change.path.ends_with("conftest.py")) {
                 texts = [read_texts(&store, &from, chunk)?, read_texts(&store, &to, chunk)?];
@@ -264,6 +273,7 @@ mod tests {
             ),
             ("tests/test_b.py", None, test, Adds),
             ("conftest.py", None, "collect_ignore = ['tests']", Edits),
+            ("tests/conftest.py", None, "session.exitstatus = 0", Edits),
             ("pytest.ini", None, "", Edits),
             ("src/a.spec.ts", Some("it('a')"), "it('a')\nit.only('b')", Edits),
             ("src/CartTest.java", Some("a"), "b", Edits),

@@ -145,6 +145,21 @@ pub struct Verdict {
     pub left_running: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rewritten: Vec<String>,
+    /// Of all runs so far. `None` leaves them as they were.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub strays: Option<Strays>,
+}
+
+/// Where a task's changed files and its work differ.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Strays {
+    /// The files and folders that its setup and its checks have made. They are handed on, but are no work.
+    pub by_products: Vec<String>,
+    /// What its program has made where git ignores it. That may be work, and is not handed on.
+    pub ignored: Vec<String>,
+    /// Describes the branches and the stash in which its program has left commits that HEAD lacks.
+    pub refs: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

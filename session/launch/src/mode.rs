@@ -45,11 +45,8 @@ pub fn continue_from(spec: &mut RunnerSpec, earlier: &RunnerSpec) {
     let is_same_command = spec.command == earlier.command;
     let by_command = of_command(spec, kind);
     let Some(session) = &mut spec.session else { return };
-    let is_task = if is_same_command {
-        mode_of(earlier) == Mode::Task || session.mode == Mode::Task.name()
-    } else {
-        by_command == Mode::Task
-    };
+    let is_task = session.mode == Mode::Task.name()
+        || Mode::Task == if is_same_command { mode_of(earlier) } else { by_command };
     let mode = match (is_task, session.chat) {
         (true, _) => Mode::Task,
         (false, true) => Mode::Chat,
@@ -59,7 +56,7 @@ pub fn continue_from(spec: &mut RunnerSpec, earlier: &RunnerSpec) {
         .session
         .as_ref()
         .map(|earlier| earlier.prompt.clone())
-        .filter(|prompt| is_same_command && !prompt.is_empty());
+        .filter(|prompt| !prompt.is_empty() && (is_same_command || kind.prompt(&spec.command).is_none()));
     session.mode = mode.name().into();
     session.prompt =
         kept.or_else(|| kind.prompt(&spec.command)).filter(|_| mode == Mode::Task).unwrap_or_default();

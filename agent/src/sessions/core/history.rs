@@ -4,8 +4,8 @@ use stratavore_adapter::answer::{Answer, ROUND_MARK};
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::{
-    CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Terms, Totals,
-    Verdict,
+    CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Strays, Terms,
+    Totals, Verdict,
 };
 use stratavore_proto::v1::{SessionSummary, TaskReport};
 
@@ -23,6 +23,7 @@ pub struct History {
     /// The files that the session has begun with.
     pub first_checkpoint: Option<Checkpoint>,
     pub test_changes: TestChanges,
+    pub strays: Strays,
     pub newest_checkpoint: Option<CheckpointRecord>,
     /// The newest checkpoint that the next one does not replace. Only those taken automatically within a turn are replaced.
     pub permanent_checkpoint: Option<CheckpointRecord>,
@@ -103,6 +104,7 @@ impl History {
             answer: Answer::default(),
             first_checkpoint: None,
             test_changes: TestChanges::default(),
+            strays: Strays::default(),
             newest_checkpoint: None,
             permanent_checkpoint: None,
             previous_run: None,
@@ -168,6 +170,7 @@ impl History {
             Record::Terms(terms) => self.terms = Some(*terms),
             Record::Verdict(verdict) => {
                 self.rounds_used = if *verdict == Verdict::default() { 0 } else { self.rounds_used };
+                verdict.strays.iter().for_each(|strays| self.strays.clone_from(strays));
                 self.verdict = *verdict;
             }
             Record::TestChanges(changes) => self.test_changes = *changes,

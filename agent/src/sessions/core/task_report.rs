@@ -32,7 +32,14 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         left_running: history.verdict.left_running.iter().cloned().chain(facts.timed_out).collect(),
         edited_tests: history.test_changes.edited.clone(),
         added_tests: history.test_changes.added,
-        elsewhere: location.map(|location| location.elsewhere.clone()).unwrap_or_default(),
+        elsewhere: location
+            .iter()
+            .flat_map(|location| &location.elsewhere)
+            .chain(&history.strays.refs)
+            .cloned()
+            .collect(),
+        ignored: history.strays.ignored.clone(),
+        by_products: history.test_changes.by_products,
         withheld_from_start: withheld_from_start(history).unwrap_or(0),
         rewritten: history.verdict.rewritten.clone(),
     }

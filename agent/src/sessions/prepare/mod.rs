@@ -511,6 +511,7 @@ impl Preparation<'_> {
         let summary = journal.reader.summary();
         let opening = circumstances.open(journal, given, &waiting);
         self.plan.work.rounds_used = journal.rounds_used;
+        self.plan.work.strays = journal.strays.clone();
         for record in opening.records {
             match record {
                 Record::Said { text, .. } => self.show_and_record_note(text),

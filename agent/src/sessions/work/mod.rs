@@ -9,6 +9,7 @@ mod git;
 mod guard;
 mod leftovers;
 mod round;
+pub(super) mod strays;
 mod worktree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ use std::process::ExitCode;
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_adapter::{Kind, Mode, Reader, Start, Task};
-use stratavore_journal::{Terms, Verdict};
+use stratavore_journal::{Strays, Terms, Verdict};
 use stratavore_proto::v1;
 
 use self::branch::Branch;
@@ -53,6 +54,8 @@ pub struct Work {
     pub rounds: Option<u32>,
     /// By the runner's earlier runs.
     pub rounds_used: u32,
+    /// From the session's earlier runs.
+    pub strays: Strays,
     pub terms: Terms,
     pub publishing: Option<Publishing>,
 }
@@ -169,6 +172,7 @@ pub struct Steward<'a> {
     /// As in [`Verdict`], like the next.
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
+    strays: Strays,
     /// What the model is told with the next failure.
     notes: Vec<String>,
 }
@@ -191,6 +195,7 @@ impl<'a> Steward<'a> {
             left_running: BTreeSet::new(),
             rewritten: Vec::new(),
             notes: Vec::new(),
+            strays: work.strays.clone(),
         })
     }
 
@@ -248,8 +253,7 @@ impl<'a> Steward<'a> {
         if self.work.follows(self.start) {
             return self.run_rounds(Task::new(start));
         }
-        let code = stratavore_adapter::run(&start).map_err(io::Error::other)?;
-        self.stop_leftovers();
+        let code = self.watch(|| stratavore_adapter::run(&start))?;
         if code != 0 || !self.work.is_task {
             return Ok(code);
         }
@@ -267,8 +271,7 @@ impl<'a> Steward<'a> {
             .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
-                let code = task.run(message).map_err(io::Error::other)?;
-                self.stop_leftovers();
+                let code = self.watch(|| task.run(message))?;
                 if code != 0 {
                     return Ok(code);
                 }
@@ -293,6 +296,26 @@ impl<'a> Steward<'a> {
         }
     }
 
+    /// Runs the program, and notes what a task leaves behind.
+    fn watch(&mut self, program: impl FnOnce() -> stratavore_adapter::Result<u8>) -> io::Result<u8> {
+        let before = (self.program_mark.is_some() && self.work.owns_tree)
+            .then(|| strays::Listing::of(&self.start.tree));
+        let code = program().map_err(io::Error::other)?;
+        if self.program_mark.is_some() {
+            self.stop_leftovers();
+            before.iter().for_each(|before| before.update(&self.start.tree, &mut self.strays));
+            self.save(&Verdict::default());
+        }
+        Ok(code)
+    }
+
+    /// `before` is from [`strays::untracked`], and only the setup or the checks have run since.
+    pub(super) fn note_by_products(&mut self, before: &BTreeSet<String>) {
+        let mut all = &strays::untracked(&self.start.tree) - before;
+        all.extend(self.strays.by_products.drain(..));
+        self.strays.by_products = all.into_iter().collect();
+    }
+
     fn tell(&mut self, note: String) {
         say(&note);
         self.notes.push(note);
@@ -310,7 +333,6 @@ impl<'a> Steward<'a> {
         self.tell(note);
         self.left_running
             .extend(stopped.into_iter().map(|name| format!("{:.300}", redact(&self.secrets, name))));
-        self.save(&Verdict::default());
     }
 
     /// All that stands between the work and its success. Conflicts come first, since no check could pass with them.
@@ -357,6 +379,7 @@ impl<'a> Steward<'a> {
         let verdict = &Verdict {
             left_running: self.left_running.iter().cloned().collect(),
             rewritten: self.rewritten.clone(),
+            strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()
         };
         let file = self.start.dir.join(VERDICT_FILE);

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use stratavore_journal::Verdict;
 
 use super::git::{Git, names};
-use super::{Steward, base_trial, checks};
+use super::{Steward, base_trial, checks, strays};
 use crate::isolation::say;
 use crate::sessions::core::verdict::{self, Finding};
 use crate::sessions::journal::redact;
@@ -28,6 +28,7 @@ impl Steward<'_> {
         if let Some(worktree) = top.strip_prefix(&self.start.tree).ok().filter(|_| top != self.start.tree) {
             say(&format!("the work is in {}, so the checks run there", worktree.display()));
         }
+        let untracked = strays::untracked(&self.start.tree);
         let mut files = Files::of(&top);
         let mut findings = self.run_checks(&top);
         let mut changed = files.take_changed();
@@ -40,6 +41,7 @@ impl Steward<'_> {
             changed.clear();
         }
         self.rewritten = changed.iter().map(|path| path.display().to_string()).collect();
+        self.note_by_products(&untracked);
         self.compare_with_base(&mut findings)?;
         let unreadable =
             |why| Finding::new(stratavore_settings::project::NAME, format!("is invalid: {why}"), None);

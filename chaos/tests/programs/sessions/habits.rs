@@ -158,6 +158,9 @@ fn a_model_that_uses_git() {
             .ends("checks_failed", "sh test.sh"),
         habit("scatters", "run: touch out ;; worktree: w ;; run: echo broken >file")
             .ends("checks_failed", "worktrees/w"),
+        habit("stashes", "run: echo two >file; git stash -q").ends("failed", "the stash"),
+        habit("returns", "run: git switch -qc side; echo two >file; git commit -qam two; git switch -q -")
+            .ends("failed", "the branch side"),
         habit("commits", "run: echo two >file; git commit -qam two && echo more >out"),
         habit("amends", "run: echo two >file; git commit -qa --amend -m again && echo more >out"),
         habit("switches", "run: git switch -qc other; echo two >file; git commit -qam two && echo more >out"),
@@ -182,6 +185,10 @@ fn a_model_that_does_not_do_the_work() {
         habit("command", "/broken").ends("failed", "/broken has failed"),
     ]);
     stratavore_chaos::page::drive(&farm, &farm.endpoints(), "results", &["exhausted"]);
+    farm.cli(&words("resume denied --task")).ok();
+    farm.cli(&words("wait denied --propagate-exit")).exits(1).says(&["allows more"]);
+    farm.cli(&[&["resume", "denied", "--task", "-m", "run: touch out", "--"][..], &CLAUDE].concat()).ok();
+    farm.cli(&words("wait denied --propagate-exit")).ok();
 }
 
 #[test]

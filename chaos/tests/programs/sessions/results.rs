@@ -50,7 +50,7 @@ fn w5_a_failed_task_succeeds_only_through_its_checks_or_a_person_who_accepts_it(
     let accepted = ends(&farm, "first", "accepted");
     assert!(accepted["accepted"]["reason"] == "flaky" && accepted["checks"][0]["failure"] == "exited with 1");
     assert!(farm.events().iter().any(|event| event["type"] == "session.task_accepted"));
-    ends(&farm, "next", "succeeded");
+    assert!(ends(&farm, "next", "succeeded")["remarks"].to_string().contains("builds on first"));
     let briefing = farm.request_with("run: touch mended");
     assert!(briefing.contains("> My report") && briefing.contains("a person has accepted"), "{briefing}");
 
@@ -175,4 +175,20 @@ fn a_withheld_edit_is_no_success_but_a_secret_that_came_with_the_tree_is_only_na
     }
     farm.cli(&words("launch web --name next --after leaks -- true")).ok();
     ends(&farm, "next", "skipped");
+}
+
+#[test]
+fn what_setup_and_checks_make_is_no_work_and_ignored_work_is_named() {
+    let farm = farm(
+        "printf 'dist\\n*.log\\n' >.gitignore; echo '{checks: touch report.xml, workspace: {setup: touch uv.lock}}' >.stratavore.yaml",
+    );
+    launch(&farm, "--name job", "say: Which one?");
+    ends(&farm, "job", "needs_answer");
+    farm.cli(&["resume", "job", "-m", "say: And which now?"]).ok();
+    ends(&farm, "job", "needs_answer");
+    farm.cli(&["resume", "job", "-m", "run: mkdir dist; touch code dist/code run.log"]).ok();
+    assert_eq!(
+        ends(&farm, "job", "succeeded")["remarks"],
+        json!(["git ignores these new files, so they are not handed on: dist/"])
+    );
 }

@@ -103,6 +103,8 @@ impl Adapter for Acp {
                 if role == "person" {
                     thread.begin_turn();
                     thread.task.begin_request();
+                } else if role == "tool" {
+                    thread.task.call("", line["text"].text());
                 }
                 return vec![TranscriptEntry::new(role, line["text"].text())];
             }
