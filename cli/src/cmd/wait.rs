@@ -1,5 +1,6 @@
 //! `stratavore wait`, which waits until a runner ends or reaches a given state.
 
+use std::convert::Infallible;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,16 +9,18 @@ use stratavore_proto::v1::{Attempt, ListAttemptsRequest, ListAttemptsResponse, R
 
 use super::describe;
 use super::shared::chat;
+use super::shared::next_start::has_session;
 use super::watch::RunnerChanges;
 use crate::app::App;
 use crate::args::State;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
-use crate::{session, view};
+use crate::{filter, session, view};
 
 /// See [`Runner::outcome`].
 const STORING: &str = "storing";
 const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const QUESTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CHOICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Args)]
@@ -58,7 +61,11 @@ pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
         if let Some(attempt) = task {
             runner = await_choice(app, attempt).await?;
         }
-        watch_until(app, &mut runner, wanted).await?;
+        let questions = Box::pin(announce_questions(app, runner.clone()));
+        tokio::select! {
+            watched = watch_until(app, &mut runner, wanted) => watched?,
+            never = questions => match never {},
+        }
         // A task's result needs its host's last report, which changes nothing in the runner's row.
         while runner.outcome == STORING && (wanted.is_none() || args.propagate_exit) {
             tokio::time::sleep(RESULT_POLL_INTERVAL).await;
@@ -128,11 +135,33 @@ fn deciding_attempt(task: &ListAttemptsResponse) -> Result<Option<&Attempt>> {
     Ok(task.attempts.first())
 }
 
+/// Says when a session cannot go on without a person. That changes nothing in its runner's row.
+async fn announce_questions(app: &App, mut runner: Runner) -> Infallible {
+    let mut announced = None;
+    while has_session(&runner) {
+        let question = (runner.activity == "waiting").then(|| filter::one_line(&runner.activity_detail));
+        if let Some(what) = question.as_ref().filter(|_| question != announced) {
+            view::print_message(&format!(
+                "{} waits for a person: {what}; next: stratavore inbox",
+                runner.name
+            ));
+        }
+        announced = question;
+        tokio::time::sleep(QUESTION_POLL_INTERVAL).await;
+        runner = describe::fetch_runner(app, &runner.id)
+            .await
+            .ok()
+            .and_then(|answer| answer.runner)
+            .unwrap_or(runner);
+    }
+    std::future::pending().await
+}
+
 async fn announce_result(app: &App, runner: &Runner) {
     match runner.outcome.as_str() {
         "" | STORING => {}
         "unknown" => view::print_message(&format!(
-            "{} has no result yet, because its host has not stored its files; next: stratavore hosts",
+            "{0} has no result, because its host has not stored its files; next: bring the host back, or stratavore resume {0} --task",
             runner.name
         )),
         outcome => match session::get(app, &runner.id).await {

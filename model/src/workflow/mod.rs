@@ -233,19 +233,20 @@ impl SessionRecord {
     }
 
     fn progress<'a>(&'a self, state: &State) -> Progress<'a> {
-        const STORING: Progress<'_> = Progress::Open(" (its host has yet to store its files)");
-        let name = &self.name;
-        // The text is replicated state.
-        let flag = if state.is_version_at_least(crate::VERSION_8) && self.spec.has_coding_agent() {
-            " --task"
+        // These texts are replicated state.
+        let is_version_8 = state.is_version_at_least(crate::VERSION_8);
+        let storing = Progress::Open(if is_version_8 {
+            " (its host has yet to store its files; if it cannot, resume that task)"
         } else {
-            ""
-        };
+            " (its host has yet to store its files)"
+        });
+        let name = &self.name;
+        let flag = if is_version_8 && self.spec.has_coding_agent() { " --task" } else { "" };
         let failed = |what: &str| {
             Progress::Failed(format!("{name} {what}; `stratavore resume {name}{flag}` continues the rest"))
         };
         let Some(result) = self.result(state) else {
-            return if self.owning_runner(state).is_some() { Progress::Open("") } else { STORING };
+            return if self.owning_runner(state).is_some() { Progress::Open("") } else { storing };
         };
         match result.outcome {
             Outcome::Skipped => Progress::Failed(result.reason.unwrap_or_default()),
@@ -258,7 +259,7 @@ impl SessionRecord {
             Outcome::Succeeded | Outcome::Accepted | Outcome::Unstored => match result.handed_checkpoint() {
                 Some(checkpoint) => Progress::Succeeded(self, checkpoint.clone()),
                 None if self.summary.problem.is_empty() => failed("has stored no files"),
-                None => STORING,
+                None => storing,
             },
         }
     }

@@ -49,7 +49,10 @@ fn w1_a_task_starts_only_when_all_predecessors_have_succeeded_and_are_stored() {
     assert_eq!(lab.state.admitted_runner_count(&"tasks".parse().unwrap()), 1);
     assert_eq!(lab.assign(lab.runner_of("left").id, host), Err("it waits for other tasks".into()));
     lab.run_task(host, "plan", 0);
-    assert_eq!(reasons(&lab, ["left"]), ["waits for plan (its host has yet to store its files)"]);
+    assert_eq!(
+        reasons(&lab, ["left"]),
+        ["waits for plan (its host has yet to store its files; if it cannot, resume that task)"]
+    );
     lab.store_task("plan", 1);
     lab.finish_task(host, "left", 0);
     assert_eq!(reasons(&lab, ["right", "merge"]), ["", "waits for right"]);

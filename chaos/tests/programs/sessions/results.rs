@@ -189,6 +189,17 @@ fn what_setup_and_checks_make_is_no_work_and_ignored_work_is_named() {
     farm.cli(&["resume", "job", "-m", "run: mkdir dist; touch code dist/code run.log"]).ok();
     assert_eq!(
         ends(&farm, "job", "succeeded")["remarks"],
-        json!(["git ignores these new files, so they are not handed on: dist/"])
+        json!([
+            "git ignores these new files, so they are not handed on: dist/",
+            "these files change whenever the checks run: report.xml"
+        ])
     );
+}
+
+#[test]
+fn wait_says_that_a_task_waits_for_a_person() {
+    let farm = farm(":");
+    launch(&farm, "--name job -- claude --permission-mode manual", "run: touch made");
+    farm.await_session("job", "waiting", |session| session["state"] == "waiting");
+    farm.cli(&words("wait job --timeout 3s")).exits(8).says(&["touch made; next: ", " inbox"]);
 }
