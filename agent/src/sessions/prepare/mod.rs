@@ -9,27 +9,25 @@
 //! The host agent can be killed in the middle of a preparation. It then repeats the whole preparation when it restarts, so each
 //! step must be safe to repeat.
 
+mod opening;
 mod predecessors;
 mod user_files;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_adapter::{Kind, Mode};
+use stratavore_adapter::Mode;
 use stratavore_checkpoint::{Checkpoint, Remote};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
 
-use super::core::opening::Circumstances;
 use super::journal::{self, Journal};
 use super::owner::{Access, RestoreTarget};
 use super::repository::{Fetch, Repository};
 use super::start_log::{Phase, Progress};
-use super::{
-    Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, mail, now_ms, run_blocking, terms,
-};
+use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, now_ms, run_blocking, terms};
 
 /// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
 const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -471,79 +469,6 @@ impl Preparation<'_> {
             pinned.branch.clear();
         }
         self.plan.sandbox.iter_mut().for_each(|sandbox| sandbox.pinned.clone_from(&pinned));
-        Ok(())
-    }
-
-    /// Fetches the messages that the run begins with, and lets the core decide how it begins.
-    async fn open(&mut self, journal: &mut Journal, is_same_tree: bool) -> Result<(), Error> {
-        let previous_part = self
-            .plan
-            .parts
-            .iter()
-            .find(|part| journal.previous_run.as_ref().is_some_and(|run| run.epoch == part.epoch));
-        let (session_dir, previous_part) = (self.session_dir.clone(), previous_part.copied());
-        let has_late_lines =
-            move || Ok(previous_part.map_or(Ok(false), |part| journal::has_late_lines(&session_dir, part))?);
-        let start = &self.plan.start;
-        let circumstances = Circumstances {
-            // `plan.runner` is the id followed by the epoch.
-            runner: self.plan.runner.split('-').next().unwrap_or_default().into(),
-            epoch: self.plan.epoch,
-            mode: start.mode,
-            takes_messages: start.kind.has_driver(&start.command, start.mode),
-            launch_message: start.message.clone(),
-            prompt: start.prompt(),
-            known_exits: self.plan.known_exits.clone(),
-            after_lack_of_memory: self.plan.after_lack_of_memory,
-            is_woken: start.is_woken,
-            can_commit_again: self.plan.work.publishing.is_some()
-                && (start.is_woken || (start.mode == Mode::Task && journal.turns > 0)),
-            is_same_tree,
-            has_late_lines: run_blocking(has_late_lines).await?,
-            gaps: std::mem::take(&mut self.gaps),
-            unconfirmed_hosts: std::mem::take(&mut self.unconfirmed_hosts),
-            now_ms: now_ms(),
-        };
-        let (given, waiting) = match start.kind {
-            Kind::Command => Default::default(),
-            _ => mail::call(self.gateway, circumstances.mail_call(journal)).await?,
-        };
-        let summary = journal.reader.summary();
-        let opening = circumstances.open(journal, given, &waiting);
-        self.plan.work.rounds_used = journal.rounds_used;
-        self.plan.work.strays = journal.strays.clone();
-        for record in opening.records {
-            match record {
-                Record::Said { text, .. } => self.show_and_record_note(text),
-                record => self.records.push(record),
-            }
-        }
-        let begins = summary.own_id.is_none() || opening.is_new_conversation;
-        let start = &mut self.plan.start;
-        let was_task = start.mode == Mode::Chat && self.plan.work.is_task;
-        if was_task && journal.turns > 0 && opening.message.is_none() {
-            self.gateway
-                .status_writer
-                .write_line(&format!("the last answer ended with: {}", summary.last_sentence));
-            self.gateway.status_writer.write_line(&format!(
-                "type a message to go on; `stratavore sessions show {} --transcript` has the conversation",
-                start.name
-            ));
-        }
-        (start.dir, start.own_id, start.model) =
-            (self.session_dir.coding_agent_home(), summary.own_id, summary.model);
-        start.person.clone_from(&self.plan.person);
-        start.subdirectory = journal
-            .newest_checkpoint
-            .as_ref()
-            .map(|record| record.checkpoint.line.start_in.clone())
-            .unwrap_or_default();
-        (start.message, start.mail, self.plan.finished_with) =
-            (opening.message, opening.mail, opening.finished_with);
-        if opening.is_new_conversation {
-            (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
-        }
-        self.brief(journal, begins);
         Ok(())
     }
 }
