@@ -121,6 +121,7 @@ interfaces:
     - "programs/doors::mcp::a_client_starts"
     - "programs/rest::calls::curl_gets_the_same"
     - "programs/roles::table::"
+    - "programs/roles::variables::s12_a_withheld_edit"
     - "programs/page::the_built_files"
     - "programs/page::the_first_page"
     - "programs/page::nothing_is_answered"
@@ -216,6 +217,8 @@ sessions:
     - "programs/sessions::deaths::a_session_whose_host_dies"
     - "programs/sessions::checks::failures_go_back"
     - "programs/sessions::results::w5_"
+    - "programs/sessions::merges::w2_"
+    - "programs/sessions::habits::a_successor_that_enters"
     - "programs/sessions::messages::a_task_takes_messages"
     - "programs/sessions::laptop::a_large_repository"
   rest:
