@@ -1,5 +1,14 @@
 // Generated from the OpenAPI document by node/src/web/page_types.rs: `make manual`. The .proto files describe each field.
 
+export interface AcceptTaskRequest {
+  reason: string;
+  request_id: string;
+  session: string;
+}
+
+export interface AcceptTaskResponse {
+}
+
 export interface Account {
   limits: RateLimit[];
   name: string;
@@ -45,6 +54,7 @@ export interface Answers {
   RestartRunner: RestartRunnerResponse;
   SendInput: SendInputResponse;
   SetSecret: SetSecretResponse;
+  AcceptTask: AcceptTaskResponse;
   ChooseAttempt: ChooseAttemptResponse;
   ListAttempts: ListAttemptsResponse;
   ListForges: ListForgesResponse;
@@ -58,12 +68,14 @@ export interface Attempt {
   agent: string;
   checks: string;
   chosen: boolean;
+  edited_tests: string[];
   files_changed: number;
   lines_added?: number;
   lines_removed?: number;
   micro_usd: number;
   model: string;
   name: string;
+  outcome: string;
   rounds: number;
   session: string;
   state: string;
@@ -486,6 +498,7 @@ export interface LaunchChoices {
   profile: string;
   pull_request: boolean;
   task?: string;
+  task_if_checked: boolean;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
 
@@ -655,11 +668,13 @@ export interface OverviewRow {
   chosen: boolean;
   created_by: string;
   detail: string;
+  edited_tests: boolean;
   files_changed: number;
   host: string;
   id: string;
   live: boolean;
   name: string;
+  outcome: string;
   overlaps: Overlap[];
   priority: number;
   project: string;
@@ -862,6 +877,7 @@ export interface Requests {
   RestartRunner: RestartRunnerRequest;
   SendInput: SendInputRequest;
   SetSecret: SetSecretRequest;
+  AcceptTask: AcceptTaskRequest;
   ChooseAttempt: ChooseAttemptRequest;
   ListAttempts: ListAttemptsRequest;
   ListForges: ListForgesRequest;
@@ -915,6 +931,7 @@ export interface Runner {
   name: string;
   not_before_unix_ms: number;
   on_disconnect: ("ON_DISCONNECT_UNSPECIFIED" | "ON_DISCONNECT_KEEP" | "ON_DISCONNECT_STOP");
+  outcome: string;
   pid: number;
   project: string;
   reason: string;
@@ -966,6 +983,7 @@ export interface SandboxRules {
 
 export interface Secret {
   name: string;
+  plain_value?: string;
   project: string;
   set_at_unix_ms: number;
 }
@@ -994,12 +1012,14 @@ export interface Session {
   excerpt: string;
   host: string;
   id: string;
+  left_behind: string[];
   live: boolean;
   name: string;
   overlaps: Overlap[];
   parent_runner: string;
   project: string;
   pull?: Pull;
+  result?: TaskResult;
   runner: string;
   spec?: RunnerSpec;
   state: string;
@@ -1007,6 +1027,7 @@ export interface Session {
   unsaved_on: string;
   waiting_messages: number;
   waits_for: string[];
+  withheld: string;
 }
 
 export interface SessionOrigin {
@@ -1032,11 +1053,14 @@ export interface SessionSpec {
   inputs: string;
   instructions: string;
   message: string;
+  mode: string;
   origin?: SessionOrigin;
   profile: string;
   program: string;
+  prompt: string;
   publishing?: Publishing;
   repository?: SessionRepository;
+  task_if_checked: boolean;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
 
@@ -1069,6 +1093,7 @@ export interface SessionSummary {
   own_id: string;
   port: number;
   problem: string;
+  report?: TaskReport;
   start?: SessionStart;
   takes_messages: boolean;
   task: boolean;
@@ -1076,10 +1101,12 @@ export interface SessionSummary {
   tree: string;
   turns: number;
   until_ms: number;
+  withheld: number;
 }
 
 export interface SetSecretRequest {
   name: string;
+  plain: boolean;
   project: string;
   request_id: string;
   value?: string;
@@ -1091,6 +1118,36 @@ export interface SetSecretResponse {
 export interface StartPhase {
   ms: number;
   name: string;
+}
+
+export interface TaskReport {
+  added_tests: number;
+  answer: string;
+  answer_is_cut: boolean;
+  by_products: number;
+  denied: string[];
+  edited_tests: string[];
+  elsewhere: string[];
+  ignored: string[];
+  left_running: string[];
+  problem?: string;
+  rewritten: string[];
+  was_blocked: boolean;
+  withheld_from_start: number;
+}
+
+export interface TaskResult {
+  accepted_at_unix_ms: number;
+  accepted_because: string;
+  accepted_by: string;
+  checked_checkpoint: string;
+  checkpoint: string;
+  checks?: CheckReport;
+  outcome: string;
+  reason: string;
+  remarks: string[];
+  report?: TaskReport;
+  succeeded: boolean;
 }
 
 export interface Usage {
