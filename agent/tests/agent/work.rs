@@ -282,7 +282,8 @@ fn w5_work_in_a_worktree_joins_what_the_top_has_before_it_is_checked() {
             (state, files),
             "{verdict:?}"
         );
-        assert_eq!(world.session("git rev-list w ^HEAD"), "");
+        // Publishing adds a trailer, so the commit keeps its subject and not its id.
+        assert_eq!(world.session("git log --format=%s --grep='^own$'") == "own", script.contains("save own"));
     }
 }
 
