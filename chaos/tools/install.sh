@@ -23,6 +23,7 @@ fi
 attempt ./unpack.sh promtool prometheus
 attempt ./unpack.sh prometheus-alertmanager
 attempt ./unpack.sh docker-registry
+attempt ./unpack.sh nginx
 for program in actionlint gh gitea ntfy; do attempt ./conda.sh "$program"; done
 for script in agents archives clients github pgvector schemathesis; do attempt "./$script.sh"; done
 for environment in generator "${@:2}"; do attempt ./venv.sh "$environment"; done

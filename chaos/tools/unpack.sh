@@ -22,4 +22,4 @@ echo "unpacking $program into $cache/bin" >&2
 dpkg-deb -x "$package"_*.deb tree
 # Debian's Alertmanager does not start without its templates.
 [ "$program" != prometheus-alertmanager ] || install -D -m 0644 -t "$cache/alertmanager" tree/usr/share/prometheus/alertmanager/*.tmpl
-install -D -m 0755 "tree/usr/bin/$program" "$cache/bin/$program"
+install -D -m 0755 tree/usr/*bin/"$program" "$cache/bin/$program"
