@@ -20,6 +20,8 @@ pub mod gather;
 mod host_answer;
 mod price_list;
 mod session_state;
+#[cfg(feature = "quic")]
+pub mod stream_socket;
 pub mod typed;
 pub mod window;
 

@@ -18,7 +18,7 @@ use crate::exit::{Code, Failure};
 use crate::link::driver::DriverThreadRuntime;
 use crate::link::handshake::Handshaker;
 use crate::link::reset;
-use crate::link::tcp::StreamSocket;
+use crate::link::tcp::Streams;
 use crate::listen::bounds::HANDSHAKE_TIMEOUT;
 use crate::tasks::{TaskKind, Tasks};
 
@@ -66,7 +66,7 @@ pub(crate) struct AgentEndpoint {
     endpoint: Endpoint,
     /// The endpoint on `streams`.
     tcp_endpoint: Endpoint,
-    streams: Arc<StreamSocket>,
+    streams: Arc<Streams>,
     /// Takes over each connection once its QUIC handshake is complete.
     handshaker: Arc<Handshaker>,
     tasks: Tasks,
@@ -87,13 +87,13 @@ impl AgentEndpoint {
     ) -> Result<Self, Failure> {
         let config = server_config(tls.borrow().clone())?;
         let cannot_open = |error: std::io::Error| Failure::generic("cannot open the QUIC endpoint", &error);
-        let streams = Arc::new(StreamSocket::new(socket.local_addr().map_err(cannot_open)?));
+        let streams = Arc::new(Streams::new(socket.local_addr().map_err(cannot_open)?));
         // With the same key, this endpoint would hand out valid resets for the connections of the other one.
         let tcp_config = reset::endpoint_config(&[secret, b"tcp".as_slice()].concat());
         let tcp_endpoint = Endpoint::new_with_abstract_socket(
             tcp_config,
             Some(without_migration(config.clone())),
-            streams.clone(),
+            streams.socket.clone(),
             Arc::new(TokioRuntime),
         )
         .map_err(cannot_open)?;

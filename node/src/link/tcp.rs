@@ -5,22 +5,16 @@
 //! the stream holds a slot for unauthenticated connections, and is limited in time and in datagrams.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
 use stratavore_proto::datagrams::{self, DatagramReader};
+use stratavore_proto::stream_socket::StreamSocket;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::listen;
@@ -35,25 +29,16 @@ const BIND_INTERVAL: Duration = Duration::from_secs(5);
 const AUTHENTICATION_TIMEOUT: Duration = HANDSHAKE_TIMEOUT.saturating_mul(2);
 /// The most datagrams that are read from an unauthenticated stream. A handshake takes fewer than ten, and some repetitions.
 const UNAUTHENTICATED_DATAGRAMS_MAX: u32 = 48;
-/// The most datagrams of all streams that wait for quinn. While that many wait, no stream is read.
-const INBOX_CAPACITY: usize = 1024;
 /// How long a stream outlives its QUIC connection, so that the agent learns why the connection was closed.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// The open streams, as a socket on which each has the address of its TCP peer.
+/// The open streams.
 #[derive(Debug)]
-pub(super) struct StreamSocket {
+pub(super) struct Streams {
     local: SocketAddr,
-    streams: Mutex<HashMap<SocketAddr, OpenStream>>,
-    inbox_sender: mpsc::Sender<(SocketAddr, Bytes)>,
-    inbox: Mutex<mpsc::Receiver<(SocketAddr, Bytes)>>,
-}
-
-#[derive(Debug)]
-struct OpenStream {
-    outbox: mpsc::Sender<Bytes>,
-    /// `None` once a QUIC connection has taken it.
-    claim: Option<StreamClaim>,
+    pub(super) socket: Arc<StreamSocket>,
+    /// By peer, the streams that no QUIC connection has taken yet.
+    unclaimed: Mutex<HashMap<SocketAddr, StreamClaim>>,
 }
 
 /// Ties a QUIC connection to its stream. Dropping it ends the stream.
@@ -76,15 +61,14 @@ impl StreamClaim {
     }
 }
 
-impl StreamSocket {
+impl Streams {
     pub(super) fn new(local: SocketAddr) -> Self {
-        let (inbox_sender, inbox) = mpsc::channel(INBOX_CAPACITY);
-        Self { local, streams: Mutex::default(), inbox_sender, inbox: Mutex::new(inbox) }
+        Self { local, socket: Arc::new(StreamSocket::new(local)), unclaimed: Mutex::default() }
     }
 
     /// Takes the stream of `peer` for a new QUIC connection. `None` if it has ended, or has had a connection already.
     pub(super) fn claim(&self, peer: SocketAddr) -> Option<StreamClaim> {
-        self.streams.lock().get_mut(&peer)?.claim.take()
+        self.unclaimed.lock().remove(&peer)
     }
 
     /// Accepts streams until `tasks` is stopped.
@@ -129,10 +113,8 @@ impl StreamSocket {
             ended: ended.clone(),
             _release: released.clone().drop_guard(),
         };
-        let (outbox, outgoing) = mpsc::channel(datagrams::QUEUE_CAPACITY);
-        if !self.add_stream(peer, OpenStream { outbox, claim: Some(claim) }) {
-            return;
-        }
+        let Ok(outgoing) = self.socket.add_stream(peer) else { return };
+        self.unclaimed.lock().insert(peer, claim);
         tcp.set_nodelay(true).ok();
         let (reader, writer) = tcp.into_split();
         // An authenticated stream ignores `stop`, because it has to carry its connection's last messages.
@@ -159,16 +141,9 @@ impl StreamSocket {
         if let Err(error) = result {
             tracing::debug!(address = %peer, %error, "an agent's TCP stream ended");
         }
-        self.streams.lock().remove(&peer);
+        self.unclaimed.lock().remove(&peer);
+        self.socket.remove_stream(peer);
         ended.cancel();
-    }
-
-    /// Returns false if `peer` has a stream already, as it can to another address of this machine.
-    fn add_stream(&self, peer: SocketAddr, stream: OpenStream) -> bool {
-        let mut streams = self.streams.lock();
-        let Entry::Vacant(entry) = streams.entry(peer) else { return false };
-        entry.insert(stream);
-        true
     }
 
     async fn receive(
@@ -180,16 +155,12 @@ impl StreamSocket {
         let mut reader = DatagramReader::new(reader);
         reader.expect_preface().await?;
         for _ in 0..UNAUTHENTICATED_DATAGRAMS_MAX {
-            self.deliver(peer, reader.read().await?).await?;
+            self.socket.deliver(peer, reader.read().await?).await?;
         }
         authenticated.cancelled().await;
         loop {
-            self.deliver(peer, reader.read().await?).await?;
+            self.socket.deliver(peer, reader.read().await?).await?;
         }
-    }
-
-    async fn deliver(&self, peer: SocketAddr, datagram: Bytes) -> io::Result<()> {
-        self.inbox_sender.send((peer, datagram)).await.map_err(io::Error::other)
     }
 }
 
@@ -215,47 +186,5 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
             Err(_) => {}
         }
         tokio::time::sleep(BIND_INTERVAL).await;
-    }
-}
-
-impl AsyncUdpSocket for StreamSocket {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(AlwaysWritable)
-    }
-
-    /// Drops the datagram if its stream is full or gone, so that one slow agent cannot hold up the others.
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let datagram = Bytes::copy_from_slice(transmit.contents);
-        if let Some(stream) = self.streams.lock().get(&transmit.destination) {
-            stream.outbox.try_send(datagram).ok();
-        }
-        Ok(())
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        // The inbox never closes, because `self` has a sender.
-        let Some((addr, datagram)) = ready!(self.inbox.lock().poll_recv(cx)) else { return Poll::Pending };
-        let len = datagram.len().min(buffers[0].len());
-        buffers[0][..len].copy_from_slice(&datagram[..len]);
-        meta[0] = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
-        Poll::Ready(Ok(1))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.local)
-    }
-}
-
-#[derive(Debug)]
-struct AlwaysWritable;
-
-impl UdpPoller for AlwaysWritable {
-    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
     }
 }
