@@ -2,8 +2,10 @@
 
 use std::{fmt, io};
 
-use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
+use data_encoding::BASE64;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use url::Url;
 
 /// The port of a URL that names none.
 const DEFAULT_PORT: u16 = 80;
@@ -39,20 +41,16 @@ impl HttpProxy {
         if !scheme.eq_ignore_ascii_case("http") {
             return Err(InvalidProxy::Scheme);
         }
+        // People paste passwords with `/` or `#` unescaped, and a URL's parser would take their beginning for the host.
         let (login, authority) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (host, port) = split_port(authority.trim_end_matches('/'));
-        let port =
-            port.map_or(Some(DEFAULT_PORT), |port| port.parse::<u16>().ok()).ok_or(InvalidProxy::Form)?;
-        let address = if host.parse::<std::net::Ipv6Addr>().is_ok() {
-            format!("[{host}]:{port}")
-        } else if !host.is_empty() && host.bytes().all(is_name_byte) {
-            format!("{host}:{port}")
-        } else {
-            return Err(InvalidProxy::Form);
-        };
+        let url = Url::parse(&format!("http://{}", authority.trim_end_matches('/')))
+            .map_err(|_| InvalidProxy::Form)?;
+        let host =
+            url.host_str().filter(|_| &url[url::Position::BeforePath..] == "/").ok_or(InvalidProxy::Form)?;
+        let address = format!("{host}:{}", url.port().unwrap_or(DEFAULT_PORT));
         let credentials = (!login.is_empty()).then(|| {
             let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            BASE64.encode(&[percent_decode(user), percent_decode(password)].join(&b':'))
+            BASE64.encode(&Vec::from_iter(percent_decode_str(&format!("{user}:{password}"))))
         });
         Ok(Self { address, credentials })
     }
@@ -132,19 +130,6 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b".-_".contains(&byte)
 }
 
-/// Decodes `%40` and the like. A `%` without two hexadecimal digits stands for itself.
-fn percent_decode(text: &str) -> Vec<u8> {
-    let mut parts = text.as_bytes().split(|byte| *byte == b'%');
-    let mut decoded = parts.next().unwrap_or_default().to_vec();
-    for part in parts {
-        match part.get(..2).and_then(|digits| HEXLOWER_PERMISSIVE.decode(digits).ok()) {
-            Some(byte) => decoded.extend(byte.iter().chain(&part[2..])),
-            None => decoded.extend(b"%".iter().chain(part)),
-        }
-    }
-    decoded
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -178,7 +163,8 @@ mod tests {
         for bad in ["http://", "http://a:b", "http://a:1/path", "http://a b:1", "http://user:secret@"] {
             assert_eq!(address(bad), Err(InvalidProxy::Form), "{bad}");
         }
-        assert_eq!(percent_decode("a%40b%2Fc%zz%"), b"a@b/c%zz%");
+        let login = HttpProxy::parse("a%40b:c/#%zz%@proxy").unwrap().credentials;
+        assert_eq!(login, Some(BASE64.encode(b"a@b:c/#%zz%")));
     }
 
     #[tokio::test]

@@ -123,19 +123,13 @@ fn match_template(template: &'static str, path: &str) -> Option<Vec<(&'static st
     for template_segment in template.split('/') {
         let segment = segments.next().filter(|segment| !segment.is_empty())?;
         match placeholder(template_segment) {
-            Some(name) => path_values.push((name, percent_decode(segment))),
+            Some(name) => path_values
+                .push((name, percent_encoding::percent_decode_str(segment).decode_utf8_lossy().into())),
             None if template_segment == segment => {}
             None => return None,
         }
     }
     segments.next().is_none().then_some(path_values)
-}
-
-/// Percent-decodes a path segment by parsing it as the value in the query string `=SEGMENT`. `+` and `&` are escaped first,
-/// because the query parser would otherwise treat them as a space and a separator.
-fn percent_decode(segment: &str) -> String {
-    let query = format!("={}", segment.replace('+', "%2B").replace('&', "%26"));
-    url::form_urlencoded::parse(query.as_bytes()).map(|(_, value)| value).collect()
 }
 
 /// Finds the route for a request. `path` is the part after `/api/v1/`. A [`Problem`] is an HTTP error response.
