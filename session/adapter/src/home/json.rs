@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{decode_text, quoted_string_length, secret};
+use super::{decode_text, secret};
 use crate::transcript_text::LenientJson;
 
 /// Top-level settings that are treated as credentials, because they fetch credentials on the user's own machine or prescribe how
@@ -33,7 +33,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Value> {
             }
             // Copy a whole string literal at once, so that `//` or `/*` inside it does not start a comment.
             let (piece, remainder) =
-                rest.split_at(if c == '"' { quoted_string_length(rest, "\"")? } else { c.len_utf8() });
+                rest.split_at(if c == '"' { string_length(rest)? } else { c.len_utf8() });
             strict_json.push_str(piece);
             rest = remainder;
         }
@@ -116,5 +116,17 @@ pub(crate) fn merge(weaker: &mut Value, stronger: &Value) {
         }
         (Value::Array(items), Value::Array(more)) => items.extend(more.iter().cloned()),
         (weaker, _) => *weaker = stronger.clone(),
+    }
+}
+
+/// The length in bytes of the string at the start of `text`, with both quotes. `None` if it is not closed.
+fn string_length(text: &str) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        match text.as_bytes().get(at)? {
+            b'"' => return Some(at + 1),
+            b'\\' => at += 2,
+            _ => at += 1,
+        }
     }
 }

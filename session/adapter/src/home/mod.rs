@@ -371,13 +371,3 @@ fn decode_text(bytes: &[u8]) -> String {
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     }
 }
-
-/// The length in bytes of the quoted string at the start of `text`, including the opening and the closing `quote`. Returns `None`
-/// if the string is not closed. The `json` and `toml` modules use this.
-fn quoted_string_length(text: &str, quote: &str) -> Option<usize> {
-    let mut at = quote.len();
-    while !text.as_bytes().get(at..)?.starts_with(quote.as_bytes()) {
-        at += if quote.starts_with('"') && text.as_bytes().get(at) == Some(&b'\\') { 2 } else { 1 };
-    }
-    Some(at + quote.len())
-}

@@ -1,10 +1,12 @@
 //! Reads `config.toml`, the configuration of the coding agent Codex, and removes credentials from the file before it is copied to
-//! other machines. This is not a full TOML parser. It only splits the file into statements, which is enough to omit some
-//! statements and keep the others as they were written.
+//! other machines.
 
 use std::collections::BTreeSet;
 
-use super::{quoted_string_length, secret};
+use toml_edit::visit_mut::{self, VisitMut};
+use toml_edit::{Array, DocumentMut, InlineTable, Item, KeyMut, Table, TableLike, Value};
+
+use super::secret;
 use crate::arguments::is_in_list;
 
 /// The TOML keys that only make sense on the user's own machine, separated by spaces.
@@ -14,158 +16,164 @@ const MACHINE_SPECIFIC_KEYS: &str = "projects notify log_dir sqlite_home cli_aut
 const VARIABLE_NAME_KEYS: [&str; 5] =
     ["env_key_instructions", "env_key", "bearer_token_env_var", "env_http_headers", "env_vars"];
 
-/// A table header such as `[a.b]`, or a `key = value` pair.
-struct Statement {
-    /// The parts of the dotted key, beginning with those of the enclosing table.
-    key: Vec<String>,
-    /// Empty for a table header.
-    value: String,
-    /// The statement as it was written, without comments.
-    text: String,
+const FILE_KEYS: &str = "config_file experimental_compact_prompt_file experimental_instructions_file model_catalog_json model_instructions_file";
+
+/// Drops the comments, because people often leave old API keys in them.
+fn parse(text: &str) -> Option<DocumentMut> {
+    let mut document: DocumentMut = text.trim_start_matches('\u{feff}').parse().ok()?;
+    CommentRemover.visit_document_mut(&mut document);
+    document.set_trailing("");
+    Some(document)
 }
 
-/// Splits the text into logical lines. A logical line spans several physical lines if an array or string does. Comments are
-/// dropped, because people often leave old API keys in them. Returns `None` if a string is not closed or the brackets do not
-/// balance.
-fn split_logical_lines(mut rest: &str) -> Option<Vec<String>> {
-    let (mut lines, mut line, mut depth) = (Vec::new(), String::new(), 0usize);
-    while let Some(c) = rest.chars().next() {
-        let token_length =
-            match ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| rest.starts_with(quote)) {
-                // A multi-line string can end with more than three quotes, as in `"""a""""`. The token includes all of them.
-                Some(quote) => {
-                    rest.len() - rest[quoted_string_length(rest, quote)?..].trim_start_matches(c).len()
-                }
-                None if c == '#' => rest.find('\n').unwrap_or(rest.len()),
-                None => c.len_utf8(),
-            };
-        depth = (depth + usize::from("[{".contains(c))).checked_sub(usize::from("]}".contains(c)))?;
-        match c {
-            '#' => {}
-            '\n' if depth == 0 => lines.push(std::mem::take(&mut line)),
-            _ => line.push_str(&rest[..token_length]),
-        }
-        rest = &rest[token_length..];
+struct CommentRemover;
+
+impl VisitMut for CommentRemover {
+    fn visit_table_mut(&mut self, table: &mut Table) {
+        *table.decor_mut() = toml_edit::Decor::new("", "");
+        visit_mut::visit_table_mut(self, table);
     }
-    lines.push(line);
-    (depth == 0).then_some(lines)
-}
 
-fn parse_statements(text: &str) -> Option<Vec<Statement>> {
-    let split_key = |key: &str| {
-        key.split('.').map(|part| part.trim_matches(['[', ']', '"', '\'', ' ', '\t']).to_owned()).collect()
-    };
-    let (mut statements, mut table) = (Vec::new(), Vec::new());
-    for text in
-        split_logical_lines(text)?.iter().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty())
-    {
-        if text.starts_with('[') {
-            table = split_key(&text);
-            statements.push(Statement { key: table.clone(), value: String::new(), text });
-        } else {
-            let (key, value) = text.split_once('=')?;
-            statements.push(Statement {
-                key: [table.clone(), split_key(key)].concat(),
-                value: value.trim().to_owned(),
-                text,
-            });
-        }
+    fn visit_table_like_kv_mut(&mut self, mut key: KeyMut<'_>, item: &mut Item) {
+        key.leaf_decor_mut().clear();
+        key.dotted_decor_mut().clear();
+        self.visit_item_mut(item);
     }
-    Some(statements)
+
+    fn visit_value_mut(&mut self, value: &mut Value) {
+        value.decor_mut().clear();
+        visit_mut::visit_value_mut(self, value);
+    }
+
+    fn visit_array_mut(&mut self, array: &mut Array) {
+        array.set_trailing("");
+        visit_mut::visit_array_mut(self, array);
+    }
+
+    fn visit_inline_table_mut(&mut self, table: &mut InlineTable) {
+        table.set_trailing("");
+        visit_mut::visit_inline_table_mut(self, table);
+    }
 }
 
-/// Returns the value of a top-level key without its TOML quotes. Returns `None` if the key is missing, or if the value has
-/// characters that would need quoting in a shell.
+/// The string that a top-level key has.
+pub(crate) fn string_value(text: &str, key: &str) -> Option<String> {
+    Some(parse(text)?.get(key)?.as_str()?.to_owned())
+}
+
+/// Like [`string_value`], but `None` if the value has characters that would need quoting in a shell.
 pub(crate) fn shell_safe_value(text: &str, key: &str) -> Option<String> {
-    let value = parse_statements(text.trim_start_matches('\u{feff}'))?
-        .into_iter()
-        .find(|statement| statement.key == [key])?
-        .value;
-    let unquoted = value.trim_matches(['"', '\'']);
-    unquoted.chars().all(|c| c.is_alphanumeric() || "-_.:/".contains(c)).then(|| unquoted.to_owned())
+    string_value(text, key).filter(|value| value.chars().all(|c| c.is_alphanumeric() || "-_.:/".contains(c)))
 }
 
-/// Returns the settings of the table `[outer.inner]` in the form `a=1,b=2`. Settings that hold credentials are left out.
+/// Returns the settings of the table `[outer.inner]` in the form `a = 1, b = 2`. Settings that hold credentials are left out.
 pub(crate) fn inline_table_content(text: &str, outer: &str, inner: &str) -> Option<String> {
-    let statements = parse_statements(text.trim_start_matches('\u{feff}'))?;
-    let pairs = statements
-        .iter()
-        .filter(|statement| !statement.value.is_empty() && !statement.has_credential())
-        .filter_map(|statement| {
-            match statement.key.strip_prefix(&[outer, inner].map(String::from))? {
-                // The table was written inline, as `inner = { ... }`.
-                [] => Some(statement.value.strip_prefix('{')?.strip_suffix('}')?.to_owned()),
-                key => Some(format!("{}={}", key.join("."), statement.value)),
-            }
-        });
-    pairs.reduce(|joined, pair| format!("{joined},{pair}"))
+    let mut table = parse(text)?.get(outer)?.get(inner)?.clone().into_table().ok()?;
+    remove_credentials(&mut table, &[outer, inner], &mut BTreeSet::new());
+    let inline = table.into_inline_table().to_string();
+    let content = inline.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
+    (!content.is_empty()).then(|| content.to_owned())
 }
 
-impl Statement {
-    fn has_credential(&self) -> bool {
-        let name = self.key.last().map_or("", String::as_str);
-        if self.value.is_empty()
-            || secret::is_boolean_or_limit(name, &self.value)
-            || self.key.iter().any(|part| VARIABLE_NAME_KEYS.contains(&part.as_str()))
-        {
-            return false;
-        }
-        // An inline table, or the value of the key `args` or `url`, can contain settings of its own, such as `--api-key=...`.
-        // Such a value is therefore also searched for names that suggest a secret.
-        let can_contain_settings = self.value.starts_with('{') || is_in_list("args url", name);
-        // These names contain words such as "key" or "auth" but hold no secret, so they are excluded from that search.
-        let value_to_search = VARIABLE_NAME_KEYS
-            .iter()
-            .chain(&["requires_openai_auth"])
-            .fold(self.value.clone(), |text, name| text.replace(name, ""));
-        secret::is_secret_name(name)
-            || self.key.iter().any(|part| part.ends_with("headers"))
-            || secret::contains_credential(&self.value)
-            || (can_contain_settings && secret::is_secret_name(&value_to_search))
+/// `path` has the keys of the enclosing tables, and then that of the value.
+fn is_credential(path: &[&str], value: &Value) -> bool {
+    let name = path.last().copied().unwrap_or_default();
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    if (!value.is_str() && secret::is_boolean_or_limit(name, text.trim()))
+        || path.iter().any(|key| VARIABLE_NAME_KEYS.contains(key))
+    {
+        return false;
     }
+    // These can contain settings of their own, such as `--api-key=...`.
+    let has_settings = is_in_list("args url", name)
+        || value.as_array().is_some_and(|array| array.iter().any(Value::is_inline_table));
+    secret::is_secret_name(name)
+        || path.iter().any(|key| key.ends_with("headers"))
+        || secret::contains_credential(&text)
+        || (has_settings && secret::is_secret_name(&text))
+}
 
-    /// The dotted key to drop if this statement holds a credential. This is normally the statement's own key. For a setting of an
-    /// MCP (Model Context Protocol) server it is the key of the server's whole table, because Codex does not start if a server's
-    /// definition is incomplete.
-    fn key_to_drop(&self) -> String {
-        let server = self.key.get(..2).filter(|prefix| prefix[0] == "mcp_servers");
-        server.unwrap_or(&self.key).join(".")
+/// `path` is that of the table. `removed` gets the dotted keys of what was removed.
+fn remove_credentials(table: &mut dyn TableLike, path: &[&str], removed: &mut BTreeSet<String>) {
+    let mut unwanted = Vec::new();
+    for (key, item) in table.iter_mut() {
+        let item_path = [path, &[key.get()]].concat();
+        let mut removed_below = BTreeSet::new();
+        let mut is_unwanted = false;
+        match item {
+            Item::Table(inner) => remove_credentials(inner, &item_path, &mut removed_below),
+            Item::ArrayOfTables(tables) => {
+                tables.iter_mut().for_each(|inner| remove_credentials(inner, &item_path, &mut removed_below));
+            }
+            Item::Value(Value::InlineTable(inner)) if !secret::is_secret_name(key.get()) => {
+                remove_credentials(inner, &item_path, &mut removed_below);
+            }
+            Item::Value(value) => is_unwanted = is_credential(&item_path, value),
+            Item::None => {}
+        }
+        // Codex does not start if the definition of an MCP server is incomplete, so the whole server goes.
+        if is_unwanted || (path == ["mcp_servers"] && !removed_below.is_empty()) {
+            removed.insert(item_path.join("."));
+            unwanted.push(key.get().to_owned());
+        } else {
+            removed.append(&mut removed_below);
+        }
+    }
+    for key in unwanted {
+        table.remove(&key);
     }
 }
 
 /// Returns the configuration without credentials and machine-specific keys, or `None` if it cannot be parsed. The keys that were
 /// dropped because of credentials are added to `removed`.
 pub(super) fn without_credentials(text: &str, removed: &mut Vec<String>) -> Option<String> {
-    let mut statements = parse_statements(text)?;
-    statements.retain(|statement| {
-        !statement.key.first().is_some_and(|first| is_in_list(MACHINE_SPECIFIC_KEYS, first))
-    });
-    let keys_to_drop: BTreeSet<_> = statements
-        .iter()
-        .filter(|statement| statement.has_credential())
-        .map(Statement::key_to_drop)
-        .collect();
-    let kept = statements
-        .into_iter()
-        .filter(|statement| !keys_to_drop.contains(&statement.key_to_drop()))
-        .map(|statement| statement.text + "\n")
-        .collect();
-    removed.extend(keys_to_drop);
-    Some(kept)
+    let mut document = parse(text)?;
+    document.retain(|key, _| !is_in_list(MACHINE_SPECIFIC_KEYS, key));
+    let mut keys = BTreeSet::new();
+    remove_credentials(document.as_table_mut(), &[], &mut keys);
+    removed.extend(keys);
+    Some(document.to_string())
 }
 
 /// Replaces each path of a file by what `carry` returns for it. A setting whose file cannot be sent stays as it is.
 pub(super) fn with_file_paths(text: &str, carry: &mut dyn FnMut(&str) -> Option<String>) -> Option<String> {
-    const FILE_KEYS: &str = "config_file experimental_compact_prompt_file experimental_instructions_file model_catalog_json model_instructions_file";
-    let mut rewrite = |statement: &Statement| {
-        statement.key.last().filter(|key| is_in_list(FILE_KEYS, key))?;
-        let path = carry(statement.value.trim_matches(['"', '\'']))?;
-        Some(format!("{}= {}", statement.text.split_once('=')?.0, serde_json::Value::from(path)))
-    };
-    Some(
-        parse_statements(text)?
-            .into_iter()
-            .map(|statement| rewrite(&statement).unwrap_or(statement.text) + "\n")
-            .collect(),
-    )
+    let mut document = parse(text)?;
+    PathReplacer(carry).visit_document_mut(&mut document);
+    Some(document.to_string())
+}
+
+struct PathReplacer<'a>(&'a mut dyn FnMut(&str) -> Option<String>);
+
+impl VisitMut for PathReplacer<'_> {
+    fn visit_table_like_kv_mut(&mut self, key: KeyMut<'_>, item: &mut Item) {
+        match item.as_str().filter(|_| is_in_list(FILE_KEYS, key.get())).and_then(&mut *self.0) {
+            Some(path) => *item = toml_edit::value(path),
+            None => self.visit_item_mut(item),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_credential_goes_however_it_is_written() {
+        for text in [
+            "# HIDDEN\n[a] # HIDDEN\n# HIDDEN\nb.c = [ # HIDDEN\n1, # HIDDEN\n] # HIDDEN\n# HIDDEN",
+            "a = { # HIDDEN\nb = 1, # HIDDEN\n}",
+            "a.b.api_key = 'HIDDEN'",
+            "\"t\\u006fken\" = 'HIDDEN'",
+            "a = { b = { token = 'HIDDEN' } }",
+            "token = { value = 'HIDDEN' }",
+            "a = [{ token = 'HIDDEN' }]",
+            "# HIDDEN\n[[a]]\npassword = 'HIDDEN'",
+            "[a]\nhttp_headers = { X = 'HIDDEN' }",
+            "[mcp_servers.'a.b']\ncommand = 'HIDDEN'\nenv.TOKEN = 'x'",
+        ] {
+            let kept = without_credentials(&format!("model = 'm'\n{text}"), &mut Vec::new()).unwrap();
+            assert!(!kept.contains("HIDDEN"), "{kept}");
+            assert_eq!(string_value(&kept, "model").as_deref(), Some("m"));
+        }
+    }
 }
