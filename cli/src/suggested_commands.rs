@@ -35,7 +35,7 @@ pub(crate) fn record_invocation(command_line: &[OsString]) {
     TYPED_CLUSTER_OPTIONS.get_or_init(|| typed.collect());
 }
 
-/// Quotes a word for a POSIX shell, if it needs quoting.
+/// Quotes a word for a POSIX shell, if it needs quoting. `shlex` would also quote `--a=b`, and change the command lines that are shown.
 pub(crate) fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {

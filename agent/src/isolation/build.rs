@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use serde_json::Value;
+use stratavore_adapter::shell::quote;
 
 use super::bubblewrap;
 use super::devcontainer::{Build, DevContainer};
@@ -121,7 +122,6 @@ fn add_features(
     network: &[String],
     name: String,
 ) -> Result<String, String> {
-    let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
     let runtime = [&images.runtime.program.to_string_lossy()[..]]
         .into_iter()
         .chain(images.runtime.global_options())

@@ -181,7 +181,7 @@ fn map_texts(value: &Value, change: &mut impl FnMut(&str) -> String) -> Value {
 
 /// A command is a line for the shell, a list of words, or a map of such commands.
 fn shell_commands(value: &Value) -> Vec<String> {
-    let quote = |word: &Value| format!("'{}'", word.as_str().unwrap_or_default().replace('\'', r"'\''"));
+    let quote = |word: &Value| stratavore_adapter::shell::quote(word.as_str().unwrap_or_default());
     match value {
         Value::String(line) if !line.trim().is_empty() => vec![line.clone()],
         Value::Array(words) if !words.is_empty() => vec![Vec::from_iter(words.iter().map(quote)).join(" ")],
@@ -267,7 +267,7 @@ mod tests {
             options: vec!["--build-arg=A=none".into()],
         };
         assert_eq!(file.build, Some(build));
-        assert_eq!(file.commands, ["make ${X}", r"'echo' 'it'\''s // no comment'"]);
+        assert_eq!(file.commands, ["make ${X}", r#"echo "it's // no comment""#]);
         assert_eq!(file.features["features"], serde_json::json!({"ghcr.io/a/b:1": {"token": ""}}));
         let left_out = "build.options, initializeCommand, mounts, privileged, runArgs, the host's variable HOME, the host's variable TOKEN";
         assert_eq!(file.left_out.join(", "), left_out);

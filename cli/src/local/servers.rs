@@ -205,9 +205,9 @@ fn print_connection_info(layout: &Layout, servers: &Servers) -> Result<()> {
         let file = layout.root().join("pgpass");
         replace_private(&file, format!("127.0.0.1:{port}:*:{USER}:{password}\n").as_bytes())
             .map_err(|error| failure("cannot write the password for psql", &error))?;
-        let file = file.to_string_lossy().replace('\'', r"'\''");
+        let file = stratavore_adapter::shell::quote(&file.to_string_lossy());
         view::print_message(&format!(
-            "Postgres: PGPASSFILE='{file}' psql postgres://{USER}@127.0.0.1:{port}/{DATABASE}"
+            "Postgres: PGPASSFILE={file} psql postgres://{USER}@127.0.0.1:{port}/{DATABASE}"
         ));
     }
     if let Some(Server { port, .. }) = &servers.rabbitmq {

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use stratavore_adapter::shell::quote;
+
 use super::facts::{CLI, Facts, Package, Rights};
-use super::ssh::{assignments, quote};
+use super::ssh::assignments;
 use super::{Role, Scope, units};
 use crate::errors::{Exit, Failure, Result};
 

@@ -56,14 +56,12 @@ impl Reply {
     }
 }
 
-/// `text` as one word of `sh`.
-pub(super) fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 /// Lines of `sh` that set variables.
 pub(super) fn assignments(variables: &[(&str, &str)]) -> String {
-    variables.iter().map(|(name, value)| [*name, "=", &quote(value), "\n"].concat()).collect()
+    variables
+        .iter()
+        .map(|(name, value)| [*name, "=", &stratavore_adapter::shell::quote(value), "\n"].concat())
+        .collect()
 }
 
 /// The name or address that ssh's configuration has for `destination`.

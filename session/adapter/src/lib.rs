@@ -27,6 +27,7 @@ pub mod mail;
 pub mod questions;
 mod reader;
 mod run;
+pub mod shell;
 mod status;
 mod stopwatch;
 mod table;

@@ -112,8 +112,8 @@ pub(super) fn local_resume_options(name: &str, user_config: &str) -> String {
         format!(" -c model_provider={name}")
     } else {
         format!(
-            " -c model_provider={name} -c '{}'",
-            provider_definition(name, None, USE_LOGIN_FILE, user_config).replace('\'', r"'\''")
+            " -c model_provider={name} -c {}",
+            crate::shell::quote(&provider_definition(name, None, USE_LOGIN_FILE, user_config))
         )
     }
 }

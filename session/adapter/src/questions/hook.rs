@@ -28,7 +28,7 @@ const REQUEST_BYTES_MAX: u64 = 64 << 20;
 /// coding agent is started. `start.dir` is its private home directory, where the hook exchanges questions and answers with the
 /// inbox as files.
 pub(crate) fn settings_entry(start: &Start) -> Option<Value> {
-    let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+    let quoted = |path: &Path| crate::shell::quote(&path.to_string_lossy());
     let (hook_program, dir) = (quoted(start.hook.as_ref()?), quoted(&start.dir));
     let coding_agent_program = quoted(Path::new(start.command.first()?));
     let (kind, mode) = (start.kind.name(), start.mode.name());
