@@ -5,6 +5,7 @@ pub(crate) mod end; // Whether a runner starts again after it has ended.
 pub mod isolation;
 pub(crate) mod lifecycle;
 pub(crate) mod parent; // Which runner started a session.
+mod presets;
 pub mod queue;
 pub mod restart;
 pub mod sandbox;

@@ -84,6 +84,7 @@ impl CommandHandler for CreateProject {
         check_max_runners(max_runners)?;
         crate::quota::check_amount(crate::quota::Resource::Memory, self.max_memory_bytes)?;
         let created_at = tx.now();
+        let sandbox = crate::runner::sandbox::SandboxRules::of_new_project(tx.state());
         tx.put(Row::from(ProjectRecord {
             name: self.name.clone(),
             path: self.path.clone(),
@@ -97,7 +98,7 @@ impl CommandHandler for CreateProject {
             weight: 0,
             // The weakest isolation: runners use the same Unix user as the host agent.
             isolation: crate::Isolation::Process,
-            sandbox: None,
+            sandbox,
             // When one of the project's runners was last assigned to a host; 0 means never.
             served_at: crate::Millis(0),
             max_cpu_milli: 0,

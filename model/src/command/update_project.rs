@@ -104,7 +104,8 @@ impl CommandHandler for UpdateProject {
         project.weight = self.weight.unwrap_or(project.weight);
         project.isolation = self.isolation.unwrap_or(project.isolation);
         if let Some(change) = &self.sandbox {
-            project.sandbox = Some(Box::new(project.sandbox_rules().changed(change)?));
+            let version = tx.state().cluster().map_or(0, |cluster| cluster.version);
+            project.sandbox = Some(Box::new(project.sandbox_rules().changed(change, version)?));
         }
         project.tells_overlaps = self.tells_overlaps.unwrap_or(project.tells_overlaps);
         if let Some(change) = &self.repository {

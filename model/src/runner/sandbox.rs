@@ -7,13 +7,16 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
+use crate::command::{VERSION_7, VERSION_8};
 use crate::event::EventKind;
 use crate::inbox::{ALLOW, ALWAYS, QuestionRecord};
 use crate::limits::truncate_text;
 use crate::project::ProjectRecord;
 use crate::runner::RunnerSpec;
 use crate::runner::isolation::Isolation;
+use crate::runner::presets::{self, PRESETS};
 use crate::session::{SessionRecord, SessionSpec, Workspace};
+use crate::state::State;
 
 /// The entry that lets the model's provider search and fetch the web for a session.
 pub const WEB_TOOLS: &str = "@web-tools";
@@ -22,21 +25,6 @@ pub const HOST_LOGIN: &str = "@host-login";
 /// Begins an entry that names a git repository, which gets the session's git token.
 pub const REMOTE_PREFIX: &str = "git:";
 
-/// The named lists of hosts. A new project has the first [`DEFAULT_PRESETS`] of them.
-const PRESETS: [(&str, &str); 8] = [
-    ("@npm", "registry.npmjs.org registry.yarnpkg.com"),
-    ("@pypi", "pypi.org files.pythonhosted.org"),
-    ("@cargo", "crates.io index.crates.io static.crates.io static.rust-lang.org"),
-    (
-        "@apt",
-        "deb.debian.org security.debian.org archive.ubuntu.com *.archive.ubuntu.com security.ubuntu.com ports.ubuntu.com",
-    ),
-    ("@go", "proxy.golang.org sum.golang.org"),
-    ("@maven", "repo.maven.apache.org repo1.maven.org plugins.gradle.org services.gradle.org"),
-    ("@rubygems", "rubygems.org index.rubygems.org"),
-    ("@github", "github.com api.github.com codeload.github.com *.githubusercontent.com"),
-];
-const DEFAULT_PRESETS: usize = 4;
 /// The most entries in the list of a project or of a session.
 const ENTRIES_MAX: usize = 256;
 const ENTRY_BYTES_MAX: usize = 300;
@@ -75,10 +63,10 @@ pub struct SandboxRules {
     pub image: String,
 }
 
+/// Those of a project from before cluster version 8. An upgrade gives it no further preset.
 impl Default for SandboxRules {
     fn default() -> Self {
-        let allowed = PRESETS[..DEFAULT_PRESETS].iter().map(|(name, _)| (*name).into()).collect();
-        Self { network: Network::default(), allowed, image: String::new() }
+        Self { network: Network::default(), allowed: presets::defaults(VERSION_7), image: String::new() }
     }
 }
 
@@ -99,11 +87,17 @@ impl ProjectRecord {
 }
 
 impl SandboxRules {
+    /// What a new project stores.
+    pub(crate) fn of_new_project(state: &State) -> Option<Box<Self>> {
+        let rules = || Box::new(Self { allowed: presets::defaults(VERSION_8), ..Self::default() });
+        state.is_version_at_least(VERSION_8).then(rules)
+    }
+
     /// The patterns of the listed hosts, with the presets written out.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         let entries = self.allowed.iter().filter(|entry| remote_of(entry).is_none());
         let texts = entries.filter_map(|entry| match entry.starts_with('@') {
-            true => PRESETS.iter().find(|(name, _)| name == entry).map(|(_, hosts)| *hosts),
+            true => PRESETS.iter().find(|preset| preset.name == entry).map(|preset| preset.hosts),
             false => Some(entry.as_str()),
         });
         texts.flat_map(|text| text.split(' '))
@@ -119,19 +113,19 @@ impl SandboxRules {
         self.allowed.iter().any(|listed| listed == entry)
     }
 
-    pub(crate) fn changed(mut self, change: &SandboxChange) -> Result<Self, Rejected> {
+    pub(crate) fn changed(mut self, change: &SandboxChange, version: u32) -> Result<Self, Rejected> {
         if change.allow.len() + change.disallow.len() > 2 * ENTRIES_MAX {
             return Err(full_error());
         }
         for typed in &change.disallow {
-            let entry = parse_entry(typed)?;
+            let entry = parse_entry(typed, version)?;
             if !self.allows(&entry) {
                 let next = "`stratavore projects PROJECT --verbose` shows the list";
                 return Err(Rejected::bad_argument("disallow", format!("{entry} is not on the list"), next));
             }
             self.allowed.retain(|listed| *listed != entry);
         }
-        change.allow.iter().try_for_each(|typed| add(&mut self.allowed, parse_entry(typed)?))?;
+        change.allow.iter().try_for_each(|typed| add(&mut self.allowed, parse_entry(typed, version)?))?;
         if let Some(image) = &change.image {
             check_image("image", image)?;
             self.image.clone_from(image);
@@ -161,13 +155,14 @@ fn add(list: &mut Vec<String>, entry: String) -> Result<(), Rejected> {
 }
 
 /// Checks an entry as a person types it, and returns it as it is stored.
-fn parse_entry(typed: &str) -> Result<String, Rejected> {
+fn parse_entry(typed: &str, version: u32) -> Result<String, Rejected> {
     let (typed, lower) = (typed.trim(), typed.trim().to_ascii_lowercase());
     let refuse = |what: &str, next: &str| {
         Rejected::bad_argument("allow", format!("{:?} is not {what}", truncate_text(typed)), next)
     };
     if lower.starts_with('@') {
-        let names: Vec<_> = PRESETS.iter().map(|(name, _)| *name).chain([WEB_TOOLS, HOST_LOGIN]).collect();
+        let known = PRESETS.iter().filter(|preset| preset.since <= version.max(VERSION_7));
+        let names: Vec<_> = known.map(|preset| preset.name).chain([WEB_TOOLS, HOST_LOGIN]).collect();
         let is_known = names.contains(&lower.as_str());
         return is_known
             .then_some(lower)
@@ -295,12 +290,15 @@ mod tests {
             ("git:3000", "git:3000"),
             ("git:https://example.com/Team/web.git", "git:https://example.com/Team/web.git"),
         ] {
-            assert_eq!(parse_entry(typed).ok().as_deref(), Some(stored));
+            assert_eq!(parse_entry(typed, VERSION_8).ok().as_deref(), Some(stored));
         }
         for typed in
             ["", "*", "a b", "a.*.com", "example.com/path", "example.com:0", "@all", "git:https://me:pw@a/b"]
         {
-            assert!(parse_entry(typed).is_err_and(|refusal| !refusal.message.contains("pw")), "{typed}");
+            assert!(
+                parse_entry(typed, VERSION_8).is_err_and(|refusal| !refusal.message.contains("pw")),
+                "{typed}"
+            );
         }
     }
 
@@ -313,10 +311,33 @@ mod tests {
             ..Default::default()
         };
         let rules = SandboxRules::default();
-        let rules =
-            rules.changed(&change("a.test A.test @web-tools git:http://g/r", "@pypi @cargo @apt")).unwrap();
-        assert_eq!(Vec::from_iter(rules.hosts()), ["registry.npmjs.org", "registry.yarnpkg.com", "a.test"]);
+        let rules = rules
+            .changed(
+                &change("@hex a.test A.test @web-tools git:http://g/r", "@npm @pypi @cargo @apt"),
+                VERSION_8,
+            )
+            .unwrap();
+        assert_eq!(Vec::from_iter(rules.hosts()), ["repo.hex.pm", "builds.hex.pm", "a.test"]);
         assert_eq!(Vec::from_iter(rules.remotes()), ["http://g/r"]);
-        assert!(rules.allows(WEB_TOOLS) && rules.changed(&change("", "b.test")).is_err());
+        assert!(rules.allows(WEB_TOOLS) && rules.changed(&change("", "b.test"), VERSION_8).is_err());
+    }
+
+    #[test]
+    fn nodes_of_version_7_keep_agreeing_on_presets() {
+        assert_eq!(SandboxRules::default().allowed, ["@npm", "@pypi", "@cargo", "@apt"]);
+        assert!(parse_entry("@storage", VERSION_7).is_err() && parse_entry("@storage", VERSION_8).is_ok());
+    }
+
+    #[test]
+    fn a_new_project_reaches_the_package_managers_and_no_shared_storage() {
+        let rules = SandboxRules { allowed: presets::defaults(VERSION_8), ..SandboxRules::default() };
+        assert!(["@go", "@maven", "@rubygems"].iter().all(|name| rules.allows(name)));
+        for host in rules.hosts() {
+            assert_eq!(parse_entry(host, VERSION_8).ok().as_deref(), Some(host));
+            assert!(
+                !["github", "googleapis", "amazonaws"].iter().any(|shared| host.contains(shared)),
+                "{host}"
+            );
+        }
     }
 }
