@@ -38,6 +38,8 @@ const NO_LOGIN_WARNING: &str = "Claude Code has no login on this host. To give a
 const OWN_NETWORK_WARNING: &str = "Claude Code has no login, because stored keys do not go where its settings send them. Move \
     the endpoint, proxy or certificates from its settings to `-e` or `stratavore secrets set`.";
 
+const PROMPT_FILE_OPTION: &str = "--append-system-prompt-file";
+
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     let start = &keep_slash_command_first(start);
     // `GRAMMAR` describes Claude Code's options. The methods of `user_args` take option names as a space-separated list.
@@ -74,12 +76,17 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
         launch.add_arguments(["-p"]);
     }
     if !start.instructions.is_empty() {
-        // Of two such options, Claude Code would use only the last.
-        let own = user_args.remove_option_value("--append-system-prompt").map(|text| format!("\n\n{text}"));
-        launch.add_arguments([
-            "--append-system-prompt",
-            &format!("{}{}", start.instructions, own.unwrap_or_default()),
-        ]);
+        // Of two such options, Claude Code would use only the last, and it refuses one beside its form for files.
+        let mut parts = vec![start.instructions.clone()];
+        parts.extend(user_args.remove_option_value("--append-system-prompt"));
+        let file = user_args.options.iter().rfind(|option| option.name == PROMPT_FILE_OPTION);
+        if let Some(text) =
+            file.and_then(|option| (host.read)(&start.working_dir().join(option.value.as_ref()?)))
+        {
+            parts.push(String::from_utf8_lossy(&text).into_owned());
+            user_args.remove_options(PROMPT_FILE_OPTION);
+        }
+        launch.add_arguments(["--append-system-prompt", &parts.join("\n\n")]);
     }
     launch.add_arguments(user_args.option_words());
     launch.env.push(("DISABLE_AUTOUPDATER", "1".into()));

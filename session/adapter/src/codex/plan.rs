@@ -13,11 +13,13 @@ use super::{
     status,
 };
 use crate::adapter::{Host, Launch};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, ParsedOption, is_in_list};
+use crate::home::toml;
 use crate::questions::{hook, sha256_hex};
 use crate::{Mode, Start, files};
 
 const EXEC_ONLY_OPTIONS: &str = "--skip-git-repo-check --trust --color --json --experimental-json -o --output-last-message --output-schema";
+const INSTRUCTIONS_KEY: &str = "developer_instructions";
 const NO_APPROVALS: &str = "--dangerously-bypass-approvals-and-sandbox";
 const TERMINAL_ONLY_OPTIONS: &str = "--no-alt-screen --no-daemon";
 
@@ -53,7 +55,7 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Launch {
         }
         Mode::Chat => launch.add_arguments(["app-server"]),
     }
-    add_settings(start, host, &user_args, &mut launch);
+    add_settings(start, host, &mut user_args, &mut launch);
     match start.mode {
         Mode::Terminal => {
             launch.add_arguments(user_args.option_words().chain(["--"]).chain(host.resume.as_deref()));
@@ -123,8 +125,29 @@ pub(super) fn toml_string(text: &str) -> Value {
     text.into()
 }
 
+/// The person's own instructions. Codex uses only one value of that setting, so ours has to include theirs.
+fn take_own_instructions(
+    start: &Start,
+    host: &Host,
+    user_args: &mut Arguments,
+    user_config: &str,
+) -> Option<String> {
+    let value_in = |config: &str| toml::string_value(config, INSTRUCTIONS_KEY);
+    let typed_value = |option: &ParsedOption| {
+        let setting = option.value.as_deref().filter(|_| is_in_list("-c --config", &option.name))?;
+        let (_, value) = setting.split_once('=').filter(|(key, _)| key.trim() == INSTRUCTIONS_KEY)?;
+        // Codex takes a value that is no TOML as it is.
+        Some(value_in(setting).unwrap_or_else(|| value.to_owned()))
+    };
+    let typed = user_args.options.iter().rev().find_map(typed_value);
+    user_args.options.retain(|option| typed_value(option).is_none());
+    typed
+        .or_else(|| value_in(&provider::profile_config(start, host, user_args)?))
+        .or_else(|| value_in(user_config))
+}
+
 /// Adds all `-c` settings to `launch`.
-fn add_settings(start: &Start, host: &Host, user_args: &Arguments, launch: &mut Launch) {
+fn add_settings(start: &Start, host: &Host, user_args: &mut Arguments, launch: &mut Launch) {
     // `start.dir` is Codex's home directory for this conversation. `host.read` is a function that reads a file.
     let user_config = read_config_toml(&start.dir, host.read);
     // Marking the working directories as trusted keeps Codex from asking the user about them.
@@ -149,8 +172,11 @@ fn add_settings(start: &Start, host: &Host, user_args: &Arguments, launch: &mut 
             .filter(|_| start.has_egress_list)
             .map(String::from),
     );
-    let instructions = Some(&start.instructions).filter(|text| !text.is_empty());
-    settings.extend(instructions.map(|text| format!("developer_instructions={}", toml_string(text))));
+    if !start.instructions.is_empty() {
+        let own = take_own_instructions(start, host, user_args, &user_config).unwrap_or_default();
+        let both = format!("{}\n\n{own}", start.instructions);
+        settings.push(format!("{INSTRUCTIONS_KEY}={}", toml_string(both.trim_end())));
+    }
     settings.extend(start.model.as_ref().map(|model| format!("model={}", toml_string(model))));
     let user_args_mention = |key| user_args.option_words().any(|word| word.contains(key));
     // In a terminal, Stratavore reads Codex's log file to learn whether Codex waits for a person or for a retry.

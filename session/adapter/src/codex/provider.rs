@@ -48,12 +48,8 @@ pub(super) fn configure_provider(
     {
         return Vec::new();
     }
-    let profile = user_args.options.iter().find(|option| matches!(option.name.as_str(), "-p" | "--profile"));
-    // A profile is a named configuration file whose settings take precedence over `config.toml`.
-    let profile_config = profile
-        .and_then(|option| (host.read)(&start.dir.join(format!("{}.config.toml", option.value.as_ref()?))));
-    let configured_provider = profile_config
-        .and_then(|text| toml::shell_safe_value(&String::from_utf8_lossy(&text), "model_provider"));
+    let configured_provider = profile_config(start, host, user_args)
+        .and_then(|text| toml::shell_safe_value(&text, "model_provider"));
     let configured_provider =
         configured_provider.or_else(|| toml::shell_safe_value(user_config, "model_provider"));
     let url = (host.env)("OPENAI_BASE_URL");
@@ -84,6 +80,14 @@ pub(super) fn configure_provider(
     }
     launch.warnings.extend((key_variable.is_none() && !logged_in).then(|| NO_LOGIN_WARNING.to_owned()));
     settings
+}
+
+/// The text of the selected profile: a named configuration file whose settings take precedence over `config.toml`.
+pub(super) fn profile_config(start: &Start, host: &Host, user_args: &Arguments) -> Option<String> {
+    let option =
+        user_args.options.iter().find(|option| matches!(option.name.as_str(), "-p" | "--profile"))?;
+    let bytes = (host.read)(&start.dir.join(format!("{}.config.toml", option.value.as_ref()?)))?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the setting that defines the provider `name`. Without `url`, the provider gets the endpoint that the user's
