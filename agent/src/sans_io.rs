@@ -18,6 +18,6 @@ pub use crate::shim::state::{Outcome, RunnerReport as ShimState};
 pub use crate::shim::stop_sequence::{StopAction, StopSequence};
 // The readers of what a sandbox or a repository supplies, for the fuzzer.
 pub use crate::egress::push::{Malformed, Push};
-pub use crate::egress::rules::{Rules, Target, Verdict};
+pub use crate::egress::rules::{Decision, Rules, Target};
 pub use crate::isolation::devcontainer::{Build, DevContainer, parse as parse_devcontainer};
 pub use crate::isolation::wire::{Exit, Ready, receive as receive_from_sandbox};

@@ -14,7 +14,7 @@ use hyper::body::{Frame, Incoming};
 use stratavore_journal::Traffic;
 
 use super::push::{self, Push};
-use super::rules::{Rules, Target, Verdict};
+use super::rules::{Decision, Rules, Target};
 use super::{Body, CONNECT_TIMEOUT, Direction, Egress, Refusal, full_response};
 use crate::isolation::sandbox::{EGRESS_PORT, Sandbox};
 
@@ -127,7 +127,7 @@ impl Egress {
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Refusal> {
         let (target, (head, body)) = (&remote.target, request.into_parts());
-        if Rules::load(&self.sessions_run).judge(target) == Verdict::NoNetwork {
+        if Rules::load(&self.sessions_run).judge(target) == Decision::NoNetwork {
             return Err(Refusal::forbidden(
                 "no network",
                 format!("{target} is refused, because this sandbox has no network"),

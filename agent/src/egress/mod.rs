@@ -32,9 +32,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use self::report::Report;
-use self::rules::{Rules, Target, Verdict};
+use self::rules::{Decision, Rules, Target};
 use crate::isolation::sandbox::RunDir;
-use crate::isolation::warden::Site;
+use crate::isolation::warden::SandboxContext;
 use crate::link::route::Routes;
 
 /// How long a connection waits for a person's answer. The question stays open after that.
@@ -110,17 +110,17 @@ fn full_response(status: StatusCode, content_type: &'static str, body: impl Into
 impl Egress {
     /// `git_login` is a user name and a token.
     pub(crate) fn new(
-        site: &Site,
+        context: &SandboxContext,
         remotes: Vec<git::Remote>,
         git_login: Option<(String, String)>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            project: site.project.clone(),
-            sessions_run: site.sessions_run.clone(),
-            runner_dir: site.runner_dir.clone(),
-            private_addresses: site.sandbox.private_addresses.clone(),
+            project: context.project.clone(),
+            sessions_run: context.sessions_run.clone(),
+            runner_dir: context.runner_dir.clone(),
+            private_addresses: context.sandbox.private_addresses.clone(),
             routes: Routes::from_setting("").unwrap_or(Routes::Direct),
-            git: git::Git { remotes, login: git_login, branch: site.sandbox.pinned.branch.clone() },
+            git: git::Git { remotes, login: git_login, branch: context.sandbox.pinned.branch.clone() },
             report: Mutex::default(),
             has_news: Notify::new(),
             is_unreported: false.into(),
@@ -222,12 +222,12 @@ impl Egress {
     /// Waits until the rules allow the target. Nothing is looked up before, since a name in a DNS query is a way out too.
     async fn admit(&self, target: &Target) -> Result<(), Refusal> {
         let waiting = Waiting(Some((self, target)));
-        let result = self.await_verdict(target).await;
+        let result = self.await_decision(target).await;
         waiting.end();
         result
     }
 
-    async fn await_verdict(&self, target: &Target) -> Result<(), Refusal> {
+    async fn await_decision(&self, target: &Target) -> Result<(), Refusal> {
         let (began, project) = (Instant::now(), &self.project);
         let not_listed = |reason, detail: &str| {
             let how = format!("a person can run `stratavore projects set {project} --allow {target}`");
@@ -239,12 +239,12 @@ impl Egress {
         loop {
             let rules = Rules::load(&self.sessions_run);
             match rules.judge(target) {
-                Verdict::Allow => return Ok(()),
-                Verdict::NoNetwork if rules.network.is_empty() => {
+                Decision::Allow => return Ok(()),
+                Decision::NoNetwork if rules.network.is_empty() => {
                     let why = "the host cannot store this sandbox's list; is its disk full?";
                     return Err(Refusal::forbidden("no list", format!("{target} is refused, because {why}")));
                 }
-                Verdict::NoNetwork => {
+                Decision::NoNetwork => {
                     let how =
                         format!("a person can run `stratavore projects set {project} --network listed`");
                     return Err(Refusal::forbidden(
@@ -252,26 +252,26 @@ impl Egress {
                         format!("{target} is refused, because this sandbox has no network; {how}"),
                     ));
                 }
-                Verdict::Denied("") => return not_listed("denied", "A person has denied it"),
-                Verdict::Denied(why) => {
+                Decision::Denied("") => return not_listed("denied", "A person has denied it"),
+                Decision::Denied(why) => {
                     return not_listed("denied", &format!("A person has denied it ({why})"));
                 }
-                Verdict::Ask if self.runner_dir.is_none() => {
+                Decision::Ask if self.runner_dir.is_none() => {
                     return not_listed("not listed", "A resting session asks nobody");
                 }
-                Verdict::Ask if self.is_unreported.load(Ordering::Relaxed) => {
+                Decision::Ask if self.is_unreported.load(Ordering::Relaxed) => {
                     return not_listed(
                         "not asked",
                         "Nobody can be asked while the host cannot write to its disk",
                     );
                 }
-                Verdict::Ask if began.elapsed() > ANSWER_TIMEOUT => {
+                Decision::Ask if began.elapsed() > ANSWER_TIMEOUT => {
                     return not_listed(
                         "not answered",
                         "The question waits in `stratavore inbox`, so try again later",
                     );
                 }
-                Verdict::Ask => match self.report.lock().ask(target, &rules) {
+                Decision::Ask => match self.report.lock().ask(target, &rules) {
                     Ok(true) => self.has_news.notify_one(),
                     Ok(false) => {}
                     Err(report::Full) => {

@@ -64,7 +64,7 @@ pub struct Rules {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict<'a> {
+pub enum Decision<'a> {
     Allow,
     Ask,
     Denied(&'a str),
@@ -82,12 +82,14 @@ impl Rules {
             .inspect_err(|_| drop(std::fs::remove_file(run.0.join(FILE))))
     }
 
-    pub fn judge(&self, target: &Target) -> Verdict<'_> {
+    pub fn judge(&self, target: &Target) -> Decision<'_> {
         match self.network.as_str() {
-            "open" => Verdict::Allow,
-            "listed" if self.hosts.iter().any(|pattern| target.matches(pattern)) => Verdict::Allow,
-            "listed" => self.denied.get(&target.to_string()).map_or(Verdict::Ask, |why| Verdict::Denied(why)),
-            _ => Verdict::NoNetwork,
+            "open" => Decision::Allow,
+            "listed" if self.hosts.iter().any(|pattern| target.matches(pattern)) => Decision::Allow,
+            "listed" => {
+                self.denied.get(&target.to_string()).map_or(Decision::Ask, |why| Decision::Denied(why))
+            }
+            _ => Decision::NoNetwork,
         }
     }
 
@@ -97,7 +99,7 @@ impl Rules {
             .parse()
             .ok()
             .and_then(|uri| Target::of(&uri))
-            .is_some_and(|target| self.judge(&target) == Verdict::Ask)
+            .is_some_and(|target| self.judge(&target) == Decision::Ask)
     }
 }
 
@@ -113,7 +115,7 @@ mod tests {
         let target = |text: &str| Target::of(&text.parse().unwrap()).unwrap();
         for allowed in ["a.test:443", "http://A.Test./x", "x.y.b.test:80", "c.test:8443", "[2001:db8::1]:443"]
         {
-            assert_eq!(rules.judge(&target(allowed)), Verdict::Allow, "{allowed}");
+            assert_eq!(rules.judge(&target(allowed)), Decision::Allow, "{allowed}");
         }
         for other in [
             "a.test:22",
@@ -124,14 +126,14 @@ mod tests {
             "c.test:443",
             "http://a.test@e.test/",
         ] {
-            assert_eq!(rules.judge(&target(other)), Verdict::Ask, "{other}");
+            assert_eq!(rules.judge(&target(other)), Decision::Ask, "{other}");
         }
-        assert_eq!(rules.judge(&target("d.test:443")), Verdict::Denied("no"));
+        assert_eq!(rules.judge(&target("d.test:443")), Decision::Denied("no"));
         assert_eq!(
             Rules { network: "none".into(), ..rules }.judge(&target("a.test:443")),
-            Verdict::NoNetwork
+            Decision::NoNetwork
         );
-        assert_eq!(Rules::default().judge(&target("a.test:443")), Verdict::NoNetwork);
+        assert_eq!(Rules::default().judge(&target("a.test:443")), Decision::NoNetwork);
         assert_eq!(Target::of(&"a..test:1".parse().unwrap()), None);
     }
 }

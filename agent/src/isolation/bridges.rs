@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 
-use super::warden::Site;
+use super::warden::SandboxContext;
 use crate::egress::{Egress, splice};
 
 /// For each socket. Further connections wait.
@@ -31,7 +31,7 @@ pub(super) fn start_tasks(egress: &Arc<Egress>) -> io::Result<Handle> {
 pub(super) fn serve(
     listeners: [OwnedFd; 3],
     egress: &Arc<Egress>,
-    site: &Site,
+    context: &SandboxContext,
     access_socket: String,
 ) -> io::Result<()> {
     listeners.iter().try_for_each(|listener| rustix::io::ioctl_fionbio(listener, true))?;
@@ -43,7 +43,7 @@ pub(super) fn serve(
     tokio::spawn(
         async move { accept_all(|| proxy.accept(), |stream| Arc::clone(&egress).serve(stream)).await },
     );
-    let proxy_dir = stratavore_proxy::Dir(site.data_dir.join(crate::sessions::proxy::DIRECTORY));
+    let proxy_dir = stratavore_proxy::Dir(context.data_dir.join(crate::sessions::proxy::DIRECTORY));
     tokio::spawn(async move {
         let bridge = |inside: TcpStream| {
             let port = proxy_dir.port();

@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::sandbox::{AGENT_HOME, HISTORY, OWN_PROGRAM, Walls, history_dir, workspace};
+use super::sandbox::{AGENT_HOME, BubblewrapSettings, HISTORY, OWN_PROGRAM, history_dir, workspace};
 use super::setup::Layer;
 use super::{WORKER, own_executable};
 use crate::runner::search_path;
@@ -45,7 +45,7 @@ impl Mount {
     }
 }
 
-impl Walls {
+impl BubblewrapSettings {
     pub(super) fn uid_inside(&self) -> u32 {
         self.uid.unwrap_or(MAPPED_UID)
     }
@@ -160,8 +160,8 @@ mod tests {
     #[test]
     fn only_system_and_listed_directories_are_shown_and_never_the_hosts_own() {
         let hidden = ["/opt/stratavore/data", "/home/ci"].map(PathBuf::from).into();
-        let walls = Walls { uid: None, listed: vec!["/home/ci/.rustup".into()], hidden };
-        let shows = |path: &str| walls.shows(Path::new(path));
+        let bubblewrap = BubblewrapSettings { uid: None, listed: vec!["/home/ci/.rustup".into()], hidden };
+        let shows = |path: &str| bubblewrap.shows(Path::new(path));
         assert!(shows("/usr/bin/git") && shows("/opt/tool") && shows("/home/ci/.rustup/settings.toml"));
         assert!(
             !shows("/home/ci/.ssh")

@@ -12,7 +12,7 @@ use super::bubblewrap;
 use super::devcontainer::{Build, DevContainer};
 use super::environment::{proxy_variables, remove_given};
 use super::images::{Images, run_with_progress};
-use super::warden::{SOCKET, Site};
+use super::warden::{SOCKET, SandboxContext};
 use super::{INIT, find_program, own_executable, say};
 
 /// The official command line, which installs features.
@@ -30,20 +30,20 @@ pub(super) fn is_needed(file: &DevContainer) -> bool {
 }
 
 /// A process that only holds a network namespace for the build. It must belong to the user namespace in which podman works.
-pub(super) fn network_holder(site: &Site, images: &Images) -> Command {
+pub(super) fn network_holder(context: &SandboxContext, images: &Images) -> Command {
     let mut command = match images.runtime.is_rootless() {
         true => images.runtime.command(&["unshare", bubblewrap::PROGRAM]),
         false => Command::new(bubblewrap::PROGRAM),
     };
     remove_given(&mut command);
-    command.args(["--dev-bind", "/", "/", "--unshare-net", "--chdir"]).arg(site.run.shown());
+    command.args(["--dev-bind", "/", "/", "--unshare-net", "--chdir"]).arg(context.run.shown());
     command.arg(own_executable()).args([INIT, SOCKET]).process_group(0);
     command
 }
 
 /// Returns the image's name. `holder` is the pid of the [`network_holder`]; Docker cannot use one.
 pub(super) fn build(
-    site: &Site,
+    context: &SandboxContext,
     images: &Images,
     file: &DevContainer,
     holder: Option<i32>,
@@ -64,9 +64,9 @@ pub(super) fn build(
         }
     };
     // A name of its own, because the same Dockerfile gives another image with another session's files.
-    let name = format!("localhost/stratavore/{}", site.session);
+    let name = format!("localhost/stratavore/{}", context.session);
     let base = match &file.build {
-        Some(build) => build_dockerfile(site, images, build, &network, format!("{name}:base"))?,
+        Some(build) => build_dockerfile(context, images, build, &network, format!("{name}:base"))?,
         None => images.ensure(&file.image)?,
     };
     match find_program(FEATURES_PROGRAM).filter(|_| !file.features.is_empty()) {
@@ -74,7 +74,7 @@ pub(super) fn build(
             let mut config = file.features.clone();
             config.insert("image".into(), base.into());
             add_features(
-                site,
+                context,
                 images,
                 (Command::new(program), config.into()),
                 &network,
@@ -86,13 +86,13 @@ pub(super) fn build(
 }
 
 fn build_dockerfile(
-    site: &Site,
+    context: &SandboxContext,
     images: &Images,
     build: &Build,
     network: &[String],
     name: String,
 ) -> Result<String, String> {
-    let tree = site.files.join("tree").canonicalize().map_err(|error| error.to_string())?;
+    let tree = context.files.join("tree").canonicalize().map_err(|error| error.to_string())?;
     let context =
         tree.join(&build.context).canonicalize().ok().filter(|dir| dir.starts_with(&tree) && dir.is_dir());
     let context = context.ok_or_else(|| {
@@ -102,7 +102,7 @@ fn build_dockerfile(
         )
     })?;
     let (dockerfile, text) =
-        (site.run.0.join("Dockerfile"), site.sandbox.pinned.container_files.get(&build.dockerfile));
+        (context.run.0.join("Dockerfile"), context.sandbox.pinned.container_files.get(&build.dockerfile));
     fs::write(&dockerfile, text.map_or("", String::as_str)).map_err(|error| error.to_string())?;
     say(&format!("building the image of {}", build.dockerfile));
     let mut command = images.runtime.command(&["build", "--force-rm", "--tag", &name, "--file"]);
@@ -116,7 +116,7 @@ fn build_dockerfile(
 
 /// The command line gets a file that has only the image and the features, and a runtime that adds our network to each build.
 fn add_features(
-    site: &Site,
+    context: &SandboxContext,
     images: &Images,
     (mut command, config): (Command, Value),
     network: &[String],
@@ -132,7 +132,7 @@ fn add_features(
     let script = format!(
         "#!/bin/sh\n[ \"$1 $2\" != 'buildx build' ] || shift\n[ \"$1\" = build ] || exec {runtime} \"$@\"\nshift\nexec {runtime} build {network} \"$@\"\n"
     );
-    let dir = site.run.0.join("features");
+    let dir = context.run.0.join("features");
     let wrapper = dir.join(images.runtime.name());
     fs::create_dir_all(&dir)
         .and_then(|()| fs::write(dir.join(".devcontainer.json"), config.to_string()))
@@ -141,7 +141,7 @@ fn add_features(
         .map_err(|error| error.to_string())?;
     say("installing the features of devcontainer.json");
     // The command line passes the features on in an image whose name is the same in all builds.
-    let _turn = fs::File::create(site.data_dir.join("features.lock"))
+    let _turn = fs::File::create(context.data_dir.join("features.lock"))
         .and_then(|file| file.lock().map(|()| file))
         .map_err(|error| error.to_string())?;
     images.mark("localhost/dev_container_feature_content_temp");

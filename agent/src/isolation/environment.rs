@@ -107,7 +107,7 @@ pub(super) fn for_inside(outside: &Variables, defaults: Variables, sandbox: &San
     env.extend(fixed.into_iter().chain([user]).chain(quiet).map(|(name, value)| (name.into(), value.into())));
     env.insert("GIT_CONFIG_SYSTEM".into(), format!("{SHOWN}/gitconfig"));
     // rustup looks for its toolchains below `HOME`.
-    let rustup = sandbox.walls.listed.iter().find(|dir| !is_container && dir.ends_with(".rustup"));
+    let rustup = sandbox.bubblewrap.listed.iter().find(|dir| !is_container && dir.ends_with(".rustup"));
     env.extend(rustup.map(|dir| ("RUSTUP_HOME".into(), dir.display().to_string())));
     if sandbox.allows_host_login {
         // Where the adapters look for a login. They give the program a home of its own.

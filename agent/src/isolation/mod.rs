@@ -9,7 +9,7 @@
 //!  outside                                   inside a sandbox or container
 //!  shim - warden - bubblewrap or podman ---- init - the session's entry point - the coding agent
 //!           |  the egress proxy and bridges <-- its listening sockets
-//!           door <- exec, forward
+//!           exec socket <- exec, forward
 //! ```
 
 pub(crate) mod account;
@@ -17,11 +17,11 @@ mod bridges;
 pub(crate) mod bubblewrap;
 mod build;
 pub(crate) mod devcontainer;
-pub(crate) mod door;
 pub(crate) mod environment;
-mod furnish;
+pub(crate) mod exec_socket;
 pub(crate) mod images;
 pub mod init;
+mod mounts;
 pub(crate) mod offer;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;

@@ -8,7 +8,7 @@ use tracing::info;
 
 use super::bubblewrap::Mount;
 use super::runtime::Runtime;
-use super::sandbox::{OWN_PROGRAM, Walls};
+use super::sandbox::{BubblewrapSettings, OWN_PROGRAM};
 use super::{INIT, init, own_executable};
 use crate::config::AgentSection;
 
@@ -16,7 +16,7 @@ use crate::config::AgentSection;
 #[derive(Debug, Clone)]
 pub(crate) struct Offer {
     /// The error is the last word of the feature that names the cause.
-    pub(crate) walls: Result<Walls, &'static str>,
+    pub(crate) bubblewrap: Result<BubblewrapSettings, &'static str>,
     pub(crate) runtime: Result<Runtime, &'static str>,
     has_overlays: bool,
 }
@@ -25,7 +25,7 @@ impl Offer {
     /// Starts an empty sandbox, but no container, which would take a second. This blocks.
     pub(crate) fn probe(config: &AgentSection, data_dir: &Path, can_change_user: bool) -> Self {
         let private = [data_dir.into(), config.accounts_dir.clone(), "/etc/stratavore".into()];
-        let walls = Walls {
+        let bubblewrap = BubblewrapSettings {
             // No account gets this id.
             uid: can_change_user.then(|| config.uid_min - 1),
             listed: config
@@ -41,10 +41,10 @@ impl Offer {
                 .filter_map(|dir| dir.canonicalize().ok())
                 .collect(),
         };
-        let walls = try_out(&walls).map(|()| walls);
+        let bubblewrap = try_out(&bubblewrap).map(|()| bubblewrap);
         let runtime = Runtime::find(&config.container_runtime)
-            .and_then(|runtime| walls.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
-        Self { has_overlays: walls.is_ok() && super::bubblewrap::mounts_layers(), walls, runtime }
+            .and_then(|runtime| bubblewrap.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
+        Self { has_overlays: bubblewrap.is_ok() && super::bubblewrap::mounts_layers(), bubblewrap, runtime }
     }
 
     /// Whether a sandbox, or a container of `runtime`, can be asked for overlays.
@@ -54,7 +54,7 @@ impl Offer {
 
     pub(crate) fn features(&self) -> Vec<String> {
         let sandbox = self
-            .walls
+            .bubblewrap
             .as_ref()
             .map_or_else(|cause| format!("no-sandbox:{cause}"), |_| "isolation:sandbox".into());
         let container = match &self.runtime {
@@ -69,9 +69,9 @@ impl Offer {
     }
 }
 
-fn try_out(walls: &Walls) -> Result<(), &'static str> {
-    let uid = walls.uid.map(|uid| uid.to_string()).unwrap_or_default();
-    let mut command = walls.sandbox_command(
+fn try_out(bubblewrap: &BubblewrapSettings) -> Result<(), &'static str> {
+    let uid = bubblewrap.uid.map(|uid| uid.to_string()).unwrap_or_default();
+    let mut command = bubblewrap.sandbox_command(
         &[Mount::read_only(own_executable(), OWN_PROGRAM)],
         &[],
         &[INIT, init::PROBE, &uid],
@@ -84,7 +84,7 @@ fn try_out(walls: &Walls) -> Result<(), &'static str> {
     };
     info!(cause = message.trim(), "this host offers no sandboxes");
     let setting = std::fs::read_to_string("/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
-    Err(classify(&message, setting.is_ok_and(|value| value.trim() == "1") && walls.uid.is_none()))
+    Err(classify(&message, setting.is_ok_and(|value| value.trim() == "1") && bubblewrap.uid.is_none()))
 }
 
 fn classify(message: &str, does_apparmor_restrict: bool) -> &'static str {

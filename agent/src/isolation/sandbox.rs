@@ -42,7 +42,8 @@ pub(super) const MODEL_PORT: u16 = 19_129;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Sandbox {
-    pub(crate) walls: Walls,
+    #[serde(rename = "walls")]
+    pub(crate) bubblewrap: BubblewrapSettings,
     /// Set for a container.
     pub(crate) runtime: Option<Runtime>,
     /// If it is empty, a container is made from `pinned.container_files`.
@@ -65,7 +66,7 @@ pub(crate) struct Sandbox {
 /// What bubblewrap shows of this host, and as whom.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Walls {
+pub(crate) struct BubblewrapSettings {
     /// The user that a host agent with root's rights changes to. Even without capabilities, root would own the host's devices and
     /// secrets. With `None`, the host agent's own user is mapped into a user namespace.
     pub(crate) uid: Option<u32>,
@@ -85,15 +86,15 @@ impl Sandbox {
     pub(crate) fn create_files_dir(&self, dir: &Path) -> io::Result<()> {
         [dir.into(), dir.join("agent"), dir.join("home")].iter().try_for_each(|dir| {
             fs::create_dir_all(dir)?;
-            lchown(dir, self.walls.uid, self.walls.uid)
+            lchown(dir, self.bubblewrap.uid, self.bubblewrap.uid)
         })
     }
 
     /// Gives a new tree to the user inside. Nothing else may be writing to it.
     pub(crate) fn hand_over(&self, tree: &Path) -> io::Result<()> {
-        let mut unvisited = Vec::from_iter(self.walls.uid.map(|_| tree.to_owned()));
+        let mut unvisited = Vec::from_iter(self.bubblewrap.uid.map(|_| tree.to_owned()));
         while let Some(path) = unvisited.pop() {
-            lchown(&path, self.walls.uid, self.walls.uid)?;
+            lchown(&path, self.bubblewrap.uid, self.bubblewrap.uid)?;
             if path.symlink_metadata()?.is_dir() {
                 path.read_dir()?.try_for_each(|entry| entry.map(|entry| unvisited.push(entry.path())))?;
             }

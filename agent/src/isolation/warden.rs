@@ -29,7 +29,7 @@ use super::images::Images;
 use super::sandbox::{OWN_PROGRAM, RunDir, SHOWN, Sandbox, workspace};
 use super::setup::{Layer, Provided, Recipe, Steps};
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
-use super::{INIT, SESSION, bridges, build, door, furnish, say};
+use super::{INIT, SESSION, bridges, build, exec_socket, mounts, say};
 use crate::egress::{Egress, git};
 use crate::sessions::start_log::{Phase, StartLog};
 
@@ -47,7 +47,7 @@ const IMAGE_FILE: &str = "image";
 
 /// A session's sandbox on this host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Site {
+pub(crate) struct SandboxContext {
     pub(crate) sandbox: Sandbox,
     pub(crate) project: String,
     pub(crate) session: String,
@@ -112,13 +112,13 @@ pub(crate) enum Program<'a> {
 }
 
 /// Runs `program` in a new sandbox. An error says why it did not start.
-pub(crate) fn run(site: &Site, program: Program<'_>) -> Result<ExitCode, String> {
-    let mounts = furnish::furnish(site).map_err(failed)?;
+pub(crate) fn run(context: &SandboxContext, program: Program<'_>) -> Result<ExitCode, String> {
+    let mounts = mounts::prepare(context).map_err(failed)?;
     // Early, so that `exec` waits for an image instead of finding no sandbox.
-    let door = site.run.with_socket(door::SOCKET, UnixListener::bind).map_err(failed)?;
-    let warden = Warden::new(site)?;
+    let exec_listener = context.run.with_socket(exec_socket::SOCKET, UnixListener::bind).map_err(failed)?;
+    let warden = Warden::new(context)?;
     let mut log = match &program {
-        Program::Session(log, _) => log.clone().kept_in(&site.run.0),
+        Program::Session(log, _) => log.clone().kept_in(&context.run.0),
         Program::Command(_) => StartLog::default(),
     };
     let (started, file, mut steps) = warden.open(mounts, &mut log).inspect_err(|_| warden.egress.close())?;
@@ -135,20 +135,20 @@ pub(crate) fn run(site: &Site, program: Program<'_>) -> Result<ExitCode, String>
         Program::Session(_, plan) => {
             steps.commands.extend(file.start_commands);
             print_notes(&started.ready);
-            site.run.show_file("plan.json", plan(steps, log)).map_err(failed)?;
+            context.run.show_file("plan.json", plan(steps, log)).map_err(failed)?;
             vec![OWN_PROGRAM.into(), SESSION.into(), format!("{SHOWN}/plan.json")]
         }
     };
-    let exit = warden.watch(&started, door, command, defaults);
+    let exit = warden.watch(&started, exec_listener, command, defaults);
     let runtime_message = started.finish();
     warden.egress.close();
     match exit {
-        Ok(exit) => Ok(door::end_like(exit)),
+        Ok(exit) => Ok(exec_socket::end_like(exit)),
         Err(_) => {
-            let runtime = site.sandbox.runtime.as_ref().map_or("bubblewrap", |runtime| runtime.name());
+            let runtime = context.sandbox.runtime.as_ref().map_or("bubblewrap", |runtime| runtime.name());
             eprintln!(
                 "error: the sandbox has ended before its program\ncause: {runtime} {runtime_message}\nnext: stratavore resume {}",
-                site.session
+                context.session
             );
             Ok(ExitCode::FAILURE)
         }
@@ -156,9 +156,9 @@ pub(crate) fn run(site: &Site, program: Program<'_>) -> Result<ExitCode, String>
 }
 
 /// Only provides the image and the environment.
-pub(crate) fn warm(site: &Site) -> Result<(), String> {
-    furnish::furnish(site).map_err(failed)?;
-    let warden = Warden::new(site)?;
+pub(crate) fn warm(context: &SandboxContext) -> Result<(), String> {
+    mounts::prepare(context).map_err(failed)?;
+    let warden = Warden::new(context)?;
     warden.warm(&warden.images().map(|images| warden.provide_image(&images)).transpose()?.unwrap_or_default())
 }
 
@@ -180,8 +180,8 @@ fn print_notes(ready: &Ready) {
     }
 }
 
-fn explain_failed_start(site: &Site, message: &str) -> String {
-    let Some(runtime) = &site.sandbox.runtime else {
+fn explain_failed_start(context: &SandboxContext, message: &str) -> String {
+    let Some(runtime) = &context.sandbox.runtime else {
         return format!("bubblewrap {message}; next: stratavore doctor");
     };
     let lacks_library = ["GLIBC_", "shared libraries", "stratavore-agent: no such file"]
@@ -198,25 +198,28 @@ fn explain_failed_start(site: &Site, message: &str) -> String {
 }
 
 pub(super) struct Warden<'a> {
-    pub(super) site: &'a Site,
+    pub(super) context: &'a SandboxContext,
     egress: Arc<Egress>,
     /// Runs the proxy and the bridges.
     tasks: tokio::runtime::Handle,
 }
 
 impl<'a> Warden<'a> {
-    fn new(site: &'a Site) -> Result<Self, String> {
-        let egress = Egress::new(site, git::remotes(&site.sandbox), environment::git_login());
-        Ok(Self { site, tasks: bridges::start_tasks(&egress).map_err(failed)?, egress })
+    fn new(context: &'a SandboxContext) -> Result<Self, String> {
+        let egress = Egress::new(context, git::remotes(&context.sandbox), environment::git_login());
+        Ok(Self { context, tasks: bridges::start_tasks(&egress).map_err(failed)?, egress })
     }
 
     /// A warden for another sandbox with the same way out.
-    pub(super) fn at<'b>(&self, site: &'b Site) -> Warden<'b> {
-        Warden { site, egress: Arc::clone(&self.egress), tasks: self.tasks.clone() }
+    pub(super) fn at<'b>(&self, context: &'b SandboxContext) -> Warden<'b> {
+        Warden { context, egress: Arc::clone(&self.egress), tasks: self.tasks.clone() }
     }
 
     pub(super) fn images(&self) -> Option<Images> {
-        Some(Images { runtime: self.site.sandbox.runtime.clone()?, data_dir: self.site.data_dir.clone() })
+        Some(Images {
+            runtime: self.context.sandbox.runtime.clone()?,
+            data_dir: self.context.data_dir.clone(),
+        })
     }
 
     /// Provides the image and the environment, and starts the sandbox with them.
@@ -236,7 +239,7 @@ impl<'a> Warden<'a> {
                 Err(why) if !layers.is_empty() => {
                     let started = self.start_sandbox(image, &mounts, &[])?;
                     log.note(format!("the environment is copied, since overlays fail here: {why}"));
-                    self.site.give_up_layers(&mut provided, log).map(|()| started).map_err(failed)
+                    self.context.give_up_layers(&mut provided, log).map(|()| started).map_err(failed)
                 }
                 other => other,
             }
@@ -250,18 +253,19 @@ impl<'a> Warden<'a> {
         mounts: &[Mount],
         layers: &[Layer],
     ) -> Result<Started, String> {
-        let (walls, name) =
-            (&self.site.sandbox.walls, format!("stratavore-{}", uuid::Uuid::new_v4().simple()));
+        let (bubblewrap, name) =
+            (&self.context.sandbox.bubblewrap, format!("stratavore-{}", uuid::Uuid::new_v4().simple()));
         let arguments = [INIT, &format!("{SHOWN}/{SOCKET}")];
         let command = match self.images() {
-            None => walls.sandbox_command(mounts, layers, &arguments),
+            None => bubblewrap.sandbox_command(mounts, layers, &arguments),
             Some(images) => {
                 images.runtime.run_command(image, (&name, &images.label()), (mounts, layers), &arguments)
             }
         };
-        let started =
-            self.start(command, walls.uid).map_err(|message| explain_failed_start(self.site, &message))?;
-        if self.site.sandbox.runtime.is_some() && started.pid > 0 {
+        let started = self
+            .start(command, bubblewrap.uid)
+            .map_err(|message| explain_failed_start(self.context, &message))?;
+        if self.context.sandbox.runtime.is_some() && started.pid > 0 {
             super::runtime::adopt_into_own_cgroups(started.pid);
         }
         Ok(Started { name, ..started })
@@ -275,12 +279,12 @@ impl<'a> Warden<'a> {
         (file, given): (&DevContainer, Variables),
         timeout: Duration,
     ) -> io::Result<Exit> {
-        let (job, sandbox) = (started.new_job()?, &self.site.sandbox);
+        let (job, sandbox) = (started.new_job()?, &self.context.sandbox);
         // Through the terminal itself, a person could type into a build that serves everybody.
         let ((mut output, writer), nothing) = (io::pipe()?, std::fs::File::open("/dev/null")?);
-        sandbox.walls.uid.map_or(Ok(()), |uid| super::account::chown_stdio(&[writer.as_fd()], uid))?;
+        sandbox.bubblewrap.uid.map_or(Ok(()), |uid| super::account::chown_stdio(&[writer.as_fd()], uid))?;
         let env = environment::for_build(given, started.defaults(file), sandbox);
-        let run = Run { command, env, dirs: vec![workspace(&self.site.project)] };
+        let run = Run { command, env, dirs: vec![workspace(&self.context.project)] };
         wire::send(&job, &Request::Run(run), &[nothing.as_fd(), writer.as_fd(), writer.as_fd()])?;
         thread::Builder::new().spawn(move || {
             // `io::copy` would hold the lock of stderr while it waits.
@@ -295,12 +299,12 @@ impl<'a> Warden<'a> {
 
     /// Pulls or builds the image, and puts its name into the result.
     fn provide_image(&self, images: &Images) -> Result<DevContainer, String> {
-        let (site, sandbox) = (self.site, &self.site.sandbox);
+        let (context, sandbox) = (self.context, &self.context.sandbox);
         let file = match sandbox.image.as_str() {
-            "" => devcontainer::parse(&sandbox.pinned.container_files, &workspace(&site.project))?,
+            "" => devcontainer::parse(&sandbox.pinned.container_files, &workspace(&context.project))?,
             image => DevContainer { image: image.into(), ..DevContainer::default() },
         };
-        let remembered = site.sessions_run.0.join(IMAGE_FILE);
+        let remembered = context.sessions_run.0.join(IMAGE_FILE);
         if let Some(image) =
             std::fs::read_to_string(&remembered).ok().filter(|image| images.id_of(image).is_some())
         {
@@ -315,17 +319,17 @@ impl<'a> Warden<'a> {
         let image = if !build::is_needed(&file) {
             images.ensure(&file.image)?
         } else if images.runtime.is_docker {
-            build::build(site, images, &file, None)?
+            build::build(context, images, &file, None)?
         } else {
-            let holder = self.start(build::network_holder(site, images), None);
+            let holder = self.start(build::network_holder(context, images), None);
             let holder = holder.map_err(|message| {
                 format!("the build has no network: bubblewrap {message}; next: stratavore doctor")
             })?;
-            let built = build::build(site, images, &file, Some(holder.pid));
+            let built = build::build(context, images, &file, Some(holder.pid));
             holder.finish();
             built?
         };
-        std::fs::create_dir_all(site.data_dir.join("images"))
+        std::fs::create_dir_all(context.data_dir.join("images"))
             .and_then(|()| std::fs::write(remembered, &image))
             .ok();
         Ok(DevContainer { image, ..file })
@@ -334,11 +338,11 @@ impl<'a> Warden<'a> {
     /// Runs `command`, waits for its first process, and serves that one's sockets. An error continues "bubblewrap …".
     fn start(&self, mut command: Command, uid: Option<u32>) -> Result<Started, String> {
         let describe = |error: io::Error| format!("has failed: {error}");
-        std::fs::remove_file(self.site.run.shown().join(SOCKET)).ok();
+        std::fs::remove_file(self.context.run.shown().join(SOCKET)).ok();
         let listener =
-            self.site.run.with_socket(&format!("shown/{SOCKET}"), UnixListener::bind).map_err(describe)?;
+            self.context.run.with_socket(&format!("shown/{SOCKET}"), UnixListener::bind).map_err(describe)?;
         // Given the terminal, bubblewrap gives it a name inside.
-        let stdout = if self.site.sandbox.runtime.is_none() { Stdio::inherit() } else { Stdio::null() };
+        let stdout = if self.context.sandbox.runtime.is_none() { Stdio::inherit() } else { Stdio::null() };
         let mut child =
             command.stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped()).spawn().map_err(describe)?;
         let (lifeline, stderr) = (Arc::new(Mutex::new(None::<Arc<Control>>)), child.stderr.take());
@@ -368,7 +372,7 @@ impl<'a> Warden<'a> {
         }
         // Only the first connection counts, and nothing else runs inside yet.
         let (stream, _) = listener.accept().map_err(describe)?;
-        std::fs::remove_file(self.site.run.shown().join(SOCKET)).map_err(describe)?;
+        std::fs::remove_file(self.context.run.shown().join(SOCKET)).map_err(describe)?;
         let pid = rustix::net::sockopt::socket_peercred(&stream).map_or(0, |peer| peer.pid.as_raw_pid());
         let access = environment::given(access::VARIABLE).and_then(|text| Access::parse(&text));
         let setup =
@@ -378,7 +382,7 @@ impl<'a> Warden<'a> {
         let listeners = <[OwnedFd; 3]>::try_from(listeners)
             .map_err(|_| "passes no sockets out of a container, as runc and crun do")?;
         let _in_runtime = self.tasks.enter();
-        bridges::serve(listeners, &self.egress, self.site, setup.access_socket).map_err(describe)?;
+        bridges::serve(listeners, &self.egress, self.context, setup.access_socket).map_err(describe)?;
         let control = Arc::new(Control { stream, sending: Mutex::default(), is_stopping: false.into() });
         *lifeline.lock() = Some(Arc::clone(&control));
         Ok(Started { name: String::new(), control, ready, pid, runtime })
@@ -388,24 +392,27 @@ impl<'a> Warden<'a> {
     fn watch(
         &self,
         started: &Started,
-        door: UnixListener,
+        exec_listener: UnixListener,
         command: Vec<String>,
         defaults: Variables,
     ) -> io::Result<Exit> {
         let files = rustix::process::getrlimit(Resource::Nofile).maximum;
         rustix::process::setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).ok();
-        std::fs::write(self.site.run.0.join(door::DEFAULTS_FILE), serde_json::to_vec(&defaults)?)?;
+        std::fs::write(self.context.run.0.join(exec_socket::DEFAULTS_FILE), serde_json::to_vec(&defaults)?)?;
 
         let job = started.new_job()?;
         self.pass_on_signals(&started.control, job.try_clone()?)?;
         crate::shim::release_terminal();
-        door::start_program(&job, self.site, command, defaults)?;
+        exec_socket::start_program(&job, self.context, command, defaults)?;
 
         let control = Arc::clone(&started.control);
         thread::Builder::new().spawn(move || {
-            door.incoming().flatten().try_for_each(|visitor| control.order(&Order::Serve, Some(&visitor)))
+            exec_listener
+                .incoming()
+                .flatten()
+                .try_for_each(|visitor| control.order(&Order::Serve, Some(&visitor)))
         })?;
-        let (control, agent_home) = (Arc::clone(&started.control), self.site.agent_home.clone());
+        let (control, agent_home) = (Arc::clone(&started.control), self.context.agent_home.clone());
         thread::Builder::new().spawn(move || {
             while wire::receive::<()>(&control.stream).is_ok() {
                 wakeup::wake_host_agent(&agent_home);
@@ -422,9 +429,9 @@ impl<'a> Warden<'a> {
         let (mut interrupts, mut hangups, mut terminations) = (interrupts?, hangups?, terminations?);
         let (control, is_docker) = (
             Arc::clone(control),
-            self.site.sandbox.runtime.as_ref().is_some_and(|runtime| runtime.is_docker),
+            self.context.sandbox.runtime.as_ref().is_some_and(|runtime| runtime.is_docker),
         );
-        let is_runner = self.site.runner_dir.is_some();
+        let is_runner = self.context.runner_dir.is_some();
         self.tasks.spawn(async move {
             loop {
                 let sent = tokio::select! {

@@ -20,7 +20,7 @@ use crate::egress::rules::Rules;
 use crate::isolation::sandbox::{RunDir, Sandbox};
 use crate::isolation::setup::Recipe;
 use crate::isolation::setup::cache::{Bounds, Cache, Entry};
-use crate::isolation::warden::{self, Site};
+use crate::isolation::warden::{self, SandboxContext};
 use crate::isolation::{WARM, environment};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
@@ -200,9 +200,9 @@ impl Sessions {
                 sandboxes::pin(&sandbox, (&dir.owner, dir.tree_dir(), None), None, Default::default())?.0;
             let (settings, inputs) =
                 (dir.owner.settings(dir.tree_dir(), None)?, dir.owner.inputs_hash(dir.tree_dir())?);
-            let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("site.json"));
+            let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("context.json"));
             Rules { network: rules.network, hosts: rules.hosts, ..Rules::default() }.save(&run)?;
-            let site = Site {
+            let context = SandboxContext {
                 sandbox,
                 project,
                 session: dir.session.clone(),
@@ -216,7 +216,7 @@ impl Sessions {
                 data_dir,
                 runner_dir: None,
             };
-            Ok(std::fs::write(&file, serde_json::to_vec(&site)?).map(|()| file)?)
+            Ok(std::fs::write(&file, serde_json::to_vec(&context)?).map(|()| file)?)
         };
         let file = run_blocking(describe).await?;
         let env = crate::runner::base_environment()
@@ -248,7 +248,7 @@ impl Sessions {
     }
 }
 
-/// The entry point of a build that no session waits for. Its argument is the file of its [`Site`]. It ends when its stdin does.
+/// The entry point of a build that no session waits for. Its argument is the file of its [`SandboxContext`]. It ends when its stdin does.
 #[must_use]
 pub fn warm_main() -> ExitCode {
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
@@ -259,9 +259,9 @@ pub fn warm_main() -> ExitCode {
         rustix::process::kill_current_process_group(rustix::process::Signal::KILL)
     });
     let file = std::path::PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
-    let site =
+    let context =
         serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).map_err(|error| error.to_string());
-    let warmed = site.and_then(|site| warden::warm(&site));
+    let warmed = context.and_then(|context| warden::warm(&context));
     ExitCode::from(u8::from(
         warmed.map_err(|why| std::fs::write(file.with_extension("failure"), why)).is_err(),
     ))

@@ -115,7 +115,7 @@ impl SessionRun {
             return TcpStream::connect(&loopback[..]).await.map_err(|_| refused("host"));
         };
         let stream =
-            run_blocking(move || isolation::door::connect(&run, port).map_err(|_| refused("sandbox")))
+            run_blocking(move || isolation::exec_socket::connect(&run, port).map_err(|_| refused("sandbox")))
                 .await?;
         stream.set_nonblocking(true)?;
         Ok(TcpStream::from_std(stream)?)

@@ -39,7 +39,7 @@ use super::worker::{Confinement, Outcome, Workers};
 use super::{Error, session_dir};
 use crate::isolation::account::Account;
 use crate::isolation::devcontainer;
-use crate::isolation::sandbox::Walls;
+use crate::isolation::sandbox::BubblewrapSettings;
 
 /// The timeout for a job on a few files.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(1);
@@ -131,8 +131,8 @@ impl Owner {
         Self(account.map(|account| Arc::new(Workers::new(Confinement::Account(account.clone())))))
     }
 
-    pub(super) fn for_sandbox(walls: Walls, files: PathBuf, project: String) -> Self {
-        Self(Some(Arc::new(Workers::new(Confinement::Sandbox { walls, files, project }))))
+    pub(super) fn for_sandbox(bubblewrap: BubblewrapSettings, files: PathBuf, project: String) -> Self {
+        Self(Some(Arc::new(Workers::new(Confinement::Sandbox { bubblewrap, files, project }))))
     }
 
     /// Whether the jobs run in a worker, which cannot reach the host agent's own files.

@@ -8,10 +8,10 @@ use stratavore_proto::v1;
 
 use super::session_dir::{self, RunPlan};
 use super::{Error, Owner, Sessions};
-use crate::isolation::door;
+use crate::isolation::exec_socket;
 
 use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
-use crate::isolation::warden::{self, Program, Site};
+use crate::isolation::warden::{self, Program, SandboxContext};
 
 impl Sessions {
     /// Describes the sandbox that a start asks for, says whether it is unattended, and moves the rest of that request to its usual
@@ -39,16 +39,16 @@ impl Sessions {
         asked: &v1::SandboxStart,
         (cpu_milli, memory_bytes): (u32, u64),
     ) -> Result<Sandbox, Error> {
-        let mut walls = self.offer.walls.clone().map_err(|_| not_offered("sandbox"))?;
+        let mut bubblewrap = self.offer.bubblewrap.clone().map_err(|_| not_offered("sandbox"))?;
         let runtime = asked
             .is_container
             .then(|| self.offer.runtime.clone().map_err(|_| not_offered("container")))
             .transpose()?;
         // A container's root owns its files.
-        walls.uid = walls.uid.filter(|_| runtime.is_none());
+        bubblewrap.uid = bubblewrap.uid.filter(|_| runtime.is_none());
         let rules = asked.rules.clone().unwrap_or_default();
         Ok(Sandbox {
-            walls,
+            bubblewrap,
             environment_bounds: self.environment_bounds(),
             mounts_layers: self.config.environment_overlays && self.offer.mounts_layers(runtime.as_ref()),
             runtime: runtime.map(|runtime| runtime.with_limits(cpu_milli, memory_bytes)),
@@ -97,16 +97,20 @@ fn not_offered(level: &str) -> Error {
 }
 
 /// Returns those of an environment's layers that have got a mount point in the session's files.
-pub(crate) fn make_mount_points(site: &Site, layers: &[String]) -> Result<Vec<String>, Error> {
+pub(crate) fn make_mount_points(context: &SandboxContext, layers: &[String]) -> Result<Vec<String>, Error> {
     let (owner, mut made) = (
-        Owner::for_sandbox(site.sandbox.walls.clone(), site.files.clone(), site.project.clone()),
+        Owner::for_sandbox(
+            context.sandbox.bubblewrap.clone(),
+            context.files.clone(),
+            context.project.clone(),
+        ),
         Vec::new(),
     );
     for top in ["tree/", "home/"] {
         let wanted =
             Vec::from_iter(layers.iter().filter_map(|name| name.strip_prefix(top)).map(str::to_owned));
         if !wanted.is_empty() {
-            let granted = owner.make_mount_points(site.files.join(top), wanted.clone(), top == "tree/")?;
+            let granted = owner.make_mount_points(context.files.join(top), wanted.clone(), top == "tree/")?;
             made.extend(
                 wanted.iter().filter(|name| granted.contains(name)).map(|name| format!("{top}{name}")),
             );
@@ -143,10 +147,10 @@ pub(super) fn pin(
 }
 
 /// `path` is that of the plan: `DATA/sessions/ID/stays/EPOCH.json`.
-fn site(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Site {
+fn context(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> SandboxContext {
     let above = |levels| path.ancestors().nth(levels).map(PathBuf::from).unwrap_or_default();
     let (root, data_dir) = (above(2), above(4));
-    Site {
+    SandboxContext {
         project: plan.project.clone(),
         session: root.file_name().unwrap_or_default().to_string_lossy().into(),
         subdirectory: plan.start.subdirectory.clone(),
@@ -170,7 +174,7 @@ pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Resu
         (plan.start.tree, plan.start.dir) = (workspace(&plan.project), AGENT_HOME.into());
         serde_json::to_vec(&plan).unwrap_or_default()
     };
-    warden::run(&site(plan, sandbox, path), Program::Session(plan.start_log.clone(), &plan_inside))
+    warden::run(&context(plan, sandbox, path), Program::Session(plan.start_log.clone(), &plan_inside))
 }
 
 /// The entry point of `stratavore exec` in a sandboxed session. Its arguments are the path of the newest plan, and the command.
@@ -183,10 +187,11 @@ pub fn exec_user_command() -> ExitCode {
     rustix::process::setsid().ok();
     let mut arguments = std::env::args().skip(2);
     let path = PathBuf::from(arguments.next().unwrap_or_default());
-    let site = session_dir::read_plan(&path).and_then(|plan| Some(site(&plan, plan.sandbox.clone()?, &path)));
-    let result = site.ok_or_else(|| format!("{} cannot be read", path.display())).and_then(|site| {
-        let runner_dir = site.runner_dir.clone().unwrap_or_default();
-        door::exec(site, || !super::proxy::is_over(&runner_dir), arguments.collect())
+    let context =
+        session_dir::read_plan(&path).and_then(|plan| Some(context(&plan, plan.sandbox.clone()?, &path)));
+    let result = context.ok_or_else(|| format!("{} cannot be read", path.display())).and_then(|context| {
+        let runner_dir = context.runner_dir.clone().unwrap_or_default();
+        exec_socket::exec(context, || !super::proxy::is_over(&runner_dir), arguments.collect())
     });
     result.unwrap_or_else(|reason| super::entrypoint::report_failure("the command cannot be run", &reason))
 }

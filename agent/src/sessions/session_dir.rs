@@ -219,7 +219,7 @@ impl RunPlan {
     /// Whether both runs keep the session's files in the same place, for the same user.
     pub(super) fn shares_files_with(&self, other: &Self) -> bool {
         let place =
-            |plan: &Self| plan.sandbox.as_ref().map(|sandbox| (sandbox.dir_name(), sandbox.walls.uid));
+            |plan: &Self| plan.sandbox.as_ref().map(|sandbox| (sandbox.dir_name(), sandbox.bubblewrap.uid));
         self.account == other.account && place(self) == place(other)
     }
 
@@ -261,7 +261,7 @@ impl SessionDir {
         if self.owner.sandbox_dir() == Some(&files) {
             return self.clone();
         }
-        Self { owner: Owner::for_sandbox(sandbox.walls.clone(), files, project.into()), ..self.clone() }
+        Self { owner: Owner::for_sandbox(sandbox.bubblewrap.clone(), files, project.into()), ..self.clone() }
     }
 
     /// Creates what a sandbox and its worker mount. This blocks.

@@ -26,7 +26,7 @@ use super::manage::runner_state;
 use super::secrets::SecretValues;
 use super::start_log::StartLog;
 use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, memory, pressure, run_blocking};
-use crate::isolation::door;
+use crate::isolation::exec_socket;
 use crate::isolation::sandbox::{self, RunDir};
 use crate::runner::Client;
 use crate::shim::exit;
@@ -185,7 +185,7 @@ impl SessionRun {
 
     /// Tells a sandbox that files in the coding agent's home have changed. The usual wakeups do not reach its network.
     pub(super) fn wake_sandbox(&self) {
-        self.run_dir().iter().for_each(door::wake);
+        self.run_dir().iter().for_each(exec_socket::wake);
     }
 
     /// Whether the coding agent runs or is paused, and is not being stopped.

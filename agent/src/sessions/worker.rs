@@ -25,7 +25,7 @@ use serde_json::Value;
 
 use super::{Error, owner};
 use crate::isolation::account::{self, Account};
-use crate::isolation::sandbox::Walls;
+use crate::isolation::sandbox::BubblewrapSettings;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 /// The size limit for one outcome. It is needed because a runner controls the content of its files, and could make an outcome
@@ -41,7 +41,7 @@ pub(super) enum Confinement {
     Account(Account),
     /// A sandbox that can write only to the directory `files`.
     Sandbox {
-        walls: Walls,
+        bubblewrap: BubblewrapSettings,
         files: PathBuf,
         project: String,
     },
@@ -91,7 +91,7 @@ impl Worker {
         let (stream, worker_end) = UnixStream::pair()?;
         let mut command = match confinement {
             Confinement::Account(account) => crate::isolation::worker_command(account),
-            Confinement::Sandbox { walls, files, project } => walls.worker_command(files, project),
+            Confinement::Sandbox { bubblewrap, files, project } => bubblewrap.worker_command(files, project),
         };
         let process =
             command.stdin(OwnedFd::from(worker_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;

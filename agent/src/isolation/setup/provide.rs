@@ -18,9 +18,9 @@ use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
 use crate::isolation::environment::{self, Variables};
 use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, workspace};
-use crate::isolation::warden::{Site, Warden};
+use crate::isolation::warden::{SandboxContext, Warden};
 use crate::isolation::wire::Exit;
-use crate::isolation::{BUILD, furnish, say};
+use crate::isolation::{BUILD, mounts, say};
 use crate::sessions::force_remove_dir;
 use crate::sessions::start_log::{Phase, StartLog};
 
@@ -64,7 +64,7 @@ pub(crate) fn forget_environment(files: &Path) {
     [ATTACHMENT, PIN].iter().for_each(|extension| drop(fs::remove_file(files.with_extension(extension))));
 }
 
-impl Site {
+impl SandboxContext {
     fn cache(&self) -> Cache {
         Cache::new(&self.data_dir, self.sandbox.environment_bounds)
     }
@@ -120,52 +120,52 @@ impl Warden<'_> {
         file: &DevContainer,
         log: &mut StartLog,
     ) -> io::Result<Provided> {
-        let (site, commands) = (self.site, self.site.creation_commands(file));
+        let (context, commands) = (self.context, self.context.creation_commands(file));
         let mut provided = Provided { image: file.image.clone(), ..Provided::default() };
-        let is_new = site.attachment().is_none()
-            && site.recipe.is_due
-            && site.runner_dir.is_some()
+        let is_new = context.attachment().is_none()
+            && context.recipe.is_due
+            && context.runner_dir.is_some()
             && !commands.is_empty();
         if is_new {
             match log.time(Phase::Environment, |_| self.find_or_build(file)) {
                 Ok(About { refusal: Some(why), .. }) => {
                     log.note(format!("the setup runs again for each session, because {why}"));
-                    site.attach(&Attachment::default())?;
+                    context.attach(&Attachment::default())?;
                 }
                 Ok(about) => {
-                    let wanted = if site.sandbox.mounts_layers { about.layers } else { Vec::new() };
+                    let wanted = if context.sandbox.mounts_layers { about.layers } else { Vec::new() };
                     let layers = log.time(Phase::Environment, |_| {
-                        crate::sessions::sandboxes::make_mount_points(site, &wanted)
+                        crate::sessions::sandboxes::make_mount_points(context, &wanted)
                     })?;
                     let changes = format!("layers-{}", uuid::Uuid::new_v4().simple());
-                    site.attach(&Attachment { id: about.id, layers, changes })?;
+                    context.attach(&Attachment { id: about.id, layers, changes })?;
                 }
                 Err(why) => {
                     log.warn(format!("{why}; the session starts without anything that the setup installs"));
                     say(
                         "next: correct the setup, then stop and resume the session; a secret that it needs goes under `workspace.secrets`",
                     );
-                    return site.attach(&Attachment::default()).map(|()| provided);
+                    return context.attach(&Attachment::default()).map(|()| provided);
                 }
             }
         }
-        let Some(attachment) = site.attachment() else { return Ok(provided) };
-        let about = site.cache().read(&attachment.id).map(|entry| entry.about);
+        let Some(attachment) = context.attachment() else { return Ok(provided) };
+        let about = context.cache().read(&attachment.id).map(|entry| entry.about);
         let Some(about) = about.filter(|about| is_new || self.has_image_of(about)) else {
-            if site.runner_dir.is_some() {
+            if context.runner_dir.is_some() {
                 self.set_up_inside(&attachment, log)?;
                 provided.steps.commands = commands;
             }
             return Ok(provided);
         };
-        site.cache().pin(&about.id, &site.files.with_extension(PIN)).ok();
-        let files = site.cache().dir_of(&about.id).join("files");
+        context.cache().pin(&about.id, &context.files.with_extension(PIN)).ok();
+        let files = context.cache().dir_of(&about.id).join("files");
         if about.committed_with.is_some() {
             provided.image = about.own_image();
         }
         provided.layers = self.prepare_layers(&attachment, &files, log)?;
         provided.mount = Some(Mount::read_only(files, ENVIRONMENT));
-        provided.steps.delivery = site.recipe.is_due.then_some(attachment.layers);
+        provided.steps.delivery = context.recipe.is_due.then_some(attachment.layers);
         Ok(provided)
     }
 
@@ -174,8 +174,8 @@ impl Warden<'_> {
         if !attachment.id.is_empty() {
             log.warn("the session's environment is gone from this host, so the setup runs again".into());
         }
-        forget_environment(&self.site.files);
-        self.site.sandbox.runtime.as_ref().map_or(Ok(()), |_| self.site.attach(&Attachment::default()))
+        forget_environment(&self.context.files);
+        self.context.sandbox.runtime.as_ref().map_or(Ok(()), |_| self.context.attach(&Attachment::default()))
     }
 
     fn has_image_of(&self, about: &About) -> bool {
@@ -189,22 +189,22 @@ impl Warden<'_> {
         files: &Path,
         log: &mut StartLog,
     ) -> io::Result<Vec<Layer>> {
-        let (site, mut layers) = (self.site, Vec::new());
+        let (context, mut layers) = (self.context, Vec::new());
         for (number, name) in attachment.layers.iter().enumerate() {
             let (top, below) = name.split_once('/').unwrap_or_default();
-            let to = if top == "tree" { workspace(&site.project) } else { HOME.into() }.join(below);
-            if site.files.join(name).join(LAYER_MARKER).symlink_metadata().is_err() {
+            let to = if top == "tree" { workspace(&context.project) } else { HOME.into() }.join(below);
+            if context.files.join(name).join(LAYER_MARKER).symlink_metadata().is_err() {
                 log.warn(format!(
                     "{} was moved, and has lost what the setup had installed in it",
                     to.display()
                 ));
                 continue;
             }
-            let [upper, work] = [site.files.with_file_name(&attachment.changes), site.run.layers()]
+            let [upper, work] = [context.files.with_file_name(&attachment.changes), context.run.layers()]
                 .map(|dir| dir.join(number.to_string()));
             for dir in [&upper, &work].into_iter().filter(|dir| !dir.exists()) {
                 create_dir_with_mode(dir, 0o755)?;
-                lchown(dir, site.sandbox.walls.uid, site.sandbox.walls.uid)?;
+                lchown(dir, context.sandbox.bubblewrap.uid, context.sandbox.bubblewrap.uid)?;
             }
             layers.push(Layer { lower: files.join(name), upper, work, to });
         }
@@ -213,7 +213,7 @@ impl Warden<'_> {
 
     /// Builds the environment of the tree ahead of any session.
     pub(crate) fn warm(&self, file: &DevContainer) -> Result<(), String> {
-        if self.site.creation_commands(file).is_empty() {
+        if self.context.creation_commands(file).is_empty() {
             return Ok(());
         }
         self.find_or_build(file)?
@@ -222,7 +222,7 @@ impl Warden<'_> {
     }
 
     fn key(&self, file: &DevContainer) -> io::Result<String> {
-        let Site { sandbox, project, recipe, .. } = self.site;
+        let SandboxContext { sandbox, project, recipe, .. } = self.context;
         let system = match self.images() {
             Some(images) => images.id_of(&file.image).ok_or_else(|| io::Error::other("the image is gone"))?,
             None => {
@@ -230,8 +230,8 @@ impl Warden<'_> {
                     + &std::env::var("PATH").unwrap_or_default()
             }
         };
-        let (commands, variables) = (self.site.creation_commands(file), self.site.build_variables());
-        let all = (project, system, sandbox.walls.uid, commands, &recipe.inputs, &file.env, variables);
+        let (commands, variables) = (self.context.creation_commands(file), self.context.build_variables());
+        let all = (project, system, sandbox.bubblewrap.uid, commands, &recipe.inputs, &file.env, variables);
         Ok(names::with_content_hash("", &serde_json::to_vec(&all)?))
     }
 
@@ -239,7 +239,7 @@ impl Warden<'_> {
     fn find_or_build(&self, file: &DevContainer) -> Result<About, String> {
         let describe = |error: io::Error| format!("the environment cannot be kept on this host ({error})");
         let (cache, person, pin) =
-            (self.site.cache(), &self.site.recipe.person, self.site.files.with_extension(PIN));
+            (self.context.cache(), &self.context.recipe.person, self.context.files.with_extension(PIN));
         let key = self.key(file).map_err(describe)?;
         let find = || match cache.take(&key, person, &pin)? {
             Some(about) if !self.has_image_of(&about) => cache.clear(&about.id).map(|()| None),
@@ -271,29 +271,30 @@ impl Warden<'_> {
 
     /// Completes `about`. The inner error is that of the setup.
     fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, String>> {
-        let (began, dir, recipe) = (Instant::now(), self.site.cache().dir_of(&about.id), &self.site.recipe);
-        let site = Site {
-            sandbox: Sandbox { allows_host_login: false, ..self.site.sandbox.clone() },
+        let (began, dir, recipe) =
+            (Instant::now(), self.context.cache().dir_of(&about.id), &self.context.recipe);
+        let context = SandboxContext {
+            sandbox: Sandbox { allows_host_login: false, ..self.context.sandbox.clone() },
             subdirectory: String::new(),
             files: dir.join("files"),
             run: RunDir(dir.join("run")),
-            ..self.site.clone()
+            ..self.context.clone()
         };
-        site.sandbox.create_files_dir(&site.files)?;
-        create_dir_with_mode(&site.files.join("tree"), 0o755)?;
-        site.sandbox.hand_over(&site.files.join("tree"))?;
-        let mut mounts = furnish::furnish(&site)?;
-        mounts.push(Mount::read_only(self.site.files.join("tree"), SOURCE));
+        context.sandbox.create_files_dir(&context.files)?;
+        create_dir_with_mode(&context.files.join("tree"), 0o755)?;
+        context.sandbox.hand_over(&context.files.join("tree"))?;
+        let mut mounts = mounts::prepare(&context)?;
+        mounts.push(Mount::read_only(self.context.files.join("tree"), SOURCE));
         let order = Order {
-            commands: site.creation_commands(file),
+            commands: context.creation_commands(file),
             timeout: recipe.timeout(),
             secrets: recipe.settings.secrets.clone(),
-            is_container: site.sandbox.runtime.is_some(),
+            is_container: context.sandbox.runtime.is_some(),
         };
-        site.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
+        context.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
 
         say("building the environment, which later sessions get ready-made");
-        let warden = self.at(&site);
+        let warden = self.at(&context);
         let started = match warden.start_sandbox(&file.image, &mounts, &[]) {
             Ok(started) => started,
             Err(why) => return Ok(Err(why)),
@@ -302,28 +303,28 @@ impl Warden<'_> {
         let exit = warden.run_alone(
             &started,
             vec![OWN_PROGRAM.into(), BUILD.into()],
-            (file, site.build_variables()),
+            (file, context.build_variables()),
             limit,
         );
         let mut result = match exit {
-            Ok(Exit::Code(0)) => read_result(&site.files),
+            Ok(Exit::Code(0)) => read_result(&context.files),
             _ => Err("the setup was killed, or has filled the disk".into()),
         };
-        about.refusal = result.as_ref().ok().and_then(|contents| refusal(contents, &site));
+        about.refusal = result.as_ref().ok().and_then(|contents| refusal(contents, &context));
         if about.refusal.is_none()
             && result.as_ref().is_ok_and(|contents| contents.changes_image)
-            && let Some(runtime) = &site.sandbox.runtime
+            && let Some(runtime) = &context.sandbox.runtime
         {
             result = runtime.commit(&started.name, &about.own_image()).and(result);
             about.committed_with = Some(runtime.clone());
         }
         started.finish();
-        force_remove_dir(&site.run.0)?;
+        force_remove_dir(&context.run.0)?;
         if about.refusal.is_some() {
-            result = force_remove_dir(&site.files).map(|()| Ok(Contents::default()))?;
+            result = force_remove_dir(&context.files).map(|()| Ok(Contents::default()))?;
         }
         Ok(result.map(|contents| About {
-            project: site.project.clone(),
+            project: context.project.clone(),
             person: recipe.person.clone(),
             inputs: recipe.inputs.clone(),
             image: file.image.clone(),
@@ -336,7 +337,7 @@ impl Warden<'_> {
                 .layers
                 .into_iter()
                 .map(|(_, name)| name)
-                .filter(|name| can_be_layer(&site.files, name))
+                .filter(|name| can_be_layer(&context.files, name))
                 .take(LAYERS_MAX)
                 .collect(),
             ..about
@@ -366,8 +367,8 @@ fn read_result(files: &Path) -> Result<Contents, String> {
     result.unwrap_or_else(|| Err("the result of the setup cannot be read".into()))
 }
 
-fn refusal(contents: &Contents, site: &Site) -> Option<String> {
-    let is_too_large = contents.bytes > site.sandbox.environment_bounds.bytes;
+fn refusal(contents: &Contents, context: &SandboxContext) -> Option<String> {
+    let is_too_large = contents.bytes > context.sandbox.environment_bounds.bytes;
     let too_large = || {
         format!("it writes {}, more than the host's agent.environments_bytes", format_size(contents.bytes))
     };

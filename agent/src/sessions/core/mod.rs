@@ -9,9 +9,9 @@
 pub mod briefing;
 mod events;
 mod history;
+mod message_fetcher;
 mod messages;
 pub mod opening;
-mod postman;
 mod run;
 pub mod task_report;
 #[cfg(test)]
@@ -20,6 +20,6 @@ pub mod verdict;
 
 pub use events::{Action, Event, Job, Look, Process, Settings};
 pub use history::{Entry, History, JournalFacts, PreviousRun};
+pub use message_fetcher::Collected;
 pub use messages::Messages;
-pub use postman::Collected;
 pub use run::{NOT_STARTED, Run};

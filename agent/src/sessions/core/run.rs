@@ -12,7 +12,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::mail_call::Take;
 use stratavore_proto::v1::{Exit, SessionSummary};
 
-use super::postman::Postman;
+use super::message_fetcher::MessageFetcher;
 use super::{Action, Entry, Event, Job, JournalFacts, Look, Process, Settings, verdict};
 
 const LOOK_INTERVAL_MS: u64 = 200;
@@ -56,7 +56,7 @@ pub struct Run {
     has_looked: bool,
     /// The program's state when it last ran undisturbed. One that is being stopped ends its turn, and would look idle.
     undisturbed: SessionState,
-    postman: Postman,
+    fetcher: MessageFetcher,
     /// When the driver last asked for a message.
     asked_at_ms: u64,
     /// How many moves wait for the end of the turn.
@@ -108,7 +108,7 @@ impl Run {
     #[must_use]
     pub fn is_held_between_turns(&self, now_ms: u64) -> bool {
         self.is_held()
-            && self.postman.is_asked()
+            && self.fetcher.is_asked()
             && !self.is_under_way(Job::Mail)
             && !self.is_saving_turn(now_ms)
     }
@@ -120,7 +120,7 @@ impl Run {
 
     /// Whether the edits of a turn that began now could get into the checkpoint of the last one.
     fn is_saving_turn(&self, now_ms: u64) -> bool {
-        let asking = &self.postman.asking;
+        let asking = &self.fetcher.asking;
         let turns = self.journal.summary.turns;
         let is_untaken = turns > self.attempted.1 || self.is_under_way(Job::Checkpoint);
         let wait_ms = if turns > self.journal.checkpointed_turn && is_untaken {
@@ -140,7 +140,7 @@ impl Run {
     pub fn observe(&mut self, event: Event, now_ms: u64) {
         match event {
             Event::Journal(journal) => {
-                self.postman.see_journal(&journal);
+                self.fetcher.see_journal(&journal);
                 self.journal = *journal;
             }
             Event::Looked(look) => self.see_look(*look, now_ms),
@@ -155,10 +155,10 @@ impl Run {
                 self.upload_problem = format!("the transcript is not stored: {error}")
             }
             Event::Checkpointed(outcome) => self.files_problem = problem_of(outcome),
-            Event::Collected(collected) => self.postman.finish_call(Some(collected)),
+            Event::Collected(collected) => self.fetcher.finish_call(Some(collected)),
             Event::Done(job, outcome) => self.finish(job, outcome, now_ms),
             Event::Reconnected => {
-                (self.must_resend, self.reported, self.postman.is_empty) = (true, None, false)
+                (self.must_resend, self.reported, self.fetcher.is_empty) = (true, None, false)
             }
             Event::MemoryShort { force } => self.parks = Some(force),
             Event::TurnsHeld => self.turn_holds += 1,
@@ -175,15 +175,15 @@ impl Run {
         // Without a driver, only the transcript shows that the first message has had its turn.
         let is_first_done = !self.settings.takes_messages && self.journal.has_ended_turn;
         if let Some(asking) = look.asking.take() {
-            self.postman.see_turns(
+            self.fetcher.see_turns(
                 if is_first_done { &self.settings.first_ids } else { &asking.done },
                 &self.journal,
                 now_ms,
             );
-            if asking.ticket != self.postman.asking.ticket {
+            if asking.ticket != self.fetcher.asking.ticket {
                 self.asked_at_ms = now_ms;
             }
-            self.postman.asking = asking;
+            self.fetcher.asking = asking;
             // The transcripts are complete.
             if matches!(look.process, Process::Ended(_)) {
                 self.phase = self.phase.max(Phase::WriteEnd);
@@ -213,8 +213,8 @@ impl Run {
         };
         self.jobs.insert(job, Some(now_ms + pause_ms));
         match job {
-            Job::Mail => self.postman.finish_call(None),
-            Job::AwaitMail => self.postman.is_empty = false,
+            Job::Mail => self.fetcher.finish_call(None),
+            Job::AwaitMail => self.fetcher.is_empty = false,
             _ => {}
         }
         if matches!(job, Job::Look | Job::Write) {
@@ -267,8 +267,8 @@ impl Run {
             attached: self.look.is_attached && self.look.process == Process::Running,
             problem: self.problem(now_ms).into(),
             takes_messages: self.settings.takes_messages
-                && !self.postman.is_closed
-                && self.postman.asking.wants != Wants::Never,
+                && !self.fetcher.is_closed
+                && self.fetcher.asking.wants != Wants::Never,
             closed: *closed || self.phase >= Phase::Report,
             tree: tree.clone(),
             port: *port,
@@ -380,7 +380,7 @@ impl Run {
             Job::Park => self.parks.take().map(|force| Action::Park { force }),
             Job::Look => Some(Action::Look),
             Job::Write => {
-                let ids = self.postman.unrecorded(Some(now_ms));
+                let ids = self.fetcher.unrecorded(Some(now_ms));
                 ids.iter()
                     .any(|id| self.journal.pending.contains(id))
                     .then_some(Action::Write(Entry::Handled(ids)))
@@ -398,7 +398,7 @@ impl Run {
             Job::Mail if self.is_under_way(Job::Report) => None,
             Job::Mail => {
                 let take = if self.settings.mode == Mode::Task { Take::All } else { Take::Next };
-                let (call, ticket) = self.postman.call(
+                let (call, ticket) = self.fetcher.call(
                     if may_begin_turn { take } else { Take::Nothing },
                     self.uploaded,
                     false,
@@ -406,7 +406,7 @@ impl Run {
                 Some(Action::Mail { call, ticket })
             }
             Job::AwaitMail => {
-                (self.postman.is_asked() && self.postman.is_empty && !self.is_under_way(Job::Mail))
+                (self.fetcher.is_asked() && self.fetcher.is_empty && !self.is_under_way(Job::Mail))
                     .then_some(Action::AwaitMail)
             }
         }
@@ -453,7 +453,7 @@ impl Run {
                 }
                 Phase::Confirm => {
                     let call =
-                        self.postman.call(Take::Nothing, self.uploaded, self.upload_problem.is_empty());
+                        self.fetcher.call(Take::Nothing, self.uploaded, self.upload_problem.is_empty());
                     (Phase::Report, call.map(|(call, ticket)| Action::Mail { call, ticket }))
                 }
                 Phase::Report => (Phase::Close, Some(Action::Report)),
@@ -475,7 +475,7 @@ impl Run {
             _ => None,
         };
         let by_itself = own_exit.is_some_and(|code| code != Some(NOT_STARTED.into()));
-        let (journal, current) = (&self.journal, &self.postman.asking.current);
+        let (journal, current) = (&self.journal, &self.fetcher.asking.current);
         // A turn whose message the transcript lacks has not begun: that message is sent again.
         let has_begun = journal.has_ended_turn
             && (current.is_empty() || current.iter().any(|id| !journal.pending.contains(id)));
@@ -488,7 +488,7 @@ impl Run {
         let cut = !by_itself && !is_idle_terminal && (was_busy || journal.in_turn);
         let ending =
             Ending { code: own_exit.flatten(), was_asking: cut && self.undisturbed == SessionState::Waiting };
-        Entry::End { handled: self.postman.unrecorded(None), cut, by_itself, ending }
+        Entry::End { handled: self.fetcher.unrecorded(None), cut, by_itself, ending }
     }
 }
 

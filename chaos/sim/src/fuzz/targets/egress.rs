@@ -1,7 +1,7 @@
 //! Fuzzes how the egress proxy reads the host that a sandbox asks for (rule X3 in docs/internals/protocol.md).
 
 use http::Uri;
-use stratavore_agent::sans_io::{self, Rules, Verdict};
+use stratavore_agent::sans_io::{self, Decision, Rules};
 
 use crate::fuzz::{Form, Target};
 
@@ -29,7 +29,7 @@ fn run(input: &[u8]) -> u64 {
     let rules = Rules { network: "listed".into(), hosts, ..Rules::default() };
     let is_listed = shown == "pypi.org:8443"
         || [".example.com:80", ".example.com:443"].iter().any(|end| shown.ends_with(end));
-    assert_eq!(rules.judge(&target) == Verdict::Allow, is_listed, "{shown}");
+    assert_eq!(rules.judge(&target) == Decision::Allow, is_listed, "{shown}");
     2 + u64::from(is_listed) + 2 * shown.matches(['.', ':']).count() as u64
 }
 

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 use super::bubblewrap::Mount;
 use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
-use super::warden::Site;
+use super::warden::SandboxContext;
 use super::{find_program, own_executable};
 use crate::egress::git;
 
 /// The files in which coding agents keep a login, relative to a home directory.
 const LOGIN_FILES: [&str; 2] = [".claude/.credentials.json", ".codex/auth.json"];
 
-pub(super) fn furnish(site: &Site) -> io::Result<Vec<Mount>> {
-    let (run, sandbox) = (&site.run, &site.sandbox);
+pub(super) fn prepare(context: &SandboxContext) -> io::Result<Vec<Mount>> {
+    let (run, sandbox) = (&context.run, &context.sandbox);
     [run.shown(), run.shown().join("bin"), run.shown().join("programs")]
         .iter()
         .try_for_each(|dir| create_dir_with_mode(dir, 0o755))?;
@@ -26,19 +26,19 @@ pub(super) fn furnish(site: &Site) -> io::Result<Vec<Mount>> {
         Mount::read_only(run.shown(), SHOWN),
         Mount::read_only(own_executable(), OWN_PROGRAM),
         Mount::writable(run.tmp(), "/tmp"),
-        Mount::read_only(&site.history, HISTORY),
+        Mount::read_only(&context.history, HISTORY),
     ];
     for (name, inside) in
-        [("tree", workspace(&site.project)), ("agent", AGENT_HOME.into()), ("home", HOME.into())]
+        [("tree", workspace(&context.project)), ("agent", AGENT_HOME.into()), ("home", HOME.into())]
     {
-        let dir = site.files.join(name);
+        let dir = context.files.join(name);
         if !dir.symlink_metadata()?.is_dir() {
             return Err(io::Error::other(format!("{} is not a directory", dir.display())));
         }
         mounts.push(Mount::writable(dir, inside));
     }
     if sandbox.runtime.is_none() {
-        let uid = sandbox.walls.uid_inside();
+        let uid = sandbox.bubblewrap.uid_inside();
         run.show_file("passwd", format!("root:x:0:0::/root:/bin/sh\nagent:x:{uid}:{uid}::{HOME}:/bin/sh\n"))?;
         run.show_file("group", format!("root:x:0:\nagent:x:{uid}:\n"))?;
         mounts.extend(
@@ -47,33 +47,36 @@ pub(super) fn furnish(site: &Site) -> io::Result<Vec<Mount>> {
     }
     let programs = stratavore_adapter::CODING_AGENTS.iter().map(|agent| agent.program).chain(["stratavore"]);
     for name in programs {
-        mounts.extend(show_program(site, name)?);
+        mounts.extend(show_program(context, name)?);
     }
     if sandbox.allows_host_login {
-        show_logins(site)?;
+        show_logins(context)?;
     }
     Ok(mounts)
 }
 
 /// Makes a program of the host's `PATH` available inside, unless it is there anyway.
-fn show_program(site: &Site, name: &str) -> io::Result<Option<Mount>> {
+fn show_program(context: &SandboxContext, name: &str) -> io::Result<Option<Mount>> {
     let beside_agent =
         || Some(own_executable().with_file_name(name)).filter(|path| name == "stratavore" && path.exists());
     let Some(found) = find_program(name).or_else(beside_agent) else { return Ok(None) };
     let file = found.canonicalize()?;
-    if site.sandbox.runtime.is_none() && site.sandbox.walls.shows(&found) && site.sandbox.walls.shows(&file) {
+    if context.sandbox.runtime.is_none()
+        && context.sandbox.bubblewrap.shows(&found)
+        && context.sandbox.bubblewrap.shows(&file)
+    {
         return Ok(None);
     }
     let (root, place) = (package_root(&file), format!("programs/{name}"));
     if root == file {
-        site.run.show_file(&place, "")?;
+        context.run.show_file(&place, "")?;
     } else {
-        create_dir_with_mode(&site.run.shown().join(&place), 0o755)?;
+        create_dir_with_mode(&context.run.shown().join(&place), 0o755)?;
     }
     let inside = Path::new(SHOWN).join(&place);
     let target: PathBuf =
         inside.iter().chain(file.strip_prefix(root).unwrap_or_else(|_| Path::new(""))).collect();
-    symlink(target, site.run.shown().join("bin").join(name))?;
+    symlink(target, context.run.shown().join("bin").join(name))?;
     Ok(Some(Mount::read_only(root, inside)))
 }
 
@@ -92,14 +95,14 @@ fn package_root(file: &Path) -> &Path {
 }
 
 /// Copies the host's logins to where [`super::environment`] points coding agents.
-fn show_logins(site: &Site) -> io::Result<()> {
+fn show_logins(context: &SandboxContext) -> io::Result<()> {
     let home = std::env::home_dir().unwrap_or_default();
     for (name, content) in LOGIN_FILES.iter().filter_map(|name| Some((name, fs::read(home.join(name)).ok()?)))
     {
         let name = format!("logins/{name}");
         let dirs: Vec<_> = Path::new(&name).ancestors().skip(1).collect();
-        dirs.iter().rev().try_for_each(|dir| create_dir_with_mode(&site.run.shown().join(dir), 0o755))?;
-        site.run.show_file(&name, content)?;
+        dirs.iter().rev().try_for_each(|dir| create_dir_with_mode(&context.run.shown().join(dir), 0o755))?;
+        context.run.show_file(&name, content)?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub struct Collected {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Postman {
+pub(super) struct MessageFetcher {
     pub(super) asking: Asking,
     /// The driver's last request that has been answered.
     served: u32,
@@ -38,7 +38,7 @@ pub(super) struct Postman {
     calling: Option<(MailCall, u32)>,
 }
 
-impl Postman {
+impl MessageFetcher {
     pub(super) fn see_journal(&mut self, journal: &JournalFacts) {
         let count = journal.recent_count - std::mem::replace(&mut self.seen_deliveries, journal.recent_count);
         let new = &journal.recent[journal.recent.len().saturating_sub(count)..];

@@ -1,5 +1,5 @@
-//! The way into a running sandbox, for `exec`, for `forward` and for the host agent. The warden hands each connection to its door
-//! to the first process inside.
+//! The way into a running sandbox, for `exec`, for `forward` and for the host agent. The warden hands each connection to this
+//! socket to the first process inside.
 
 use std::io;
 use std::net::TcpStream;
@@ -9,19 +9,20 @@ use std::time::{Duration, Instant};
 
 use super::environment::{self, Variables};
 use super::sandbox::{RunDir, workspace};
-use super::warden::{self, Program, Site};
+use super::warden::{self, Program, SandboxContext};
 use super::wire::{self, Exit, Request, Run};
 use super::{account, say};
 
+/// The running wardens of earlier releases listen under this name.
 pub(super) const SOCKET: &str = "door.sock";
 /// Holds the variables of a `devcontainer.json`, from the moment that programs can start.
 pub(super) const DEFAULTS_FILE: &str = "defaults.json";
-/// How long a new run's warden may take to open its door.
+/// How long a new run's warden may take to open the socket.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-fn knock(run: &RunDir) -> io::Result<UnixStream> {
+fn open(run: &RunDir) -> io::Result<UnixStream> {
     run.with_socket(SOCKET, UnixStream::connect)
 }
 
@@ -38,50 +39,51 @@ pub(crate) fn wake(run: &RunDir) {
         rustix::net::connect(&socket, &SocketAddrUnix::new(path)?)?;
         Ok(UnixStream::from(socket))
     };
-    run.with_socket(SOCKET, connect).and_then(|door| wire::send(&door, &Request::Wake, &[])).ok();
+    run.with_socket(SOCKET, connect).and_then(|connection| wire::send(&connection, &Request::Wake, &[])).ok();
 }
 
 /// Connects to a port on the sandbox's loopback interface. This blocks.
 pub(crate) fn connect(run: &RunDir, port: u16) -> io::Result<TcpStream> {
-    let door = knock(run)?;
-    door.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    wire::send(&door, &Request::Connect(port), &[])?;
-    let (_, mut streams) = wire::receive::<bool>(&door)?;
+    let connection = open(run)?;
+    connection.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    wire::send(&connection, &Request::Connect(port), &[])?;
+    let (_, mut streams) = wire::receive::<bool>(&connection)?;
     streams.pop().map(TcpStream::from).ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
 }
 
 /// Starts a program inside, with the stdin, stdout and stderr of this process.
 pub(super) fn start_program(
-    door: &UnixStream,
-    site: &Site,
+    connection: &UnixStream,
+    context: &SandboxContext,
     command: Vec<String>,
     defaults: Variables,
 ) -> io::Result<()> {
     let stdio = [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()];
-    site.sandbox.walls.uid.map_or(Ok(()), |uid| account::chown_stdio(&stdio, uid))?;
+    context.sandbox.bubblewrap.uid.map_or(Ok(()), |uid| account::chown_stdio(&stdio, uid))?;
     let outside = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .collect();
-    let tree = workspace(&site.project);
+    let tree = workspace(&context.project);
     let (env, dirs) = (
-        environment::for_inside(&outside, defaults, &site.sandbox),
-        vec![tree.join(&site.subdirectory), tree],
+        environment::for_inside(&outside, defaults, &context.sandbox),
+        vec![tree.join(&context.subdirectory), tree],
     );
-    wire::send(door, &Request::Run(Run { command, env, dirs }), &stdio)
+    wire::send(connection, &Request::Run(Run { command, env, dirs }), &stdio)
 }
 
 /// Runs a command of `stratavore exec`. A resting session gets a sandbox for the time of the command.
 pub(crate) fn exec(
-    site: Site,
+    context: SandboxContext,
     is_running: impl Fn() -> bool,
     command: Vec<String>,
 ) -> Result<ExitCode, String> {
     let mut open_by = Instant::now() + OPEN_TIMEOUT;
     while is_running() && Instant::now() < open_by {
-        let defaults = site.run.read_json(DEFAULTS_FILE);
-        match defaults.map(|defaults| (knock(&site.run), defaults)) {
-            Some((Ok(door), defaults)) => {
-                let exit = start_program(&door, &site, command, defaults).and_then(|()| wire::receive(&door));
+        let defaults = context.run.read_json(DEFAULTS_FILE);
+        match defaults.map(|defaults| (open(&context.run), defaults)) {
+            Some((Ok(connection), defaults)) => {
+                let exit = start_program(&connection, &context, command, defaults)
+                    .and_then(|()| wire::receive(&connection));
                 return Ok(exit.map_or_else(
                     |_| {
                         say("the session's sandbox has ended, and the command with it");
@@ -92,15 +94,15 @@ pub(crate) fn exec(
             }
             Some((Err(_), _)) => break,
             // The warden is there, and provides the image.
-            None if site.run.0.join(SOCKET).exists() => open_by = Instant::now() + OPEN_TIMEOUT,
+            None if context.run.0.join(SOCKET).exists() => open_by = Instant::now() + OPEN_TIMEOUT,
             None => {}
         }
         std::thread::sleep(RETRY_DELAY);
     }
-    let run = RunDir(site.run.0.with_file_name(format!("exec-{}.run", uuid::Uuid::new_v4().simple())));
-    let site = Site { run, runner_dir: None, ..site };
-    let result = warden::run(&site, Program::Command(command));
-    crate::sessions::force_remove_dir(&site.run.0).ok();
+    let run = RunDir(context.run.0.with_file_name(format!("exec-{}.run", uuid::Uuid::new_v4().simple())));
+    let context = SandboxContext { run, runner_dir: None, ..context };
+    let result = warden::run(&context, Program::Command(command));
+    crate::sessions::force_remove_dir(&context.run.0).ok();
     result
 }
 
