@@ -13,12 +13,12 @@ import {
   launchOf,
   SHELL,
   usualIsolation,
-  wishOf,
+  formOf,
   type Farm,
   type Text,
   type Typed,
-  type Wish,
-} from "./wish";
+  type LaunchForm,
+} from "./launchForm";
 
 const WORKSPACES = {
   UNSPECIFIED: "The project's directory, if it is free",
@@ -75,7 +75,7 @@ export function Start() {
 
 /** What each part of the form gets. */
 interface Part {
-  wish: Wish;
+  form: LaunchForm;
   project?: Project;
   farm: Farm;
   set(changes: Typed): void;
@@ -97,24 +97,24 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     .filter(({ scope }) => project || scope !== "project")
     .filter(({ name }, at, all) => all.findIndex((other) => other.name === name) === at);
   const farm = { ...found, profiles };
-  const wish = wishOf(typed, project, farm);
+  const form = formOf(typed, project, farm);
   const set = (changes: Typed) => setTyped((typed) => ({ ...typed, ...changes }));
   const bind = (name: Text) => ({
-    value: wish[name],
+    value: form[name],
     onInput: (event: Event) => set({ [name]: (event.currentTarget as HTMLInputElement).value }),
   });
-  const part = { wish, project, farm, set, bind };
-  const { logins, label } = wish.program;
+  const part = { form, project, farm, set, bind };
+  const { logins, label } = form.program;
   const secrets = useQuery("ListSecrets", {}).data?.secrets;
   const lacksLogin =
     secrets && logins.length > 0 && !secrets.some(({ name }) => logins.some((login) => name.startsWith(login)));
 
   const action = useAction();
   const start = async () => {
-    if (typed.profile && !wish.profile)
+    if (typed.profile && !form.profile)
       throw new Failure(`this project has no profile ${typed.profile}`, "choose another profile, or none", "NOT_FOUND");
-    const launch = launchOf(wish, project);
-    const [name, source] = [project?.name ?? wish.newName.trim(), wish.source.trim()];
+    const launch = launchOf(form, project);
+    const [name, source] = [project?.name ?? form.newName.trim(), form.source.trim()];
     if (!project) {
       await change("CreateProject", {
         name,
@@ -122,8 +122,8 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
       });
       set({ project: name });
     }
-    if (lacksLogin && wish.secret.trim()) await change("SetSecret", { name: logins[0], value: wish.secret.trim() });
-    const request = { project: name, name: wish.name.trim(), ...launch };
+    if (lacksLogin && form.secret.trim()) await change("SetSecret", { name: logins[0], value: form.secret.trim() });
+    const request = { project: name, name: form.name.trim(), ...launch };
     const runner = (await change("LaunchRunners", request, action.idFor(JSON.stringify(request)))).runners[0]!;
     store("project", name);
     go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
@@ -158,7 +158,7 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   );
 }
 
-function What({ wish: { program }, farm, set, bind }: Part) {
+function What({ form: { program }, farm, set, bind }: Part) {
   return (
     <>
       <fieldset>
@@ -195,7 +195,7 @@ function What({ wish: { program }, farm, set, bind }: Part) {
   );
 }
 
-function Where({ wish, project, projects, bind }: Part & { projects: Project[] }) {
+function Where({ form, project, projects, bind }: Part & { projects: Project[] }) {
   return (
     <>
       <Field label="Project" hint={project?.repository?.url ?? project?.path}>
@@ -221,16 +221,16 @@ function Where({ wish, project, projects, bind }: Part & { projects: Project[] }
       <Field
         label="Works in"
         hint={
-          !wish.hasRepository && wish.workspace === "UNSPECIFIED"
+          !form.hasRepository && form.workspace === "UNSPECIFIED"
             ? "In a clone, if another session works there."
             : undefined
         }
       >
         <select {...bind("workspace")}>
-          <Options choices={wish.hasRepository ? REPOSITORY_WORKSPACES : WORKSPACES} />
+          <Options choices={form.hasRepository ? REPOSITORY_WORKSPACES : WORKSPACES} />
         </select>
       </Field>
-      {wish.hasBranch && (
+      {form.hasBranch && (
         <Field label="Branch" hint="The session starts from it as it is now.">
           <input placeholder={project?.repository?.branch || "the default branch"} {...VERBATIM} {...bind("branch")} />
         </Field>
@@ -240,8 +240,8 @@ function Where({ wish, project, projects, bind }: Part & { projects: Project[] }
 }
 
 /** `chosen` stays in the list when another project lacks it, so that it is not dropped unseen. */
-function ProfileChoice({ wish, farm: { profiles }, set, chosen }: Part & { chosen: string }) {
-  const checks = wish.preset?.checks?.commands ?? [];
+function ProfileChoice({ form, farm: { profiles }, set, chosen }: Part & { chosen: string }) {
+  const checks = form.preset?.checks?.commands ?? [];
   const about = [
     profiles.find(({ name }) => name === chosen)?.description,
     checks.length > 0 && `Its checks: ${checks.join("; ")}`,
@@ -258,17 +258,17 @@ function ProfileChoice({ wish, farm: { profiles }, set, chosen }: Part & { chose
   );
 }
 
-function How({ wish, project, farm, set, bind }: Part) {
-  const [usual, source] = usualIsolation(project, wish.preset);
-  const isolation = wish.isolation || usual;
+function How({ form, project, farm, set, bind }: Part) {
+  const [usual, source] = usualIsolation(project, form.preset);
+  const isolation = form.isolation || usual;
   const isOffered =
     isolation === "PROCESS" ||
     farm.hosts.some(({ features }) => features.includes(`isolation:${isolation.toLowerCase()}`));
   return (
     <>
       <div class="pair">
-        {wish.program !== SHELL && (
-          <Field label="Runs as" hint={MODE_HINTS[wish.mode]}>
+        {form.program !== SHELL && (
+          <Field label="Runs as" hint={MODE_HINTS[form.mode]}>
             <select {...bind("mode")}>
               <Options choices={MODES} />
             </select>
@@ -294,19 +294,19 @@ function How({ wish, project, farm, set, bind }: Part) {
       >
         <textarea class="code" rows={2} placeholder="npm test" {...VERBATIM} {...bind("checks")} />
       </Field>
-      {wish.isSandboxed && wish.program !== SHELL && (
+      {form.isSandboxed && form.program !== SHELL && (
         <Tick
           label="Do not ask for permissions"
-          checked={wish.unattended}
-          isFixed={wish.preset?.unattended}
+          checked={form.unattended}
+          isFixed={form.preset?.unattended}
           onChange={(unattended) => set({ unattended })}
         />
       )}
-      {(wish.mayPublish || wish.publishes) && (
+      {(form.mayPublish || form.publishes) && (
         <Tick
           label="Publish its work as a pull request"
-          checked={wish.publishes}
-          isFixed={wish.preset?.pull_request}
+          checked={form.publishes}
+          isFixed={form.preset?.pull_request}
           onChange={(publishes) => set({ publishes })}
         />
       )}
@@ -314,12 +314,12 @@ function How({ wish, project, farm, set, bind }: Part) {
   );
 }
 
-function More({ wish, farm, bind }: Part) {
+function More({ form, farm, bind }: Part) {
   return (
     <details>
       <summary>More options</summary>
       <div class="form">
-        {wish.program !== SHELL && (
+        {form.program !== SHELL && (
           <Field label="Command" hint="With the program's own options, such as --model.">
             <input class="code" {...VERBATIM} {...bind("command")} />
           </Field>

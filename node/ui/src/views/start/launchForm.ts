@@ -38,7 +38,7 @@ export type Text = keyof typeof TEXTS;
 /** Only what the person has set: the rest follows from that. */
 export type Typed = Partial<typeof TEXTS & { publishes: boolean; unattended: boolean }>;
 
-export interface Wish extends Required<Typed> {
+export interface LaunchForm extends Required<Typed> {
   program: CodingAgent;
   /** What the chosen profile adds. */
   preset?: ProfileOptions;
@@ -71,11 +71,11 @@ export function usualIsolation(project?: Project, preset?: ProfileOptions): [lev
   return level ? [level, "profile"] : [levelOf(project?.isolation) || "PROCESS", "project"];
 }
 
-export function wishOf(
+export function formOf(
   typed: Typed,
   project: Project | undefined,
   { hosts, programs, connected, profiles }: Farm,
-): Wish {
+): LaunchForm {
   const profile = profiles.find(({ name }) => name === typed.profile);
   const preset = profile?.options;
   const named = (agent?: string) => programs.find((it) => it.agent === agent);
@@ -117,24 +117,24 @@ export function wishOf(
 
 const invalid = (what: string, next: string): Failure => new Failure(what, next, "INVALID_ARGUMENT");
 
-export function launchOf(wish: Wish, project?: Project): Sparse<LaunchRunnersRequest> {
-  const { program, command, mode, publishes } = wish;
-  const [branch, prompt] = [wish.branch.trim(), wish.prompt.trim()];
-  const commands = wish.checks
+export function launchOf(form: LaunchForm, project?: Project): Sparse<LaunchRunnersRequest> {
+  const { program, command, mode, publishes } = form;
+  const [branch, prompt] = [form.branch.trim(), form.prompt.trim()];
+  const commands = form.checks
     .split("\n")
     .map((line) => line.trim())
     .filter(Boolean);
   // What is not chosen is left out: a node of an earlier release refuses fields that it does not know.
   const spec: Sparse<RunnerSpec> = {
     tty: true,
-    host: wish.host,
-    isolation: wish.isolation ? (`ISOLATION_${wish.isolation}` as RunnerSpec["isolation"]) : undefined,
-    unattended: wish.unattended || undefined,
+    host: form.host,
+    isolation: form.isolation ? (`ISOLATION_${form.isolation}` as RunnerSpec["isolation"]) : undefined,
+    unattended: form.unattended || undefined,
   };
   const choices: Sparse<LaunchChoices> = {
     agent: program.agent,
-    workspace: `WORKSPACE_${wish.workspace}` as LaunchChoices["workspace"],
-    profile: wish.profile || undefined,
+    workspace: `WORKSPACE_${form.workspace}` as LaunchChoices["workspace"],
+    profile: form.profile || undefined,
     branch: branch || undefined,
     checks: commands.length > 0 ? { commands } : undefined,
     pull_request: publishes || undefined,
@@ -151,7 +151,7 @@ export function launchOf(wish: Wish, project?: Project): Sparse<LaunchRunnersReq
     if (!prompt) throw invalid("a task needs to be told what to do", "write that, or let it run as a chat");
     return { spec: { ...spec, tty: false, command: words }, choices: { ...choices, task: prompt } };
   }
-  if ((choices.checks || wish.preset?.checks) && !publishes)
+  if ((choices.checks || form.preset?.checks) && !publishes)
     throw invalid(
       "checks run when a task ends, and this session does not end",
       "let it run as a task, or remove the checks",
