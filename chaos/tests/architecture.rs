@@ -111,6 +111,15 @@ const NODE_LAYERS: [&str; 6] = [
     "server program sans_io",
 ];
 
+/// The same for `agent`. A submodule that is named here has its own place, apart from its parent's.
+const AGENT_LAYERS: [&str; 5] = [
+    "config epoch machine program::failure program::systemd data_dir::lock data_dir::LOCK link::http_proxy link::route",
+    "supervisor shim runner data_dir",
+    "egress isolation event_loop::registry sessions",
+    "event_loop streams link",
+    "program sans_io",
+];
+
 /// The longest allowed source file, in lines other than comments and tests.
 const LINES_MAX: usize = 500;
 
@@ -349,32 +358,38 @@ fn files_with(word: &str) -> BTreeSet<String> {
 
 #[test]
 fn a_module_of_the_node_uses_only_those_below_it() {
-    let order: Vec<_> = NODE_LAYERS.iter().flat_map(|layer| layer.split(' ')).collect();
-    let place = |module: &str| order.iter().position(|other| *other == module);
+    assert_layered("node/src", &NODE_LAYERS);
+}
+
+#[test]
+fn a_module_of_the_agent_uses_only_those_below_it() {
+    assert_layered("agent/src", &AGENT_LAYERS);
+}
+
+#[track_caller]
+fn assert_layered(source_dir: &str, layers: &[&str]) {
+    let order: Vec<_> = layers.iter().flat_map(|layer| layer.split(' ')).collect();
+    let place = |path: &str| {
+        let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
+        let contains =
+            |module: &str| path.trim().strip_prefix(module).is_some_and(|rest| !rest.starts_with(is_word));
+        (0..order.len()).filter(|at| contains(order[*at])).max_by_key(|at| order[*at].len())
+    };
     let mut upward = Vec::new();
     for path in files(false).iter().filter(|path| !path.ends_with("tests.rs")) {
-        let Ok(inside) = path.strip_prefix("node/src") else { continue };
-        let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
-        if ["lib", "main"].contains(&module) {
+        let Ok(inside) = path.strip_prefix(source_dir) else { continue };
+        let module = inside.to_str().unwrap().trim_end_matches(".rs").replace('/', "::");
+        if ["lib", "main"].contains(&module.as_str()) {
             continue;
         }
-        let own = place(module).unwrap_or_else(|| panic!("add {module} to NODE_LAYERS"));
+        let own = place(&module).unwrap_or_else(|| panic!("add {module} to the layers of {source_dir}"));
         let text = std::fs::read_to_string(root().join(path)).unwrap();
         for code in text.split("\n#[cfg(test)]\nmod tests {").next().unwrap().lines().map(code_of) {
-            let used = code.split("crate::").skip(1);
-            let mut words = used.flat_map(|rest| match rest.strip_prefix('{') {
+            let mut used = code.split("crate::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
                 Some(list) => list.split(',').collect(),
                 None => vec![rest],
             });
-            let is_above = |word: &str| {
-                place(
-                    word.trim()
-                        .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
-                        .next()
-                        .unwrap(),
-                ) > Some(own)
-            };
-            if words.any(is_above) {
+            if used.any(|other| place(other) > Some(own)) {
                 upward.push(format!("{}: {}", path.display(), code.trim()));
             }
         }

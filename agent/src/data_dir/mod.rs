@@ -3,10 +3,8 @@
 //! Each epoch of a runner has a subdirectory, in which the runner's shim writes its files.
 
 pub(crate) mod dir_pool;
-pub(crate) mod ledger;
 pub(crate) mod lock;
 pub(crate) mod membership;
-pub(crate) mod retention;
 pub(crate) mod sockets;
 pub(crate) mod watermarks;
 
@@ -20,6 +18,8 @@ use crate::program::failure::{Code, Failure};
 
 /// The name of the lock file in each directory that can be locked.
 pub(crate) const LOCK: &str = "LOCK";
+/// Has the files of the model proxy.
+pub(crate) const PROXY_DIR: &str = "proxy";
 
 /// The name of the file that marks an epoch's directory once the cluster has acknowledged that the epoch has ended.
 const ACKNOWLEDGED: &str = "acknowledged";

@@ -13,10 +13,10 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use stratavore_journal::Traffic;
 
+use super::PORT as EGRESS_PORT;
 use super::push::{self, Push};
 use super::rules::{Decision, Rules, Target};
 use super::{Body, CONNECT_TIMEOUT, Direction, Egress, Refusal, full_response};
-use crate::isolation::sandbox::{EGRESS_PORT, Sandbox};
 
 const PASSED_HEADERS: [&str; 5] =
     ["accept", "content-encoding", "content-type", "git-protocol", "user-agent"];
@@ -31,11 +31,11 @@ pub(crate) struct Remote {
 }
 
 #[derive(Debug)]
-pub(super) struct Git {
-    pub(super) remotes: Vec<Remote>,
+pub(crate) struct Git {
+    pub(crate) remotes: Vec<Remote>,
     /// A user name and a token.
-    pub(super) login: Option<(String, String)>,
-    pub(super) branch: String,
+    pub(crate) login: Option<(String, String)>,
+    pub(crate) branch: String,
 }
 
 /// The user name that goes with a token, unless the secret `GIT_USERNAME` names another.
@@ -53,10 +53,6 @@ fn split_ssh(url: &str) -> Option<(&str, &str)> {
     Some((authority.rsplit('@').next()?.split(':').next()?, path.trim_start_matches('/')))
 }
 
-pub(crate) fn remotes(sandbox: &Sandbox) -> Vec<Remote> {
-    resolve(&sandbox.pinned.remotes, &sandbox.listed_remotes)
-}
-
 /// The URL at which a token serves for an ssh remote. `None` for any other.
 pub(crate) fn over_http(url: &str, listed: &[String]) -> Option<String> {
     let is_it = |remote: &Remote| split_ssh(url).is_some() && url.starts_with(&remote.written);
@@ -64,7 +60,7 @@ pub(crate) fn over_http(url: &str, listed: &[String]) -> Option<String> {
 }
 
 /// An ssh remote is reached at a listed URL with the same host and path, or else over HTTPS.
-fn resolve(pinned: &[String], listed: &[String]) -> Vec<Remote> {
+pub(crate) fn resolve(pinned: &[String], listed: &[String]) -> Vec<Remote> {
     let written = || pinned.iter().chain(listed);
     let over_http = |url: &str| {
         let uri =
@@ -127,7 +123,7 @@ impl Egress {
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Refusal> {
         let (target, (head, body)) = (&remote.target, request.into_parts());
-        if Rules::load(&self.sessions_run).judge(target) == Decision::NoNetwork {
+        if Rules::load(&self.settings.shared_dir).judge(target) == Decision::NoNetwork {
             return Err(Refusal::forbidden(
                 "no network",
                 format!("{target} is refused, because this sandbox has no network"),
@@ -167,6 +163,7 @@ impl Egress {
             request = request.header(name, value);
         }
         let request = self
+            .settings
             .git
             .login
             .iter()
@@ -190,7 +187,7 @@ impl Egress {
     /// The server's own words are not passed on, since they might quote the token.
     fn explain_answer(&self, remote: &Remote, status: StatusCode) -> Refusal {
         let advice = match status.as_u16() {
-            401 | 403 | 404 if self.git.login.is_none() => {
+            401 | 403 | 404 if self.settings.git.login.is_none() => {
                 "a person can give the session a token with `stratavore secrets set GIT_TOKEN`"
             }
             401 | 403 | 404 => "the secret GIT_TOKEN does not open it",
@@ -226,7 +223,7 @@ impl Egress {
 
     /// Whether the session's epoch is alive (rule S8). The shim's files say so even while the shim is frozen.
     fn may_push(&self) -> bool {
-        self.runner_dir.as_deref().is_some_and(|dir| !crate::sessions::proxy::is_over(dir))
+        self.settings.runner_dir.as_deref().is_some_and(|dir| !crate::runner::is_over(dir))
     }
 
     /// Returns the body to pass on, or the answer that rejects the push.
@@ -248,7 +245,7 @@ impl Egress {
         };
         let is_over =
             || (!self.may_push()).then(|| "the session does not run on this host any more".to_owned());
-        if let Some(reason) = is_over().or_else(|| push.objection(&self.git.branch)) {
+        if let Some(reason) = is_over().or_else(|| push.objection(&self.settings.git.branch)) {
             // Git reads no answer before it has sent everything.
             while let Some(Ok(_)) = rest.next().await {}
             self.count(target, Traffic { refused: 1, reason: "push refused".into(), ..Traffic::default() });
@@ -269,10 +266,6 @@ mod tests {
 
     #[test]
     fn each_remote_is_reached_over_http_and_a_local_one_not_at_all() {
-        let mut sandbox = Sandbox {
-            listed_remotes: vec!["http://git.test:3000/team/web.git".into()],
-            ..Sandbox::default()
-        };
         let pinned = [
             "git@git.test:team/web.git",
             "ssh://git@hub.test:2222/a/b",
@@ -281,8 +274,7 @@ mod tests {
             "ext::sh -c x",
             "file:///a",
         ];
-        sandbox.pinned.remotes = pinned.map(String::from).into();
-        let found = remotes(&sandbox);
+        let found = resolve(&pinned.map(String::from), &["http://git.test:3000/team/web.git".into()]);
         let urls = [
             "http://git.test:3000/team/web.git",
             "https://hub.test/a/b",

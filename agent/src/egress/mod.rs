@@ -33,10 +33,10 @@ use tokio::sync::Notify;
 
 use self::report::Report;
 use self::rules::{Decision, Rules, Target};
-use crate::isolation::sandbox::RunDir;
-use crate::isolation::warden::SandboxContext;
 use crate::link::route::Routes;
 
+/// On a sandbox's loopback interface, below the blocks of ports that sessions get.
+pub(crate) const PORT: u16 = 19_128;
 /// How long a connection waits for a person's answer. The question stays open after that.
 const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,16 +49,22 @@ const HOP_BY_HOP_HEADERS: [&str; 6] =
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 #[derive(Debug)]
-pub(crate) struct Egress {
-    project: String,
-    /// Has the rules.
-    sessions_run: RunDir,
+pub(crate) struct Settings {
+    pub(crate) project: String,
+    /// Has the rules and the report.
+    pub(crate) shared_dir: PathBuf,
     /// The directory of the runner's shim. Without a runner nobody can be asked, and nothing is pushed.
-    runner_dir: Option<PathBuf>,
-    private_addresses: String,
+    pub(crate) runner_dir: Option<PathBuf>,
+    /// The host's setting `egress_private`.
+    pub(crate) private_addresses: String,
+    pub(crate) git: git::Git,
+}
+
+#[derive(Debug)]
+pub(crate) struct Egress {
+    settings: Settings,
     /// Whether and where the host's own proxy is used.
     routes: Routes,
-    git: git::Git,
     report: Mutex<Report>,
     has_news: Notify,
     /// The report could not be written, as on a full disk.
@@ -100,6 +106,11 @@ impl Refusal {
     }
 }
 
+/// The default stands for a file that is missing.
+fn read_or_default<T: serde::de::DeserializeOwned + Default>(file: &std::path::Path) -> T {
+    std::fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}
+
 fn full_response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Full::new(body.into()).map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
@@ -108,19 +119,10 @@ fn full_response(status: StatusCode, content_type: &'static str, body: impl Into
 }
 
 impl Egress {
-    /// `git_login` is a user name and a token.
-    pub(crate) fn new(
-        context: &SandboxContext,
-        remotes: Vec<git::Remote>,
-        git_login: Option<(String, String)>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(settings: Settings) -> Arc<Self> {
         Arc::new(Self {
-            project: context.project.clone(),
-            sessions_run: context.sessions_run.clone(),
-            runner_dir: context.runner_dir.clone(),
-            private_addresses: context.sandbox.private_addresses.clone(),
+            settings,
             routes: Routes::from_setting("").unwrap_or(Routes::Direct),
-            git: git::Git { remotes, login: git_login, branch: context.sandbox.pinned.branch.clone() },
             report: Mutex::default(),
             has_news: Notify::new(),
             is_unreported: false.into(),
@@ -138,23 +140,22 @@ impl Egress {
 
     fn save_report(&self) {
         let report = self.report.lock();
-        let Some(saved) = self.runner_dir.as_ref().map(|_| report.save(&self.sessions_run)) else { return };
+        let Some(saved) = self.settings.runner_dir.as_ref().map(|_| report.save(&self.settings.shared_dir))
+        else {
+            return;
+        };
         self.is_unreported.store(saved.is_err(), Ordering::Relaxed);
         if saved.is_err() {
             self.has_news.notify_one();
         } else if !report.asked.is_empty() {
-            wakeup::wake_host_agent(&self.sessions_run.0);
+            wakeup::wake_host_agent(&self.settings.shared_dir);
         }
     }
 
-    /// Writes the report for the last time.
-    pub(crate) fn close(&self) {
+    /// Writes the report for the last time, and returns whether it is complete.
+    pub(crate) fn close(&self) -> bool {
         self.save_report();
-        if self.is_unreported.load(Ordering::Relaxed) && !self.report.lock().hosts.is_empty() {
-            crate::isolation::say(
-                "the host cannot write to its disk, so `sessions network` may lack the last connections",
-            );
-        }
+        !self.is_unreported.load(Ordering::Relaxed) || self.report.lock().hosts.is_empty()
     }
 
     fn count(&self, target: &Target, traffic: Traffic) {
@@ -191,7 +192,7 @@ impl Egress {
     ) -> Response<Body> {
         let is_tunnel = request.method() == Method::CONNECT;
         let (target, result) = match Target::of(request.uri()) {
-            _ if request.uri().host().is_none() => match self.git.remote_of(request.uri().path()) {
+            _ if request.uri().host().is_none() => match self.settings.git.remote_of(request.uri().path()) {
                 Ok(remote) => (remote.target.clone(), Box::pin(self.relay_git(remote, request)).await),
                 Err(refusal) => return refusal.into_response(),
             },
@@ -228,7 +229,7 @@ impl Egress {
     }
 
     async fn await_decision(&self, target: &Target) -> Result<(), Refusal> {
-        let (began, project) = (Instant::now(), &self.project);
+        let (began, project) = (Instant::now(), &self.settings.project);
         let not_listed = |reason, detail: &str| {
             let how = format!("a person can run `stratavore projects set {project} --allow {target}`");
             Err(Refusal::forbidden(
@@ -237,7 +238,7 @@ impl Egress {
             ))
         };
         loop {
-            let rules = Rules::load(&self.sessions_run);
+            let rules = Rules::load(&self.settings.shared_dir);
             match rules.judge(target) {
                 Decision::Allow => return Ok(()),
                 Decision::NoNetwork if rules.network.is_empty() => {
@@ -256,7 +257,7 @@ impl Egress {
                 Decision::Denied(why) => {
                     return not_listed("denied", &format!("A person has denied it ({why})"));
                 }
-                Decision::Ask if self.runner_dir.is_none() => {
+                Decision::Ask if self.settings.runner_dir.is_none() => {
                     return not_listed("not listed", "A resting session asks nobody");
                 }
                 Decision::Ask if self.is_unreported.load(Ordering::Relaxed) => {
@@ -319,7 +320,7 @@ impl Egress {
         };
         let (allowed, refused): (Vec<_>, Vec<_>) = found
             .into_iter()
-            .partition(|address| address::may_reach(*address, &self.private_addresses, allows_lan));
+            .partition(|address| address::may_reach(*address, &self.settings.private_addresses, allows_lan));
         // The host's proxy chooses among the addresses itself.
         match refused
             .first()

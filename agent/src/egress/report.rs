@@ -1,13 +1,13 @@
 //! What the egress proxy tells the host agent. Its size is bounded, whatever the program inside does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::Traffic;
 
 use super::rules::{Rules, Target};
-use crate::isolation::sandbox::RunDir;
 
 const FILE: &str = "report.json";
 /// The most open questions of one sandbox. The rest of the session's share of the inbox is left to its coding agent.
@@ -29,15 +29,15 @@ pub(crate) struct Report {
 pub(super) struct Full;
 
 impl Report {
-    pub(crate) fn load(run: &RunDir) -> Self {
-        run.read_json(FILE).unwrap_or_default()
+    pub(crate) fn load(dir: &Path) -> Self {
+        super::read_or_default(&dir.join(FILE))
     }
 
     /// Not synced, because a power cut ends the sandbox too.
-    pub(super) fn save(&self, run: &RunDir) -> io::Result<()> {
-        let temporary = run.0.join(FILE).with_extension("new");
+    pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
+        let temporary = dir.join(FILE).with_extension("new");
         fs::write(&temporary, serde_json::to_vec(self)?)?;
-        fs::rename(temporary, run.0.join(FILE))
+        fs::rename(temporary, dir.join(FILE))
     }
 
     /// Returns whether the question is new.

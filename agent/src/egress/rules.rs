@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
+use std::path::Path;
 use std::{fmt, io};
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
 
-use crate::isolation::sandbox::RunDir;
 use crate::link::http_proxy::split_port;
 
 const FILE: &str = "rules.json";
@@ -72,14 +72,14 @@ pub enum Decision<'a> {
 }
 
 impl Rules {
-    pub(crate) fn load(run: &RunDir) -> Self {
-        run.read_json(FILE).unwrap_or_default()
+    pub(crate) fn load(dir: &Path) -> Self {
+        super::read_or_default(&dir.join(FILE))
     }
 
     /// A failure leaves no rules, since the old ones may allow what a person has just forbidden.
-    pub(crate) fn save(&self, run: &RunDir) -> io::Result<()> {
-        stratavore_settings::write::replace_private(&run.0.join(FILE), &serde_json::to_vec(self)?)
-            .inspect_err(|_| drop(std::fs::remove_file(run.0.join(FILE))))
+    pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
+        stratavore_settings::write::replace_private(&dir.join(FILE), &serde_json::to_vec(self)?)
+            .inspect_err(|_| drop(std::fs::remove_file(dir.join(FILE))))
     }
 
     pub fn judge(&self, target: &Target) -> Decision<'_> {

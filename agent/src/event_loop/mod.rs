@@ -12,9 +12,11 @@ pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
 pub(crate) mod dismiss;
 mod effects;
+pub(crate) mod ledger;
 pub(crate) mod missing_intents;
 mod pause_detector;
 pub(crate) mod registry;
+pub(crate) mod retention;
 mod runner;
 
 use std::sync::Arc;
@@ -31,9 +33,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-use crate::data_dir::ledger::{BatchResult, Op, RunnerLedger};
 use crate::epoch::RunnerKey;
 use crate::event_loop::dismiss::dismiss;
+use crate::event_loop::ledger::{BatchResult, Op, RunnerLedger};
 use crate::event_loop::registry::Registry;
 use crate::machine::clock;
 use crate::runner::Launcher;

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 
-use super::warden::SandboxContext;
+use super::SandboxContext;
 use crate::egress::{Egress, splice};
 
 /// For each socket. Further connections wait.
@@ -43,7 +43,7 @@ pub(super) fn serve(
     tokio::spawn(
         async move { accept_all(|| proxy.accept(), |stream| Arc::clone(&egress).serve(stream)).await },
     );
-    let proxy_dir = stratavore_proxy::Dir(context.data_dir.join(crate::sessions::proxy::DIRECTORY));
+    let proxy_dir = stratavore_proxy::Dir(context.data_dir.join(crate::data_dir::PROXY_DIR));
     tokio::spawn(async move {
         let bridge = |inside: TcpStream| {
             let port = proxy_dir.port();

@@ -12,8 +12,8 @@ use super::bubblewrap;
 use super::devcontainer::{Build, DevContainer};
 use super::environment::{proxy_variables, remove_given};
 use super::images::{Images, run_with_progress};
-use super::warden::{SOCKET, SandboxContext};
-use super::{INIT, find_program, own_executable, say};
+use super::started::SOCKET;
+use super::{Error, INIT, SandboxContext, find_program, own_executable, say};
 
 /// The official command line, which installs features.
 const FEATURES_PROGRAM: &str = "devcontainer";
@@ -47,7 +47,7 @@ pub(super) fn build(
     images: &Images,
     file: &DevContainer,
     holder: Option<i32>,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let network: Vec<_> = match holder {
         Some(pid) => {
             let proxies = proxy_variables().map(|(name, value)| format!("--build-arg={name}={value}"));
@@ -91,27 +91,19 @@ fn build_dockerfile(
     build: &Build,
     network: &[String],
     name: String,
-) -> Result<String, String> {
-    let tree = context.files.join("tree").canonicalize().map_err(|error| error.to_string())?;
-    let context =
+) -> Result<String, Error> {
+    let tree = context.files.join("tree").canonicalize()?;
+    let build_dir =
         tree.join(&build.context).canonicalize().ok().filter(|dir| dir.starts_with(&tree) && dir.is_dir());
-    let context = context.ok_or_else(|| {
-        format!(
-            "the build's context {:?} is not a directory of the repository; next: add --image REF",
-            build.context
-        )
-    })?;
+    let build_dir = build_dir.ok_or_else(|| Error::BuildContext(build.context.clone()))?;
     let (dockerfile, text) =
         (context.run.0.join("Dockerfile"), context.sandbox.pinned.container_files.get(&build.dockerfile));
-    fs::write(&dockerfile, text.map_or("", String::as_str)).map_err(|error| error.to_string())?;
+    fs::write(&dockerfile, text.map_or("", String::as_str))?;
     say(&format!("building the image of {}", build.dockerfile));
     let mut command = images.runtime.command(&["build", "--force-rm", "--tag", &name, "--file"]);
-    command.arg(dockerfile).args(&build.options).args(network).arg(context);
+    command.arg(dockerfile).args(&build.options).args(network).arg(build_dir);
     images.mark(&name);
-    let advice = "correct the Dockerfile and launch again; `stratavore sessions network` lists the hosts that were refused";
-    run_with_progress(command)
-        .map(|()| name)
-        .map_err(|message| format!("the image cannot be built: {message}; next: {advice}"))
+    run_with_progress(command).map(|()| name).map_err(Error::ImageBuild)
 }
 
 /// The command line gets a file that has only the image and the features, and a runtime that adds our network to each build.
@@ -121,7 +113,7 @@ fn add_features(
     (mut command, config): (Command, Value),
     network: &[String],
     name: String,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let runtime = [&images.runtime.program.to_string_lossy()[..]]
         .into_iter()
         .chain(images.runtime.global_options())
@@ -137,13 +129,11 @@ fn add_features(
     fs::create_dir_all(&dir)
         .and_then(|()| fs::write(dir.join(".devcontainer.json"), config.to_string()))
         .and_then(|()| fs::write(&wrapper, script))
-        .and_then(|()| fs::set_permissions(&wrapper, Permissions::from_mode(0o700)))
-        .map_err(|error| error.to_string())?;
+        .and_then(|()| fs::set_permissions(&wrapper, Permissions::from_mode(0o700)))?;
     say("installing the features of devcontainer.json");
     // The command line passes the features on in an image whose name is the same in all builds.
     let _turn = fs::File::create(context.data_dir.join("features.lock"))
-        .and_then(|file| file.lock().map(|()| file))
-        .map_err(|error| error.to_string())?;
+        .and_then(|file| file.lock().map(|()| file))?;
     images.mark("localhost/dev_container_feature_content_temp");
     remove_given(&mut command);
     command
@@ -152,8 +142,5 @@ fn add_features(
         .arg("--workspace-folder")
         .arg(dir);
     images.mark(&name);
-    let advice = "`stratavore sessions network` lists the hosts that were refused";
-    run_with_progress(command)
-        .map(|()| name)
-        .map_err(|message| format!("the features cannot be installed: {message}; next: {advice}"))
+    run_with_progress(command).map(|()| name).map_err(Error::Features)
 }

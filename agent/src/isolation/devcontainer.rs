@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::Value;
 
+use super::Error;
 use super::environment::Variables;
 
 const CONFIG_PATHS: [&str; 2] = [".devcontainer/devcontainer.json", ".devcontainer.json"];
@@ -76,17 +77,14 @@ pub(crate) fn read_files_with(text_of: impl Fn(&str) -> io::Result<Option<String
 }
 
 /// `workspace` is the tree's path inside.
-pub fn parse(files: &Files, workspace: &Path) -> Result<DevContainer, String> {
+pub fn parse(files: &Files, workspace: &Path) -> Result<DevContainer, Error> {
     let found = CONFIG_PATHS.iter().find_map(|path| Some((*path, files.get(*path)?)));
-    let (path, text) = found.ok_or(
-        "no image is named, and the session began without a .devcontainer/devcontainer.json; next: add --image REF",
-    )?;
+    let (path, text) = found.ok_or(Error::NoImage)?;
+    let invalid = |problem: String| Error::DevContainer { path: path.into(), problem };
     let json: Value = jsonc_parser::parse_to_serde_value(text, &Default::default())
-        .map_err(|error| format!("{path}: {error}; next: correct the file, and launch again"))?;
+        .map_err(|error| invalid(error.to_string()))?;
     let dir = Path::new(path).parent().unwrap_or_else(|| Path::new(""));
-    interpret(&json, dir, workspace).map_err(|problem| {
-        format!("{path}: {problem}; next: correct the file and launch again, or add --image REF")
-    })
+    interpret(&json, dir, workspace).map_err(invalid)
 }
 
 fn interpret(json: &Value, dir: &Path, workspace: &Path) -> Result<DevContainer, String> {
@@ -247,6 +245,7 @@ mod tests {
 
     fn parsed(text: &str) -> Result<DevContainer, String> {
         parse(&[(CONFIG_PATHS[0].into(), text.into())].into(), Path::new("/workspace/web"))
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use super::environment::{self, Variables};
 use super::sandbox::{RunDir, workspace};
-use super::warden::{self, Program, SandboxContext};
+use super::warden::{self, Program};
 use super::wire::{self, Exit, Request, Run};
-use super::{account, say};
+use super::{Error, FileWorker, SandboxContext, say};
 
 /// The running wardens of earlier releases listen under this name.
 pub(super) const SOCKET: &str = "door.sock";
@@ -59,7 +59,7 @@ pub(super) fn start_program(
     defaults: Variables,
 ) -> io::Result<()> {
     let stdio = [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()];
-    context.sandbox.bubblewrap.uid.map_or(Ok(()), |uid| account::chown_stdio(&stdio, uid))?;
+    context.sandbox.bubblewrap.uid.map_or(Ok(()), |uid| crate::machine::user::chown_stdio(&stdio, uid))?;
     let outside = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .collect();
@@ -74,9 +74,10 @@ pub(super) fn start_program(
 /// Runs a command of `stratavore exec`. A resting session gets a sandbox for the time of the command.
 pub(crate) fn exec(
     context: SandboxContext,
+    worker: &dyn FileWorker,
     is_running: impl Fn() -> bool,
     command: Vec<String>,
-) -> Result<ExitCode, String> {
+) -> Result<ExitCode, Error> {
     let mut open_by = Instant::now() + OPEN_TIMEOUT;
     while is_running() && Instant::now() < open_by {
         let defaults = context.run.read_json(DEFAULTS_FILE);
@@ -101,8 +102,8 @@ pub(crate) fn exec(
     }
     let run = RunDir(context.run.0.with_file_name(format!("exec-{}.run", uuid::Uuid::new_v4().simple())));
     let context = SandboxContext { run, runner_dir: None, ..context };
-    let result = warden::run(&context, Program::Command(command));
-    crate::sessions::force_remove_dir(&context.run.0).ok();
+    let result = warden::run(&context, worker, Program::Command(command));
+    crate::isolation::force_remove_dir(&context.run.0).ok();
     result
 }
 

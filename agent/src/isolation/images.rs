@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use stratavore_journal::names;
 
+use super::Error;
 use super::runtime::Runtime;
 
 /// How much of the end of the runtime's messages an error can quote.
@@ -46,9 +47,8 @@ impl Images {
     }
 
     /// Returns the full name of the image, which is pulled if this host lacks it.
-    pub(super) fn ensure(&self, typed: &str) -> Result<String, String> {
-        let name = full_name(typed)
-            .ok_or_else(|| format!("{typed:?} is not the name of an image; next: write it like node:22"))?;
+    pub(super) fn ensure(&self, typed: &str) -> Result<String, Error> {
+        let name = full_name(typed).ok_or_else(|| Error::ImageName(typed.into()))?;
         if self.marker(&name).exists() {
             self.mark(&name);
         }
@@ -64,24 +64,19 @@ impl Images {
         let source = if self.runtime.is_docker { name.clone() } else { format!("docker://{name}") };
         match run_with_progress(self.runtime.command(&["pull", &source])) {
             Ok(()) => Ok(name),
-            Err(message) => Err(self.explain_failed_pull(&name, &message)),
+            Err(error) => Err(self.explain_failed_pull(name, error.to_string())),
         }
     }
 
-    fn explain_failed_pull(&self, name: &str, message: &str) -> String {
-        fs::remove_file(self.marker(name)).ok();
-        let mentions = |words: &[&str]| words.iter().any(|word| message.to_lowercase().contains(word));
-        let (runtime, registry) = (self.runtime.name(), name.split('/').next().unwrap_or_default());
+    fn explain_failed_pull(&self, image: String, output: String) -> Error {
+        fs::remove_file(self.marker(&image)).ok();
+        let mentions = |words: &[&str]| words.iter().any(|word| output.to_lowercase().contains(word));
         if mentions(&["unauthorized", "authentication required", "denied", "no basic auth"]) {
-            format!(
-                "the image {name} needs a login, or does not exist; next: check its name, or run `{runtime} login {registry}` on the host as the host agent's user"
-            )
+            Error::ImageLogin { image, runtime: self.runtime.name() }
         } else if mentions(&["manifest unknown", "not found", "name unknown"]) {
-            format!("the image {name} does not exist; next: check its name and tag")
+            Error::ImageMissing(image)
         } else {
-            format!(
-                "the image {name} cannot be pulled: {message}; next: check its name, and that the host reaches {registry}"
-            )
+            Error::ImagePull { image, output }
         }
     }
 
@@ -146,9 +141,9 @@ fn full_name(typed: &str) -> Option<String> {
 }
 
 /// Shows the command's output on stderr, since stdout belongs to the session's program. The error is the end of that output.
-pub(super) fn run_with_progress(mut command: Command) -> Result<(), String> {
+pub(super) fn run_with_progress(mut command: Command) -> io::Result<()> {
     let program = Path::new(command.get_program()).display().to_string();
-    let describe = |error: io::Error| format!("{program}: {error}");
+    let describe = |error: io::Error| io::Error::other(format!("{program}: {error}"));
     let (output, writer) = io::pipe().map_err(describe)?;
     let child =
         command.stdin(Stdio::null()).stdout(writer.try_clone().map_err(describe)?).stderr(writer).spawn();
@@ -161,7 +156,12 @@ pub(super) fn run_with_progress(mut command: Command) -> Result<(), String> {
         last.drain(..last.len().saturating_sub(LAST_LINES));
     }
     let last_error = last.iter().rposition(|line| line.starts_with("Error")).unwrap_or(0);
-    child.wait().map_err(describe)?.success().then_some(()).ok_or_else(|| last[last_error..].join(" "))
+    child
+        .wait()
+        .map_err(describe)?
+        .success()
+        .then_some(())
+        .ok_or_else(|| io::Error::other(last[last_error..].join(" ")))
 }
 
 #[cfg(test)]

@@ -20,9 +20,9 @@ use rustix::fs::Mode;
 use rustix::process::{DumpableBehavior, Pid, Signal, WaitId, WaitIdOptions, WaitOptions};
 use stratavore_adapter::questions::wakeup;
 
+use super::EXEC_INSIDE;
 use super::sandbox::{AGENT_HOME, BIN, EGRESS_PORT, MODEL_PORT, OWN_PROGRAM};
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
-use super::{EXEC_INSIDE, account};
 
 /// In place of the warden's socket: only change to the user that follows, if any.
 pub(super) const PROBE: &str = "--probe";
@@ -51,7 +51,7 @@ pub fn main() -> ExitCode {
 }
 
 fn change_user(uid: Option<u32>) -> io::Result<()> {
-    uid.map_or(Ok(()), account::switch_user)?;
+    uid.map_or(Ok(()), crate::machine::user::switch_user)?;
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     Ok(rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }

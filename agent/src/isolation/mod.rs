@@ -16,16 +16,21 @@ pub(crate) mod account;
 mod bridges;
 pub(crate) mod bubblewrap;
 mod build;
+mod context;
 pub(crate) mod devcontainer;
 pub(crate) mod environment;
+mod error;
 pub(crate) mod exec_socket;
 pub(crate) mod images;
 pub mod init;
 mod mounts;
 pub(crate) mod offer;
+mod removal;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;
 pub mod setup;
+pub(crate) mod start_log;
+mod started;
 pub(crate) mod warden;
 pub(crate) mod wire;
 
@@ -36,6 +41,9 @@ use std::process::Command;
 use stratavore_settings::dirs::CURRENT_EXE;
 
 use self::account::Account;
+pub(crate) use self::context::{FileWorker, SandboxContext};
+pub use self::error::Error;
+pub(crate) use self::removal::force_remove_dir;
 use crate::runner::search_path;
 
 /// As the first argument of `stratavore-agent`, this selects the runner of a session.

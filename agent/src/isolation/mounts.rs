@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use super::SandboxContext;
 use super::bubblewrap::Mount;
 use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
-use super::warden::SandboxContext;
 use super::{find_program, own_executable};
 use crate::egress::git;
 
@@ -20,7 +20,7 @@ pub(super) fn prepare(context: &SandboxContext) -> io::Result<Vec<Mount>> {
         .iter()
         .try_for_each(|dir| create_dir_with_mode(dir, 0o755))?;
     create_dir_with_mode(&run.tmp(), 0o1777)?;
-    run.show_file("gitconfig", git::configuration(&git::remotes(sandbox)))?;
+    run.show_file("gitconfig", git::configuration(&sandbox.remotes()))?;
     run.show_file("bin/stratavore-agent", "")?;
     let mut mounts = vec![
         Mount::read_only(run.shown(), SHOWN),

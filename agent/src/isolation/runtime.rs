@@ -131,11 +131,9 @@ impl Runtime {
     }
 
     /// Makes an image of a container's own files.
-    pub(super) fn commit(&self, container: &str, image: &str) -> Result<(), String> {
+    pub(super) fn commit(&self, container: &str, image: &str) -> Result<(), super::Error> {
         super::images::run_with_progress(self.command(&["commit", "--pause=false", container, image]))
-            .map_err(|message| {
-                format!("what the setup has installed in the container cannot be kept ({message})")
-            })
+            .map_err(super::Error::Commit)
     }
 }
 
@@ -177,12 +175,5 @@ pub(super) fn adopt_into_own_cgroups(pid: i32) {
         if let Some(file) = files.find(|file| is_runners && file.exists()) {
             fs::write(file, pid.to_string()).ok();
         }
-    }
-}
-
-/// Removes a directory in which a rootless container has made files of other users.
-pub(crate) fn remove_as_container_root(dir: &Path) {
-    if let Some(runtime) = Runtime::find("").ok().filter(Runtime::is_rootless) {
-        runtime.command(&["unshare", "rm", "-rf", "--"]).arg(dir).output().ok();
     }
 }

@@ -26,6 +26,8 @@ use stratavore_journal::Pinned;
 
 use super::runtime::Runtime;
 use super::setup::cache::Bounds;
+pub(super) use crate::egress::PORT as EGRESS_PORT;
+use crate::egress::git;
 
 pub(crate) const AGENT_HOME: &str = "/workspace/.agent";
 pub(crate) const HISTORY: &str = "/workspace/.history";
@@ -34,8 +36,7 @@ pub(super) const SHOWN: &str = "/run/stratavore";
 /// Has this program, the command line and the host's coding agents. It comes last in `PATH`.
 pub(super) const BIN: &str = "/run/stratavore/bin";
 pub(super) const OWN_PROGRAM: &str = "/run/stratavore/bin/stratavore-agent";
-/// The ports on a sandbox's loopback interface. They lie below the blocks that sessions get.
-pub(crate) const EGRESS_PORT: u16 = 19_128;
+/// On a sandbox's loopback interface, beside the egress proxy's.
 pub(super) const MODEL_PORT: u16 = 19_129;
 
 /// The part of a run's plan that describes its sandbox.
@@ -80,6 +81,10 @@ impl Sandbox {
     /// The name of the directory with the session's files. The two levels can have different owners.
     pub(crate) const fn dir_name(&self) -> &'static str {
         if self.runtime.is_some() { "container" } else { "sandbox" }
+    }
+
+    pub(super) fn remotes(&self) -> Vec<git::Remote> {
+        git::resolve(&self.pinned.remotes, &self.listed_remotes)
     }
 
     /// Creates that directory, for the user inside.
@@ -139,7 +144,7 @@ impl RunDir {
     pub(crate) fn clear(&self) -> io::Result<()> {
         [self.tmp(), self.shown(), self.layers()]
             .iter()
-            .try_for_each(|dir| crate::sessions::force_remove_dir(dir))
+            .try_for_each(|dir| crate::isolation::force_remove_dir(dir))
     }
 
     /// `None` if the file is missing, or not complete yet.

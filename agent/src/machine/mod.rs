@@ -4,3 +4,4 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod facts;
 pub(crate) mod memory;
+pub(crate) mod user;

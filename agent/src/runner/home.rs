@@ -133,7 +133,16 @@ fn copy_log(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether the runner with this directory has ended, or is past its deadline.
+pub(crate) fn is_over(runner_dir: &Path) -> bool {
+    // If the host agent's data directory was replaced by a copy, the shim keeps writing to the original directory. The deadline
+    // in the copy is then out of date, so it is ignored.
+    !runner_dir.exists()
+        || matches!(exit::read(runner_dir), Ok(Some(_)))
+        || (crate::shim::deadline::has_passed(runner_dir) && !shim_writes_elsewhere(runner_dir))
+}
+
 /// Whether the runner that `dir` belongs to has a running shim whose home is not `dir`.
-pub(crate) fn shim_writes_elsewhere(dir: &Path) -> bool {
+fn shim_writes_elsewhere(dir: &Path) -> bool {
     running_shims().iter().any(|(_, _, home)| home.file_name() == dir.file_name() && !is_same_dir(home, dir))
 }

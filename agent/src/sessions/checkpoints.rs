@@ -27,7 +27,6 @@ use super::session_run::outcome_of;
 use super::start_log::{Phase, Progress};
 use super::{
     Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking,
-    session_dir,
 };
 
 /// An *isolated* session runs under a separate Unix account, and has a second vault, which that account owns. Only the host
@@ -169,7 +168,7 @@ impl Sessions {
         let stored = self.take_and_upload(&gateway, (&session_dir, location), checkpoint_source).await;
         run_blocking(move || {
             let removed = session_dir.owner.remove(session_dir.writable_dir());
-            session_dir::force_remove_dir(&session_dir.root)?;
+            crate::isolation::force_remove_dir(&session_dir.root)?;
             removed
         })
         .await?;

@@ -40,11 +40,11 @@ pub(super) async fn refresh_rules(
     let current = gateway.call_with_retry(Call::EgressRules(true)).await?.egress_rules.unwrap_or_default();
     let run = run.clone();
     run_blocking(move || {
-        let before = Rules::load(&run);
+        let before = Rules::load(&run.0);
         let denied = before.denied.clone().into_iter().chain(denied).collect();
         let rules = Rules { network: current.network, hosts: current.hosts, denied };
         if rules != before {
-            rules.save(&run)?;
+            rules.save(&run.0)?;
         }
         Ok(rules)
     })
@@ -122,7 +122,7 @@ impl Asker<'_> {
         }
 
         let run = self.run.clone();
-        for target in run_blocking(move || Ok(Report::load(&run).asked)).await? {
+        for target in run_blocking(move || Ok(Report::load(&run.0).asked)).await? {
             if self.sent.contains_key(&target) || !(self.is_new || rules.needs_answer(&target)) {
                 continue;
             }
@@ -170,7 +170,7 @@ impl RecordedTraffic {
         if !is_last && self.next_at.is_some_and(|at| Instant::now() < at) {
             return None;
         }
-        let mut changed = Report::load(run).hosts;
+        let mut changed = Report::load(&run.0).hosts;
         changed.retain(|host, traffic| self.hosts.get(host) != Some(traffic));
         self.hosts.extend(changed.clone());
         self.next_at =

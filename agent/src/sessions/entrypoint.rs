@@ -51,7 +51,7 @@ pub fn run_session() -> ExitCode {
         Some(_) => session_dir::read_plan(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
     };
     let run = |mut plan: RunPlan| match plan.sandbox.take().filter(|_| plan.finished_with.is_none()) {
-        Some(sandbox) => super::sandboxes::run_session(&plan, sandbox, &path),
+        Some(sandbox) => Ok(super::sandboxes::run_session(&plan, sandbox, &path)),
         None => run_plan(plan),
     };
     plan.and_then(run).unwrap_or_else(|reason| report_failure("the session cannot start", &reason))
@@ -185,7 +185,7 @@ fn hook_program_path() -> Option<PathBuf> {
 #[must_use]
 pub fn exec_user_command(is_isolated: bool) -> ExitCode {
     if is_isolated {
-        crate::isolation::account::keep_files_private();
+        crate::machine::user::keep_files_private();
     }
     // This process has inherited the host agent's protection from the OOM killer, which a user's command must not have.
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);

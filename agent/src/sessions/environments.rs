@@ -20,8 +20,8 @@ use crate::egress::rules::Rules;
 use crate::isolation::sandbox::{RunDir, Sandbox};
 use crate::isolation::setup::Recipe;
 use crate::isolation::setup::cache::{Bounds, Cache, Entry};
-use crate::isolation::warden::{self, SandboxContext};
-use crate::isolation::{WARM, environment};
+use crate::isolation::warden;
+use crate::isolation::{SandboxContext, WARM, environment};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const FEATURES_MAX: usize = 64;
@@ -201,7 +201,7 @@ impl Sessions {
             let (settings, inputs) =
                 (dir.owner.settings(dir.tree_dir(), None)?, dir.owner.inputs_hash(dir.tree_dir())?);
             let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("context.json"));
-            Rules { network: rules.network, hosts: rules.hosts, ..Rules::default() }.save(&run)?;
+            Rules { network: rules.network, hosts: rules.hosts, ..Rules::default() }.save(&run.0)?;
             let context = SandboxContext {
                 sandbox,
                 project,
@@ -259,11 +259,11 @@ pub fn warm_main() -> ExitCode {
         rustix::process::kill_current_process_group(rustix::process::Signal::KILL)
     });
     let file = std::path::PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
-    let context =
-        serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).map_err(|error| error.to_string());
-    let warmed = context.and_then(|context| warden::warm(&context));
+    let context = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default())
+        .map_err(|error| std::io::Error::other(error).into());
+    let warmed = context.and_then(|context| warden::warm(&context, &sandboxes::SessionFiles::of(&context)));
     ExitCode::from(u8::from(
-        warmed.map_err(|why| std::fs::write(file.with_extension("failure"), why)).is_err(),
+        warmed.map_err(|why| std::fs::write(file.with_extension("failure"), why.to_string())).is_err(),
     ))
 }
 

@@ -63,7 +63,6 @@ use notes::NoteQueue;
 use owner::Owner;
 pub(crate) use programs::basic_features;
 pub(crate) use runner_calls::RunnerAuthenticator;
-pub(crate) use session_dir::force_remove_dir;
 use session_dir::{RunPlan, SessionDir};
 pub(crate) use session_run::SessionRun;
 
@@ -71,6 +70,7 @@ use crate::config::AgentSection;
 use crate::epoch::RunnerKey;
 use crate::event_loop::registry::Registry;
 use crate::isolation::account::{Account, Accounts};
+use crate::isolation::force_remove_dir;
 use crate::isolation::offer::Offer;
 use crate::isolation::sandbox::Sandbox;
 use crate::machine::memory::MemoryGauge;

@@ -318,7 +318,7 @@ fn remove_packs(vault: PathBuf, packs: Vec<Pack>) -> Result<(), Error> {
 
 /// Removes a directory with all its contents.
 fn remove(dir: PathBuf) -> Result<(), Error> {
-    Ok(session_dir::force_remove_dir(&dir)?)
+    Ok(crate::isolation::force_remove_dir(&dir)?)
 }
 
 /// Removes a work tree, and the temporary directories that an interrupted restore has left beside it.
@@ -328,7 +328,7 @@ fn remove_tree(tree: PathBuf) -> Result<(), Error> {
     Ok(leftovers
         .map(|entry| entry.path())
         .chain([tree])
-        .try_for_each(|dir| session_dir::force_remove_dir(&dir))?)
+        .try_for_each(|dir| crate::isolation::force_remove_dir(&dir))?)
 }
 
 /// Creates the work tree `tree` as a clone of the repository `source`, on a new branch.

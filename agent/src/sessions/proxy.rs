@@ -30,11 +30,11 @@ use crate::data_dir::membership::Membership;
 use crate::epoch::RunnerKey;
 use crate::isolation::account::Account;
 use crate::isolation::sandbox::Sandbox;
-use crate::runner::shim_writes_elsewhere;
-use crate::shim::{deadline, exit};
+use crate::runner::is_over;
+use crate::shim::exit;
 
 /// The proxy's directory within the host agent's data directory.
-pub(crate) const DIRECTORY: &str = "proxy";
+pub(crate) const DIRECTORY: &str = crate::data_dir::PROXY_DIR;
 /// A directory within the host agent's data directory. It holds the host's own API keys, in one file for each environment
 /// variable.
 const KEYS_DIRECTORY: &str = "keys";
@@ -60,15 +60,6 @@ fn must_refuse(dir: &Dir, runner: &str) -> bool {
         return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
     }
     is_over(&dir.0.join("../runners").join(runner))
-}
-
-/// Whether the runner with this directory has ended, or is past its deadline.
-pub(crate) fn is_over(runner_dir: &Path) -> bool {
-    // If the host agent's data directory was replaced by a copy, the shim keeps writing to the original directory. The deadline
-    // in the copy is then out of date, so it is ignored.
-    !runner_dir.exists()
-        || matches!(exit::read(runner_dir), Ok(Some(_)))
-        || (deadline::has_passed(runner_dir) && !shim_writes_elsewhere(runner_dir))
 }
 
 /// What the model proxy lets a sandbox do.

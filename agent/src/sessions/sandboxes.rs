@@ -8,10 +8,9 @@ use stratavore_proto::v1;
 
 use super::session_dir::{self, RunPlan};
 use super::{Error, Owner, Sessions};
-use crate::isolation::exec_socket;
-
 use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
-use crate::isolation::warden::{self, Program, SandboxContext};
+use crate::isolation::warden::{self, Program};
+use crate::isolation::{FileWorker, SandboxContext, exec_socket};
 
 impl Sessions {
     /// Describes the sandbox that a start asks for, says whether it is unattended, and moves the rest of that request to its usual
@@ -96,27 +95,37 @@ fn not_offered(level: &str) -> Error {
     Error::Failed(format!("this host does not offer --isolation {level}; next: stratavore doctor"))
 }
 
-/// Returns those of an environment's layers that have got a mount point in the session's files.
-pub(crate) fn make_mount_points(context: &SandboxContext, layers: &[String]) -> Result<Vec<String>, Error> {
-    let (owner, mut made) = (
-        Owner::for_sandbox(
-            context.sandbox.bubblewrap.clone(),
-            context.files.clone(),
-            context.project.clone(),
-        ),
-        Vec::new(),
-    );
-    for top in ["tree/", "home/"] {
-        let wanted =
-            Vec::from_iter(layers.iter().filter_map(|name| name.strip_prefix(top)).map(str::to_owned));
-        if !wanted.is_empty() {
-            let granted = owner.make_mount_points(context.files.join(top), wanted.clone(), top == "tree/")?;
-            made.extend(
-                wanted.iter().filter(|name| granted.contains(name)).map(|name| format!("{top}{name}")),
-            );
-        }
+/// A sandboxed session's files, as its warden reaches them.
+pub(super) struct SessionFiles(SandboxContext);
+
+impl SessionFiles {
+    pub(super) fn of(context: &SandboxContext) -> Self {
+        Self(context.clone())
     }
-    Ok(made)
+
+    /// Its worker ends with it, and so does not stay for the whole run.
+    fn owner(&self) -> Owner {
+        Owner::for_sandbox(self.0.sandbox.bubblewrap.clone(), self.0.files.clone(), self.0.project.clone())
+    }
+}
+
+impl FileWorker for SessionFiles {
+    fn make_mount_points(&self, layers: &[String]) -> std::io::Result<Vec<String>> {
+        let owner = self.owner();
+        let mut made = Vec::new();
+        for top in ["tree/", "home/"] {
+            let wanted =
+                Vec::from_iter(layers.iter().filter_map(|name| name.strip_prefix(top)).map(str::to_owned));
+            if !wanted.is_empty() {
+                let granted =
+                    owner.make_mount_points(self.0.files.join(top), wanted.clone(), top == "tree/")?;
+                made.extend(
+                    wanted.iter().filter(|name| granted.contains(name)).map(|name| format!("{top}{name}")),
+                );
+            }
+        }
+        Ok(made)
+    }
 }
 
 /// Returns what is pinned for a run, and whether the tree now describes another container. A fork inherits `earlier`, but gets the
@@ -167,14 +176,20 @@ fn context(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> SandboxContext {
 }
 
 /// Runs the session's entry point again, inside, with a plan that has the paths there.
-pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> Result<ExitCode, String> {
+pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> ExitCode {
     let plan_inside = |steps, start_log| {
         let mut plan =
             RunPlan { sandbox: None, workdir: PathBuf::new(), setup: None, steps, start_log, ..plan.clone() };
         (plan.start.tree, plan.start.dir) = (workspace(&plan.project), AGENT_HOME.into());
         serde_json::to_vec(&plan).unwrap_or_default()
     };
-    warden::run(&context(plan, sandbox, path), Program::Session(plan.start_log.clone(), &plan_inside))
+    let context = context(plan, sandbox, path);
+    warden::run(&context, &SessionFiles::of(&context), Program::Session(plan.start_log.clone(), &plan_inside))
+        .unwrap_or_else(|error| report("the session cannot start", &error))
+}
+
+fn report(what: &str, error: &crate::isolation::Error) -> ExitCode {
+    super::entrypoint::report_failure(what, &format!("{error}\nnext: {}", error.next_step()))
 }
 
 /// The entry point of `stratavore exec` in a sandboxed session. Its arguments are the path of the newest plan, and the command.
@@ -189,9 +204,12 @@ pub fn exec_user_command() -> ExitCode {
     let path = PathBuf::from(arguments.next().unwrap_or_default());
     let context =
         session_dir::read_plan(&path).and_then(|plan| Some(context(&plan, plan.sandbox.clone()?, &path)));
-    let result = context.ok_or_else(|| format!("{} cannot be read", path.display())).and_then(|context| {
-        let runner_dir = context.runner_dir.clone().unwrap_or_default();
-        exec_socket::exec(context, || !super::proxy::is_over(&runner_dir), arguments.collect())
-    });
-    result.unwrap_or_else(|reason| super::entrypoint::report_failure("the command cannot be run", &reason))
+    let what = "the command cannot be run";
+    let Some(context) = context else {
+        return super::entrypoint::report_failure(what, &format!("{} cannot be read", path.display()));
+    };
+    let runner_dir = context.runner_dir.clone().unwrap_or_default();
+    let files = SessionFiles::of(&context);
+    exec_socket::exec(context, &files, || !crate::runner::is_over(&runner_dir), arguments.collect())
+        .unwrap_or_else(|error| report(what, &error))
 }

@@ -319,9 +319,9 @@ impl SessionDir {
 
     /// Removes the files that were published for isolated runners.
     pub(super) fn remove_plan_copies(&self) -> std::io::Result<()> {
-        self.accounts()
-            .iter()
-            .try_for_each(|account| force_remove_dir(&account.published_files_dir(&self.session)))
+        self.accounts().iter().try_for_each(|account| {
+            crate::isolation::force_remove_dir(&account.published_files_dir(&self.session))
+        })
     }
 
     /// Lists the directories of all sessions on this host.
@@ -429,19 +429,4 @@ pub(super) fn join_inside(dir: &Path, relative: &str) -> Option<PathBuf> {
     let stays_inside =
         Path::new(relative).components().all(|part| matches!(part, std::path::Component::Normal(_)));
     (stays_inside && !relative.is_empty()).then(|| dir.join(relative))
-}
-
-/// Removes a directory tree, even if it contains write-protected directories, such as those of Go's module cache.
-pub(crate) fn force_remove_dir(dir: &Path) -> std::io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(dir).output()?;
-            fs::remove_dir_all(dir).or_else(|error| {
-                crate::isolation::runtime::remove_as_container_root(dir);
-                if dir.exists() { Err(error) } else { Ok(()) }
-            })
-        }
-        other => other,
-    }
 }

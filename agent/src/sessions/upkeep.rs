@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::programs::VersionCache;
-use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking, session_dir};
+use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking};
 use crate::machine::disk::Disk;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -131,12 +131,12 @@ impl Sessions {
         self.run_tree_job(move || {
             // The runner's directory holds the terminal output.
             for runner_key in session_dir.read_plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
-                session_dir::force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
+                crate::isolation::force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
             }
             // A run that used a separate Unix account has also left files, and a copy of its plan, outside `session_dir.root`.
             session_dir.remove_files_of_unix_accounts()?;
             session_dir.remove_plan_copies()?;
-            Ok(session_dir::force_remove_dir(&session_dir.root)?)
+            Ok(crate::isolation::force_remove_dir(&session_dir.root)?)
         })
         .await
     }
@@ -307,8 +307,9 @@ impl Sessions {
         let dir_for_job = session_dir.clone();
         self.run_tree_job(move || dir_for_job.remove_files_of_unix_accounts()).await?;
         let trash = self.registry.data_dir().sessions().join("removed");
-        let remove =
-            |dir: std::path::PathBuf| self.run_tree_job(move || Ok(session_dir::force_remove_dir(&dir)?));
+        let remove = |dir: std::path::PathBuf| {
+            self.run_tree_job(move || Ok(crate::isolation::force_remove_dir(&dir)?))
+        };
         // Remove what an interrupted eviction might have left in the trash.
         remove(trash.clone()).await?;
         {

@@ -24,7 +24,7 @@ use rustix::process::DumpableBehavior;
 use serde_json::Value;
 
 use super::{Error, owner};
-use crate::isolation::account::{self, Account};
+use crate::isolation::account::Account;
 use crate::isolation::sandbox::BubblewrapSettings;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
@@ -172,7 +172,7 @@ fn serve() -> io::Result<()> {
     // A runner could create huge files to make this worker use a lot of memory. So the worker gives up the protection from the
     // OOM killer that it has inherited from the agent, and takes the OOM score of an ordinary runner.
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
-    uid.map_or(Ok(()), account::switch_user)?;
+    uid.map_or(Ok(()), crate::machine::user::switch_user)?;
     // Some jobs carry the values of secrets, so that the worker can leave those values out when it saves a copy of a runner's
     // files. Other processes of the account must therefore not be able to read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;

@@ -30,7 +30,6 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{StreamFailure, Writer};
-use crate::isolation::account;
 use crate::sessions::{self, Exec, SessionRun, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -213,7 +212,8 @@ fn spawn(
     (mut command, uid): (Command, Option<u32>),
     size: Option<v1::WindowSize>,
 ) -> io::Result<(Child, CommandIo)> {
-    let chown_stdio = |fds: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| account::chown_stdio(fds, uid));
+    let chown_stdio =
+        |fds: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| crate::machine::user::chown_stdio(fds, uid));
     let command_io = if let Some(size) = size {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let master = rustix::pty::openpt(flags)?;

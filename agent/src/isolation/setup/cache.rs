@@ -17,9 +17,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use stratavore_settings::clock::unix_ms;
 
+use crate::isolation::force_remove_dir;
 use crate::isolation::runtime::Runtime;
 use crate::machine::disk::Disk;
-use crate::sessions::force_remove_dir;
 
 const ABOUT_FILE: &str = "about.json";
 const CLEARED_FILE: &str = "cleared";

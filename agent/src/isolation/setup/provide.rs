@@ -17,12 +17,12 @@ use super::{ENVIRONMENT, SOURCE, Steps};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
 use crate::isolation::environment::{self, Variables};
+use crate::isolation::force_remove_dir;
 use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, workspace};
-use crate::isolation::warden::{SandboxContext, Warden};
+use crate::isolation::start_log::{Phase, StartLog};
+use crate::isolation::warden::Warden;
 use crate::isolation::wire::Exit;
-use crate::isolation::{BUILD, mounts, say};
-use crate::sessions::force_remove_dir;
-use crate::sessions::start_log::{Phase, StartLog};
+use crate::isolation::{BUILD, Error, SandboxContext, mounts, say};
 
 /// Beside a session's files: its [`Attachment`], and the link that keeps its environment.
 const ATTACHMENT: &str = "environment";
@@ -134,17 +134,13 @@ impl Warden<'_> {
                 }
                 Ok(about) => {
                     let wanted = if context.sandbox.mounts_layers { about.layers } else { Vec::new() };
-                    let layers = log.time(Phase::Environment, |_| {
-                        crate::sessions::sandboxes::make_mount_points(context, &wanted)
-                    })?;
+                    let layers = log.time(Phase::Environment, |_| self.worker.make_mount_points(&wanted))?;
                     let changes = format!("layers-{}", uuid::Uuid::new_v4().simple());
                     context.attach(&Attachment { id: about.id, layers, changes })?;
                 }
                 Err(why) => {
                     log.warn(format!("{why}; the session starts without anything that the setup installs"));
-                    say(
-                        "next: correct the setup, then stop and resume the session; a secret that it needs goes under `workspace.secrets`",
-                    );
+                    say(&format!("next: {}", why.next_step()));
                     return context.attach(&Attachment::default()).map(|()| provided);
                 }
             }
@@ -212,13 +208,11 @@ impl Warden<'_> {
     }
 
     /// Builds the environment of the tree ahead of any session.
-    pub(crate) fn warm(&self, file: &DevContainer) -> Result<(), String> {
+    pub(crate) fn warm(&self, file: &DevContainer) -> Result<(), Error> {
         if self.context.creation_commands(file).is_empty() {
             return Ok(());
         }
-        self.find_or_build(file)?
-            .refusal
-            .map_or(Ok(()), |why| Err(format!("the environment is not kept, because {why}")))
+        self.find_or_build(file)?.refusal.map_or(Ok(()), |why| Err(Error::NotKept(why)))
     }
 
     fn key(&self, file: &DevContainer) -> io::Result<String> {
@@ -236,29 +230,28 @@ impl Warden<'_> {
     }
 
     /// Sessions that want the same key wait for one build, and share its failure too.
-    fn find_or_build(&self, file: &DevContainer) -> Result<About, String> {
-        let describe = |error: io::Error| format!("the environment cannot be kept on this host ({error})");
+    fn find_or_build(&self, file: &DevContainer) -> Result<About, Error> {
         let (cache, person, pin) =
             (self.context.cache(), &self.context.recipe.person, self.context.files.with_extension(PIN));
-        let key = self.key(file).map_err(describe)?;
+        let key = self.key(file).map_err(Error::Cache)?;
         let find = || match cache.take(&key, person, &pin)? {
             Some(about) if !self.has_image_of(&about) => cache.clear(&about.id).map(|()| None),
             found => Ok(found),
         };
-        if let Some(about) = find().map_err(describe)? {
+        if let Some(about) = find().map_err(Error::Cache)? {
             return Ok(about);
         }
         if !person.is_empty() {
             // A build from the base branch will serve this person too.
-            cache.turn_file(&key, "").and_then(await_turn).map_err(describe)?;
+            cache.turn_file(&key, "").and_then(await_turn).map_err(Error::Cache)?;
         }
-        let (mut turn, failure) = cache.turn_file(&key, person).and_then(await_turn).map_err(describe)?;
-        match find().map_err(describe)? {
+        let (mut turn, failure) = cache.turn_file(&key, person).and_then(await_turn).map_err(Error::Cache)?;
+        match find().map_err(Error::Cache)? {
             Some(about) => return Ok(about),
             None if !failure.is_empty() => {
-                return Err(format!("in the session that this one has waited for, {failure}"));
+                return Err(Error::AwaitedSetup(failure));
             }
-            None => turn.set_len(0).map_err(describe)?,
+            None => turn.set_len(0).map_err(Error::Cache)?,
         }
         cache.trim();
         let built = cache.begin().and_then(|(id, _lock)| {
@@ -266,11 +259,14 @@ impl Warden<'_> {
             built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)
         });
         cache.trim();
-        built.map_err(describe).flatten().inspect_err(|why| drop(turn.write_all(why.as_bytes())))
+        built
+            .map_err(Error::Cache)
+            .flatten()
+            .inspect_err(|why| drop(turn.write_all(why.to_string().as_bytes())))
     }
 
     /// Completes `about`. The inner error is that of the setup.
-    fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, String>> {
+    fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, Error>> {
         let (began, dir, recipe) =
             (Instant::now(), self.context.cache().dir_of(&about.id), &self.context.recipe);
         let context = SandboxContext {
@@ -307,8 +303,8 @@ impl Warden<'_> {
             limit,
         );
         let mut result = match exit {
-            Ok(Exit::Code(0)) => read_result(&context.files),
-            _ => Err("the setup was killed, or has filled the disk".into()),
+            Ok(Exit::Code(0)) => read_result(&context.files).map_err(Error::Setup),
+            _ => Err(Error::Setup("the setup was killed, or has filled the disk".into())),
         };
         about.refusal = result.as_ref().ok().and_then(|contents| refusal(contents, &context));
         if about.refusal.is_none()

@@ -144,8 +144,8 @@ impl ChildSetup<'_> {
             // Every descriptor above stderr is closed by the exec.
             libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
             if let Some(uid) = self.uid
-                && let Err(errno) = crate::isolation::account::chown_stdio(&self.stdio, uid)
-                    .and_then(|()| crate::isolation::account::switch_user(uid))
+                && let Err(errno) = crate::machine::user::chown_stdio(&self.stdio, uid)
+                    .and_then(|()| crate::machine::user::switch_user(uid))
             {
                 return (StartStep::Account, errno.raw_os_error());
             }

@@ -23,7 +23,7 @@ fn run(input: &[u8]) -> u64 {
     let files = [(".devcontainer/devcontainer.json".into(), String::from_utf8_lossy(input).into())];
     let file = match parse_devcontainer(&files.into(), Path::new("/workspace/web")) {
         Ok(file) => file,
-        Err(message) => return kind_of(&message),
+        Err(error) => return kind_of(&error.to_string()),
     };
     for path in file.build.iter().flat_map(|build| [&build.dockerfile, &build.context]) {
         let is_inside = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));

@@ -21,10 +21,10 @@ use tracing::{error, warn};
 
 use crate::data_dir::DataDir;
 use crate::data_dir::dir_pool::DirPool;
-use crate::data_dir::retention;
 use crate::data_dir::watermarks::{CounterFile, DurableCounters};
 use crate::epoch::{RunnerKey, StatePosition};
 use crate::event_loop::missing_intents::MissingIntents;
+use crate::event_loop::retention;
 use crate::machine::disk::{Disk, is_no_space};
 use crate::runner;
 use crate::supervisor::{RunnerEvent, blank_report};

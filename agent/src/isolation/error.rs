@@ -1,0 +1,78 @@
+//! Why a sandbox, its image or its environment cannot be provided.
+
+use std::io;
+
+/// Its text is the cause, and [`Error::next_step`] the remedy. An `output` is what another program has said.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the sandbox cannot be set up: {0}")]
+    Io(#[from] io::Error),
+    #[error("bubblewrap {output}")]
+    Bubblewrap { output: String },
+    #[error("{name} {output}")]
+    Runtime { name: &'static str, output: String },
+    #[error("the image has no shell (/bin/sh)")]
+    NoShell,
+    #[error(
+        "the image lacks the C library that this host's programs need, as Alpine and very old images do ({output})"
+    )]
+    NoLibc { output: String },
+
+    #[error("no image is named, and the session began without a .devcontainer/devcontainer.json")]
+    NoImage,
+    #[error("{path}: {problem}")]
+    DevContainer { path: String, problem: String },
+    #[error("{0:?} is not the name of an image")]
+    ImageName(String),
+    #[error("the image {image} needs a login, or does not exist")]
+    ImageLogin { image: String, runtime: &'static str },
+    #[error("the image {0} does not exist")]
+    ImageMissing(String),
+    #[error("the image {image} cannot be pulled: {output}")]
+    ImagePull { image: String, output: String },
+    #[error("the build's context {0:?} is not a directory of the repository")]
+    BuildContext(String),
+    #[error("the image cannot be built: {0}")]
+    ImageBuild(io::Error),
+    #[error("the features cannot be installed: {0}")]
+    Features(io::Error),
+
+    /// In the words of the program that builds an environment.
+    #[error("{0}")]
+    Setup(String),
+    #[error("in the session that this one has waited for, {0}")]
+    AwaitedSetup(String),
+    #[error("what the setup has installed in the container cannot be kept ({0})")]
+    Commit(io::Error),
+    #[error("the environment cannot be kept on this host ({0})")]
+    Cache(io::Error),
+    #[error("the environment is not kept, because {0}")]
+    NotKept(String),
+}
+
+impl Error {
+    #[must_use]
+    pub fn next_step(&self) -> String {
+        const REFUSED_HOSTS: &str = "`stratavore sessions network` lists the hosts that were refused";
+        let registry_of = |image: &str| image.split('/').next().unwrap_or_default().to_owned();
+        match self {
+            Self::Io(_) | Self::Bubblewrap { .. } | Self::Commit(_) | Self::Cache(_) => "stratavore doctor".into(),
+            Self::Runtime { .. } => "check the image, and run `stratavore doctor`".into(),
+            Self::NoShell => "use an image that has one, such as debian:stable".into(),
+            Self::NoLibc { .. } => "use an image with a recent glibc, such as debian:stable".into(),
+            Self::NoImage | Self::BuildContext(_) => "add --image REF".into(),
+            Self::DevContainer { .. } => "correct the file and launch again, or add --image REF".into(),
+            Self::ImageName(_) => "write it like node:22".into(),
+            Self::ImageLogin { image, runtime } => {
+                format!("check its name, or run `{runtime} login {}` on the host as the host agent's user", registry_of(image))
+            }
+            Self::ImageMissing(_) => "check its name and tag".into(),
+            Self::ImagePull { image, .. } => format!("check its name, and that the host reaches {}", registry_of(image)),
+            Self::ImageBuild(_) => format!("correct the Dockerfile and launch again; {REFUSED_HOSTS}"),
+            Self::Features(_) => REFUSED_HOSTS.into(),
+            Self::Setup(_) | Self::AwaitedSetup(_) | Self::NotKept(_) => {
+                "correct the setup, then stop and resume the session; a secret that it needs goes under `workspace.secrets`".into()
+            }
+        }
+    }
+}
