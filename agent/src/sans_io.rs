@@ -17,7 +17,7 @@ pub use crate::shim::ended::ProcessExit;
 pub use crate::shim::state::{Outcome, RunnerReport as ShimState};
 pub use crate::shim::stop_sequence::{StopAction, StopSequence};
 // The readers of what a sandbox or a repository supplies, for the fuzzer.
-pub use crate::egress::push::{Malformed, Push};
+pub use crate::egress::git::push::{Malformed, Push};
 pub use crate::egress::rules::{Decision, Rules, Target};
 pub use crate::isolation::devcontainer::{Build, DevContainer, parse as parse_devcontainer};
 pub use crate::isolation::wire::{Exit, Ready, receive as receive_from_sandbox};

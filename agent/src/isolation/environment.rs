@@ -106,6 +106,10 @@ pub(super) fn for_inside(outside: &Variables, defaults: Variables, sandbox: &San
     let quiet = QUIET_VARIABLES.into_iter().filter(|_| !sandbox.is_network_open).map(|name| (name, "1"));
     env.extend(fixed.into_iter().chain([user]).chain(quiet).map(|(name, value)| (name.into(), value.into())));
     env.insert("GIT_CONFIG_SYSTEM".into(), format!("{SHOWN}/gitconfig"));
+    if !sandbox.listed_remotes.is_empty() {
+        // Cargo's own git does not read those settings.
+        env.insert("CARGO_NET_GIT_FETCH_WITH_CLI".into(), "true".into());
+    }
     // rustup looks for its toolchains below `HOME`.
     let rustup = sandbox.bubblewrap.listed.iter().find(|dir| !is_container && dir.ends_with(".rustup"));
     env.extend(rustup.map(|dir| ("RUSTUP_HOME".into(), dir.display().to_string())));
