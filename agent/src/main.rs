@@ -46,6 +46,9 @@ fn main() -> ExitCode {
     if command == isolation::INIT {
         return isolation::init::main();
     }
+    if command == isolation::REDIRECT {
+        return isolation::redirection::main();
+    }
     if command == isolation::EXEC_INSIDE {
         return entrypoint::exec_in_new_session();
     }

@@ -64,13 +64,21 @@ fn is_listed(address: SocketAddr, listed: &str) -> bool {
     })
 }
 
-pub(super) fn may_reach(address: SocketAddr, listed: &str, allows_lan: bool) -> bool {
+/// Which addresses need no entry in `egress_private`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Public,
+    /// For a repository that a person has chosen, which may lie in the company's network.
+    PublicAndLan,
+}
+
+pub(super) fn may_reach(address: SocketAddr, listed: &str, reach: Reach) -> bool {
     // A public address of this host leads past its firewall.
     let is_own = || UdpSocket::bind((canonical(address.ip()), 0)).is_ok();
     is_listed(address, listed)
         || match scope(address.ip()) {
             Scope::Public => !is_own(),
-            Scope::Lan => allows_lan,
+            Scope::Lan => reach == Reach::PublicAndLan,
             Scope::Special => false,
         }
 }

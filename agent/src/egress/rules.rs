@@ -1,7 +1,7 @@
 //! Decides which hosts a sandbox may reach.
 
 use std::collections::BTreeMap;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::{fmt, io};
 
@@ -24,18 +24,36 @@ pub struct Target {
     pub(super) port: u16,
 }
 
+pub(super) fn is_name(host: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label)
+}
+
 impl Target {
     pub fn of(uri: &Uri) -> Option<Self> {
         let host = uri.host()?.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
-        let is_label = |label: &str| {
-            !label.is_empty()
-                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-        };
-        let is_valid = host.parse::<Ipv6Addr>().is_ok()
-            || (host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label));
+        let is_valid = host.parse::<Ipv6Addr>().is_ok() || is_name(&host);
         let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
         let port = uri.port_u16().unwrap_or(default_port);
         (is_valid && port > 0).then_some(Self { host, port })
+    }
+
+    /// As in a URL with this scheme.
+    pub(super) fn authority(&self, scheme: &str) -> String {
+        let text = self.to_string();
+        text.strip_suffix(if scheme == "http" { ":80" } else { ":443" }).unwrap_or(&text).into()
+    }
+
+    pub(super) fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    }
+
+    /// Whether this is one of the other ways in which a server inside names itself.
+    pub(super) fn is_sandbox(&self, hostname: &str) -> bool {
+        let is_own = |address: IpAddr| address.is_unspecified() || address == super::resolver::OWN_ADDRESS;
+        self.host == hostname || self.host.ends_with(".localhost") || self.host.parse().is_ok_and(is_own)
     }
 
     fn matches(&self, pattern: &str) -> bool {
@@ -85,7 +103,7 @@ impl Rules {
     pub fn judge(&self, target: &Target) -> Decision<'_> {
         match self.network.as_str() {
             "open" => Decision::Allow,
-            "listed" if self.hosts.iter().any(|pattern| target.matches(pattern)) => Decision::Allow,
+            "listed" if self.lists(target) => Decision::Allow,
             "listed" => {
                 self.denied.get(&target.to_string()).map_or(Decision::Ask, |why| Decision::Denied(why))
             }
@@ -93,13 +111,29 @@ impl Rules {
         }
     }
 
-    /// Whether only a person can decide about `target`, which is `HOST:PORT`.
+    pub(super) fn lists(&self, target: &Target) -> bool {
+        self.hosts.iter().any(|pattern| target.matches(pattern))
+    }
+
+    /// The hosts that are listed by their address, which a program uses without asking the resolver.
+    pub(crate) fn listed_addresses(&self) -> Vec<Ipv4Addr> {
+        let addresses =
+            self.hosts.iter().filter_map(|pattern| split_port(pattern).0.parse::<Ipv4Addr>().ok());
+        addresses.filter(|address| !address.is_loopback() && !address.is_unspecified()).collect()
+    }
+
+    /// `target` is `HOST:PORT`.
+    fn judge_text(&self, target: &str) -> Option<Decision<'_>> {
+        Some(self.judge(&Target::of(&target.parse().ok()?)?))
+    }
+
+    /// Whether only a person can decide about `target`.
     pub(crate) fn needs_answer(&self, target: &str) -> bool {
-        target
-            .parse()
-            .ok()
-            .and_then(|uri| Target::of(&uri))
-            .is_some_and(|target| self.judge(&target) == Decision::Ask)
+        self.judge_text(target) == Some(Decision::Ask)
+    }
+
+    pub(crate) fn allows(&self, target: &str) -> bool {
+        self.judge_text(target) == Some(Decision::Allow)
     }
 }
 

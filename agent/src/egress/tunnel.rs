@@ -1,20 +1,19 @@
-//! Carries the bytes of a `CONNECT`. One address serves many sites, so the name in a TLS hello must be the one that was allowed.
+//! Carries the bytes of a tunnel. One address serves many sites, so the name in a TLS hello must be the one that was allowed.
 
 use std::io;
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use stratavore_journal::Traffic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::rules::Target;
 use super::{Direction, Egress, splice};
 
-const TLS_HANDSHAKE_RECORD: u8 = 22;
+pub(super) const TLS_HANDSHAKE_RECORD: u8 = 22;
 const TLS_PORT: u16 = 443;
 /// A fatal alert "access denied".
-const TLS_REFUSAL: [u8; 7] = [21, 3, 3, 0, 2, 2, 49];
+pub(super) const TLS_REFUSAL: [u8; 7] = [21, 3, 3, 0, 2, 2, 49];
 const HELLO_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -65,14 +64,18 @@ impl Egress {
             match judge_opening(&opening, target) {
                 Opening::Accepted => break,
                 Opening::Refused(reason) => {
-                    self.count(target, Traffic { refused: 1, reason: reason.into(), ..Traffic::default() });
+                    self.count_refusal(target, reason);
                     return inside.write_all(&TLS_REFUSAL).await;
                 }
                 Opening::Incomplete => {}
             }
             let mut greeting = Vec::new();
             tokio::select! {
-                read = inside.read_buf(&mut opening) => if read? == 0 { return Ok(()) },
+                read = inside.read_buf(&mut opening) => if read? == 0 {
+                    // A client that only listens can still get the rest.
+                    outside.shutdown().await?;
+                    return splice::one_way(&outside, &inside, |bytes| count(Direction::Received, bytes)).await;
+                },
                 read = outside.read_buf(&mut greeting) => match read? {
                     0 => return Ok(()),
                     bytes => inside.write_all(&greeting).await.map(|()| count(Direction::Received, bytes))?,

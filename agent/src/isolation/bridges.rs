@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_proto::access::Access;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 
-use super::SandboxContext;
-use crate::egress::{Egress, splice};
+use super::started::Control;
+use super::wire::{self, Request};
+use super::{SandboxContext, redirection};
+use crate::egress::{ConnectInside, Egress, git, splice};
 
 /// For each socket. Further connections wait.
 const CONNECTIONS_MAX: usize = 512;
@@ -30,19 +32,25 @@ pub(super) fn start_tasks(egress: &Arc<Egress>) -> io::Result<Handle> {
 /// Call this within that thread's runtime.
 pub(super) fn serve(
     listeners: [OwnedFd; 3],
+    control: &Arc<Control>,
     egress: &Arc<Egress>,
     context: &SandboxContext,
     access_socket: String,
 ) -> io::Result<()> {
     listeners.iter().try_for_each(|listener| rustix::io::ioctl_fionbio(listener, true))?;
     let [proxy, model, access] = listeners;
-    let (proxy, model) = (TcpListener::from_std(proxy.into())?, TcpListener::from_std(model.into())?);
+    let model = TcpListener::from_std(model.into())?;
     let access = UnixListener::from_std(access.into())?;
 
-    let egress = Arc::clone(egress);
-    tokio::spawn(
-        async move { accept_all(|| proxy.accept(), |stream| Arc::clone(&egress).serve(stream)).await },
-    );
+    if egress.git().has_remotes() {
+        let listener = wire::request_socket(&control.open_connection()?, &Request::Listen(git::PORT))?;
+        spawn_server(listener, egress, Egress::serve_git)?;
+    }
+    let control = Arc::clone(control);
+    let connect_inside: ConnectInside = Arc::new(move |port| {
+        wire::request_socket(&control.open_connection()?, &Request::Connect(port)).map(Into::into)
+    });
+    spawn_server(proxy, egress, move |egress, stream| egress.serve(stream, Arc::clone(&connect_inside)))?;
     let proxy_dir = stratavore_proxy::Dir(context.data_dir.join(crate::data_dir::PROXY_DIR));
     tokio::spawn(async move {
         let bridge = |inside: TcpStream| {
@@ -64,6 +72,27 @@ pub(super) fn serve(
             }
         };
         accept_all(|| access.accept(), bridge).await;
+    });
+    Ok(())
+}
+
+/// Call this within that thread's runtime too.
+pub(super) fn serve_redirection(sockets: redirection::Sockets, egress: &Arc<Egress>) -> io::Result<()> {
+    rustix::io::ioctl_fionbio(&sockets.queries, true)?;
+    tokio::spawn(Arc::clone(egress).serve_names(UdpSocket::from_std(sockets.queries.into())?));
+    spawn_server(sockets.connections, egress, Egress::serve_redirected)
+}
+
+fn spawn_server<Serving: Future<Output = io::Result<()>> + Send + 'static>(
+    listener: OwnedFd,
+    egress: &Arc<Egress>,
+    serve: impl Fn(Arc<Egress>, TcpStream) -> Serving + Send + Sync + 'static,
+) -> io::Result<()> {
+    rustix::io::ioctl_fionbio(&listener, true)?;
+    let listener = TcpListener::from_std(listener.into())?;
+    let egress = Arc::clone(egress);
+    tokio::spawn(async move {
+        accept_all(|| listener.accept(), |stream| Box::pin(serve(Arc::clone(&egress), stream))).await
     });
     Ok(())
 }

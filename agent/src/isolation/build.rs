@@ -51,9 +51,12 @@ pub(super) fn build(
     let network: Vec<_> = match holder {
         Some(pid) => {
             let proxies = proxy_variables().map(|(name, value)| format!("--build-arg={name}={value}"));
+            let name_files = ["hosts", "resolv.conf"]
+                .map(|name| format!("--volume={}:/etc/{name}:ro", context.run.shown().join(name).display()));
             [format!("--network=ns:/proc/{pid}/ns/net"), "--http-proxy=false".into()]
                 .into_iter()
                 .chain(proxies)
+                .chain(name_files)
                 .collect()
         }
         None => {

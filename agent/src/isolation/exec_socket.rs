@@ -19,7 +19,6 @@ pub(super) const SOCKET: &str = "door.sock";
 pub(super) const DEFAULTS_FILE: &str = "defaults.json";
 /// How long a new run's warden may take to open the socket.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 fn open(run: &RunDir) -> io::Result<UnixStream> {
@@ -44,11 +43,7 @@ pub(crate) fn wake(run: &RunDir) {
 
 /// Connects to a port on the sandbox's loopback interface. This blocks.
 pub(crate) fn connect(run: &RunDir, port: u16) -> io::Result<TcpStream> {
-    let connection = open(run)?;
-    connection.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    wire::send(&connection, &Request::Connect(port), &[])?;
-    let (_, mut streams) = wire::receive::<bool>(&connection)?;
-    streams.pop().map(TcpStream::from).ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
+    wire::request_socket(&open(run)?, &Request::Connect(port)).map(TcpStream::from)
 }
 
 /// Starts a program inside, with the stdin, stdout and stderr of this process.

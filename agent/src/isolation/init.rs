@@ -24,7 +24,7 @@ use super::EXEC_INSIDE;
 use super::sandbox::{AGENT_HOME, BIN, EGRESS_PORT, MODEL_PORT, OWN_PROGRAM};
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 
-/// In place of the warden's socket: only change to the user that follows, if any.
+/// In place of the warden's socket: only change to the user that follows, if any, and send a socket over stdin.
 pub(super) const PROBE: &str = "--probe";
 /// For an image that names none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -44,10 +44,16 @@ struct Children {
 pub fn main() -> ExitCode {
     let argument = |at| std::env::args().nth(at).unwrap_or_default();
     let result = match argument(2).as_str() {
-        PROBE => change_user(argument(3).parse().ok()),
+        PROBE => probe(argument(3).parse().ok()),
         socket => serve(Path::new(socket)),
     };
     ExitCode::from(u8::from(result.inspect_err(|error| eprintln!("{error}")).is_err()))
+}
+
+fn probe(uid: Option<u32>) -> io::Result<()> {
+    change_user(uid)?;
+    let channel = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    wire::send(&channel, &(), &[TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.as_fd()])
 }
 
 fn change_user(uid: Option<u32>) -> io::Result<()> {
@@ -103,9 +109,15 @@ impl Children {
         match wire::receive(&connection)? {
             (Request::Run(run), stdio) => self.run(run, stdio, Arc::new(connection)),
             (Request::Connect(port), _) => {
-                let loopback: [SocketAddr; 2] =
-                    [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+                let loopback: [SocketAddr; 3] = [
+                    (Ipv4Addr::LOCALHOST, port).into(),
+                    (Ipv6Addr::LOCALHOST, port).into(),
+                    (crate::egress::resolver::OWN_ADDRESS, port).into(),
+                ];
                 wire::send(&connection, &true, &[TcpStream::connect(&loopback[..])?.as_fd()])
+            }
+            (Request::Listen(port), _) => {
+                wire::send(&connection, &true, &[TcpListener::bind((Ipv4Addr::LOCALHOST, port))?.as_fd()])
             }
             (Request::Wake, _) => wakeup::wake_all(Path::new(AGENT_HOME)),
         }

@@ -24,7 +24,9 @@ pub(crate) mod exec_socket;
 pub(crate) mod images;
 pub mod init;
 mod mounts;
+mod name_files;
 pub(crate) mod offer;
+pub mod redirection;
 mod removal;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;
@@ -58,6 +60,8 @@ pub const EXEC_SANDBOXED: &str = "session-exec-sandboxed";
 pub const EXEC_INSIDE: &str = "sandbox-exec";
 /// As the first argument, this selects the first process of a sandbox.
 pub const INIT: &str = "sandbox-init";
+/// As the first argument, this selects the process that sets up a sandbox's network.
+pub const REDIRECT: &str = "sandbox-network";
 /// As the first argument, this selects the program that builds an environment, inside its sandbox.
 pub const BUILD: &str = "environment-build";
 /// As the first argument, this selects a warden that only builds an environment.

@@ -9,18 +9,19 @@ use super::SandboxContext;
 use super::bubblewrap::Mount;
 use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
 use super::{find_program, own_executable};
-use crate::egress::git;
+use crate::egress::git::Git;
 
 /// The files in which coding agents keep a login, relative to a home directory.
 const LOGIN_FILES: [&str; 2] = [".claude/.credentials.json", ".codex/auth.json"];
 
-pub(super) fn prepare(context: &SandboxContext) -> io::Result<Vec<Mount>> {
+pub(super) fn prepare(context: &SandboxContext, git: &Git) -> io::Result<Vec<Mount>> {
     let (run, sandbox) = (&context.run, &context.sandbox);
     [run.shown(), run.shown().join("bin"), run.shown().join("programs")]
         .iter()
         .try_for_each(|dir| create_dir_with_mode(dir, 0o755))?;
     create_dir_with_mode(&run.tmp(), 0o1777)?;
-    run.show_file("gitconfig", git::configuration(&sandbox.remotes()))?;
+    create_dir_with_mode(&run.shown().join("git"), 0o755)?;
+    git.files(SHOWN).into_iter().try_for_each(|(name, content)| run.show_file(name, content))?;
     run.show_file("bin/stratavore-agent", "")?;
     let mut mounts = vec![
         Mount::read_only(run.shown(), SHOWN),
@@ -45,6 +46,7 @@ pub(super) fn prepare(context: &SandboxContext) -> io::Result<Vec<Mount>> {
             ["passwd", "group"].map(|name| Mount::read_only(run.shown().join(name), format!("/etc/{name}"))),
         );
     }
+    mounts.extend(super::name_files::write(context)?);
     let programs = stratavore_adapter::CODING_AGENTS.iter().map(|agent| agent.program).chain(["stratavore"]);
     for name in programs {
         mounts.extend(show_program(context, name)?);

@@ -1,15 +1,17 @@
 //! Finds out whether this host can provide sandboxes and containers, and why not. `stratavore doctor` turns the features into remedies.
 
 use std::io::ErrorKind;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use tracing::info;
 
 use super::bubblewrap::Mount;
+use super::redirection::Redirection;
 use super::runtime::Runtime;
 use super::sandbox::{BubblewrapSettings, OWN_PROGRAM};
-use super::{INIT, init, own_executable};
+use super::{INIT, init, own_executable, wire};
 use crate::config::AgentSection;
 
 /// What this host offers.
@@ -18,6 +20,7 @@ pub(crate) struct Offer {
     /// The error is the last word of the feature that names the cause.
     pub(crate) bubblewrap: Result<BubblewrapSettings, &'static str>,
     pub(crate) runtime: Result<Runtime, &'static str>,
+    pub(crate) redirection: Result<Redirection, &'static str>,
     has_overlays: bool,
 }
 
@@ -41,10 +44,17 @@ impl Offer {
                 .filter_map(|dir| dir.canonicalize().ok())
                 .collect(),
         };
-        let bubblewrap = try_out(&bubblewrap).map(|()| bubblewrap);
+        let socket = try_out(&bubblewrap);
+        let redirection = socket.as_ref().map_err(|cause| *cause).and_then(try_redirection);
+        let bubblewrap = socket.map(|_| bubblewrap);
         let runtime = Runtime::find(&config.container_runtime)
             .and_then(|runtime| bubblewrap.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
-        Self { has_overlays: bubblewrap.is_ok() && super::bubblewrap::mounts_layers(), bubblewrap, runtime }
+        Self {
+            has_overlays: bubblewrap.is_ok() && super::bubblewrap::mounts_layers(),
+            redirection,
+            bubblewrap,
+            runtime,
+        }
     }
 
     /// Whether a sandbox, or a container of `runtime`, can be asked for overlays.
@@ -65,19 +75,37 @@ impl Offer {
                 ["isolation:container", kind].into_iter().chain(rootless).map(Into::into).collect()
             }
         };
-        [vec![sandbox], container].concat()
+        let redirection = self.redirection.as_ref().err().filter(|_| self.bubblewrap.is_ok());
+        let redirection = redirection.map(|cause| format!("no-redirection:{cause}"));
+        [sandbox].into_iter().chain(container).chain(redirection).collect()
     }
 }
 
-fn try_out(bubblewrap: &BubblewrapSettings) -> Result<(), &'static str> {
+fn try_redirection(socket: &OwnedFd) -> Result<Redirection, &'static str> {
+    let redirection = Redirection::find().ok_or("programs")?;
+    redirection.set_up(socket.as_fd(), &[]).map(|_| redirection).map_err(|error| {
+        info!(cause = %error, "this host cannot redirect the connections of sandboxes");
+        "refused"
+    })
+}
+
+/// Returns a socket of the sandbox, which keeps its network namespace alive.
+fn try_out(bubblewrap: &BubblewrapSettings) -> Result<OwnedFd, &'static str> {
+    let (channel, inner_end) = UnixStream::pair().map_err(|_| "other")?;
+    channel.set_nonblocking(true).map_err(|_| "other")?;
     let uid = bubblewrap.uid.map(|uid| uid.to_string()).unwrap_or_default();
     let mut command = bubblewrap.sandbox_command(
         &[Mount::read_only(own_executable(), OWN_PROGRAM)],
         &[],
         &[INIT, init::PROBE, &uid],
     );
-    let message = match command.stdin(Stdio::null()).output() {
-        Ok(output) if output.status.success() => return Ok(()),
+    let message = match command.stdin(OwnedFd::from(inner_end)).output() {
+        Ok(output) if output.status.success() => {
+            return wire::receive::<()>(&channel)
+                .ok()
+                .and_then(|(_, mut sockets)| sockets.pop())
+                .ok_or("other");
+        }
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => return Err("bubblewrap"),
         Err(error) => error.to_string(),

@@ -96,6 +96,7 @@ impl Runtime {
             "--cap-drop=ALL",
         ]);
         command.args(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
+        command.arg(format!("--hostname={}", super::name_files::hostname()));
         command.args(CAPABILITIES.map(|name| format!("--cap-add={name}")));
         // Docker's root is the host's, whose files a host agent of another user could not save.
         let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());

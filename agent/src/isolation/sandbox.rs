@@ -62,6 +62,8 @@ pub(crate) struct Sandbox {
     pub(crate) environment_bounds: Bounds,
     /// Whether overlays are worth a try on this host.
     pub(crate) mounts_layers: bool,
+    /// `None` on a host that cannot redirect connections.
+    pub(crate) redirection: Option<super::redirection::Redirection>,
 }
 
 /// What bubblewrap shows of this host, and as whom.

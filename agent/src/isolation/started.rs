@@ -36,6 +36,8 @@ pub(super) struct Started {
     pub(super) control: Arc<Control>,
     pub(super) ready: Ready,
     pub(super) pid: i32,
+    /// Whether programs that know nothing of the proxy reach it.
+    pub(super) is_redirected: bool,
     /// Waits for bubblewrap or the container runtime, and returns what that has said.
     runtime: JoinHandle<String>,
 }
@@ -140,7 +142,7 @@ impl Started {
             .map_err(|_| failure("passes no sockets out of a container, as runc and crun do".into()))?;
         let control = Arc::new(Control { stream, sending: Mutex::default(), is_stopping: false.into() });
         control_slot.set(Arc::clone(&control)).ok();
-        Ok((Self { name: String::new(), control, ready, pid, runtime }, listeners))
+        Ok((Self { name: String::new(), control, ready, pid, is_redirected: false, runtime }, listeners))
     }
 
     /// The variables of a `devcontainer.json`.

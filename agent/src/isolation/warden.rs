@@ -45,10 +45,10 @@ pub(crate) fn run(
     worker: &dyn FileWorker,
     program: Program<'_>,
 ) -> Result<ExitCode, Error> {
-    let mounts = mounts::prepare(context)?;
+    let warden = Warden::new(context, worker)?;
+    let mounts = mounts::prepare(context, warden.egress.git())?;
     // Early, so that `exec` waits for an image instead of finding no sandbox.
     let exec_listener = context.run.with_socket(exec_socket::SOCKET, UnixListener::bind)?;
-    let warden = Warden::new(context, worker)?;
     let mut log = match &program {
         Program::Session(log, _) => log.clone().kept_in(&context.run.0),
         Program::Command(_) => StartLog::default(),
@@ -86,8 +86,8 @@ pub(crate) fn run(
 
 /// Only provides the image and the environment.
 pub(crate) fn warm(context: &SandboxContext, worker: &dyn FileWorker) -> Result<(), Error> {
-    mounts::prepare(context)?;
     let warden = Warden::new(context, worker)?;
+    mounts::prepare(context, warden.egress.git())?;
     warden.warm(&warden.images().map(|images| warden.provide_image(&images)).transpose()?.unwrap_or_default())
 }
 
@@ -108,7 +108,7 @@ fn print_notes(ready: &Ready) {
 pub(super) struct Warden<'a> {
     pub(super) context: &'a SandboxContext,
     pub(super) worker: &'a dyn FileWorker,
-    egress: Arc<Egress>,
+    pub(super) egress: Arc<Egress>,
     /// Runs the proxy and the bridges.
     tasks: tokio::runtime::Handle,
 }
@@ -121,11 +121,8 @@ impl<'a> Warden<'a> {
             shared_dir: context.sessions_run.0.clone(),
             runner_dir: context.runner_dir.clone(),
             private_addresses: sandbox.private_addresses.clone(),
-            git: git::Git {
-                remotes: sandbox.remotes(),
-                login: environment::git_login(),
-                branch: sandbox.pinned.branch.clone(),
-            },
+            hostname: super::name_files::hostname().to_lowercase(),
+            git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
         });
         Ok(Self { context, worker, tasks: bridges::start_tasks(&egress)?, egress })
     }
@@ -260,9 +257,20 @@ impl<'a> Warden<'a> {
         let access = environment::given(access::VARIABLE).and_then(|text| Access::parse(&text));
         let setup =
             Setup { uid, access_socket: access.map_or_else(|| "stratavore".into(), |access| access.socket) };
-        let (started, listeners) = Started::spawn(self.context, command, &setup)?;
+        let (mut started, listeners) = Started::spawn(self.context, command, &setup)?;
         let _in_runtime = self.tasks.enter();
-        bridges::serve(listeners, &self.egress, self.context, setup.access_socket)?;
+        if let Some(redirection) = &self.context.sandbox.redirection {
+            match redirection.set_up(listeners[0].as_fd(), &self.egress.rules().listed_addresses()) {
+                Ok(sockets) => {
+                    bridges::serve_redirection(sockets, &self.egress)?;
+                    started.is_redirected = true;
+                }
+                Err(error) => say(&format!(
+                    "only programs that follow proxy variables reach the network, since connections cannot be redirected: {error}"
+                )),
+            }
+        }
+        bridges::serve(listeners, &started.control, &self.egress, self.context, setup.access_socket)?;
         Ok(started)
     }
 

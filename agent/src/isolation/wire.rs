@@ -7,6 +7,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 /// More than the kernel accepts as the arguments and environment of a program.
 const MESSAGE_BYTES_MAX: u32 = 16 << 20;
 const DESCRIPTORS_MAX: usize = 3;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The warden's first message.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -56,6 +58,8 @@ pub(super) enum Request {
     Run(Run),
     /// A connection to this port comes back, with the message `true`.
     Connect(u16),
+    /// A socket that listens on this port comes back, in the same way.
+    Listen(u16),
     /// Files in the coding agent's home have changed.
     Wake,
 }
@@ -75,6 +79,14 @@ pub(super) struct Run {
 pub enum Exit {
     Code(i32),
     Signal(i32),
+}
+
+/// Makes a request whose answer is a socket. This blocks.
+pub(super) fn request_socket(connection: &UnixStream, request: &Request) -> io::Result<OwnedFd> {
+    connection.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    send(connection, request, &[])?;
+    let (_, mut sockets) = receive::<bool>(connection)?;
+    sockets.pop().ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
 }
 
 pub(super) fn send(

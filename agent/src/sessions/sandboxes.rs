@@ -51,6 +51,7 @@ impl Sessions {
             environment_bounds: self.environment_bounds(),
             mounts_layers: self.config.environment_overlays && self.offer.mounts_layers(runtime.as_ref()),
             runtime: runtime.map(|runtime| runtime.with_limits(cpu_milli, memory_bytes)),
+            redirection: self.offer.redirection.clone().ok(),
             image: asked.image.clone(),
             has_files_of_runner: asked.has_files_of_runner,
             pinned: Default::default(),

@@ -40,7 +40,7 @@ mod wait;
 pub mod wire;
 pub mod zygote;
 
-pub(crate) use fork::{die_by_signal, release_terminal, terminate_namespace};
+pub(crate) use fork::{die_by_signal, namespaces_of, release_terminal, terminate_namespace};
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

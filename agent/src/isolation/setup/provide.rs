@@ -279,7 +279,7 @@ impl Warden<'_> {
         context.sandbox.create_files_dir(&context.files)?;
         create_dir_with_mode(&context.files.join("tree"), 0o755)?;
         context.sandbox.hand_over(&context.files.join("tree"))?;
-        let mut mounts = mounts::prepare(&context)?;
+        let mut mounts = mounts::prepare(&context, self.egress.git())?;
         mounts.push(Mount::read_only(self.context.files.join("tree"), SOURCE));
         let order = Order {
             commands: context.creation_commands(file),

@@ -212,6 +212,23 @@ fn close_range(from: u32, to: u32) {
     }
 }
 
+/// The network namespace of a socket, and the user namespace that owns it.
+pub(crate) fn namespaces_of(socket: &OwnedFd) -> io::Result<(OwnedFd, OwnedFd)> {
+    const SIOCGSKNS: libc::Ioctl = 0x894C;
+    let ask = |of: &OwnedFd, request| {
+        // SAFETY: both requests take no argument.
+        match unsafe { libc::ioctl(of.as_raw_fd(), request, 0) } {
+            ..0 => Err(io::Error::last_os_error()),
+            // SAFETY: asked of a socket and of a namespace, they return a new descriptor.
+            descriptor => Ok(unsafe { OwnedFd::from_raw_fd(descriptor) }),
+        }
+    };
+    rustix::net::sockopt::socket_type(socket)?;
+    let network = ask(socket, SIOCGSKNS)?;
+    let user = ask(&network, libc::NS_GET_USERNS)?;
+    Ok((network, user))
+}
+
 /// Reaps one child, if one has ended, and returns its exit status and resource usage. Does not block.
 pub(super) fn try_reap_child() -> WaitResult {
     wait_with(libc::WNOHANG)
