@@ -1,6 +1,6 @@
 #cloud-config
 # Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/reference/machines.md explains them.
-packages: [bubblewrap, curl, git]
+packages: [bubblewrap, curl, git, nftables]
 write_files:
   - path: /run/stratavore-token
     permissions: "0600"

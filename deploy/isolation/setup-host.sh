@@ -220,6 +220,7 @@ if [ "$action" = undo ]; then
 fi
 
 is_installed bwrap || echo "missing: bubblewrap, which sandboxes and containers need"
+is_installed nft || echo "missing: nftables, without which sandboxed programs that ignore proxies have no network"
 set_up_apparmor
 set_up_podman
 if [ -z "$changed" ]; then

@@ -88,7 +88,7 @@ fn the_agents_unit_has_nothing_that_breaks_bubblewrap() {
 
 /// The files of a host with podman and Ubuntu's restriction of user namespaces. Another user has the first ids that the script tries.
 const RESTRICTED_HOST: &str = "mkdir -p etc/apparmor.d usr/bin proc/sys/kernel sys/kernel/security/apparmor
-    for program in bwrap podman newuidmap apparmor_parser; do install /bin/true usr/bin/$program; done
+    for program in bwrap nft podman newuidmap apparmor_parser; do install /bin/true usr/bin/$program; done
     echo 1 >proc/sys/kernel/apparmor_restrict_unprivileged_userns
     echo 'bwrap (enforce)' >sys/kernel/security/apparmor/profiles
     echo stratavore-agent:x:990:990::/:/bin/sh >etc/passwd

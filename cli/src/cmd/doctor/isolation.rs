@@ -24,7 +24,7 @@ struct Cause {
 /// Many hosts are not meant to run containers, so this is no warning.
 const NO_RUNTIME: &str = "no-container:runtime";
 
-static CAUSES: [Cause; 8] = [
+static CAUSES: [Cause; 10] = [
     Cause {
         feature: "no-sandbox:bubblewrap",
         reason: "bubblewrap is not installed",
@@ -68,6 +68,16 @@ static CAUSES: [Cause; 8] = [
         reason: "containers need a working sandbox, in which their checkpoints are taken",
         remedy: "do what the check `sandbox` says for these hosts",
     },
+    Cause {
+        feature: "no-redirection:programs",
+        reason: "nft or ip is not installed, so in sandboxes only programs that follow proxy variables reach listed hosts",
+        remedy: "install the packages nftables and iproute2 (or iproute) there",
+    },
+    Cause {
+        feature: "no-redirection:refused",
+        reason: "the system refuses the rules, so in sandboxes only programs that follow proxy variables reach listed hosts",
+        remedy: "load the kernel modules nft_chain_nat and nft_redir there, or find the reason in the host agent's log",
+    },
 ];
 
 /// Stands for `no-sandbox:other`, and for the causes that only a newer host agent knows.
@@ -107,6 +117,8 @@ pub(super) fn checks(hosts: &[Host]) -> Vec<Check> {
     let mut checks: Vec<Check> = check_process(&ready).into_iter().collect();
     checks.extend(check_level(&ready, "sandbox"));
     checks.extend(check_level(&ready, "container"));
+    checks.extend(check_level(&ready, "redirection"));
+    checks.extend(check_hidden_path(&ready));
     checks.extend(check_rootless_limits(&ready));
     checks.extend(check_older_agents(&ready));
     checks
@@ -146,6 +158,18 @@ fn check_level(hosts: &[&Host], level: &str) -> Vec<Check> {
         }
     };
     group(hosts, |host| reported_cause(host, level)).into_iter().map(check).collect()
+}
+
+/// Most people have something on their `PATH` that no session needs, so this is no warning.
+fn check_hidden_path(hosts: &[&Host]) -> Vec<Check> {
+    let groups =
+        group(hosts, |host| host.features.iter().find_map(|feature| feature.strip_prefix("sandbox-hides:")));
+    let check = |(dirs, names): (&str, String)| {
+        let detail = format!("sandboxes on {names} lack programs of {}", dirs.replace(':', ", "));
+        let next = format!("if sessions need them, list the directories in agent.sandbox_paths; {RESTART}");
+        Check { next: Some(next), ..Check::ok("sandbox PATH", detail) }
+    };
+    groups.into_iter().map(check).collect()
 }
 
 /// Rootless podman is given no limits, so only the runner's own cgroup can enforce them.

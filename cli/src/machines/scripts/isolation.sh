@@ -7,20 +7,20 @@ briefly() { timeout -k 10 90 "$@"; }
 # Only the download has a time limit, since an interrupted dpkg needs repair. needrestart would restart other services.
 install_with_apt() {
   set -- env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y --no-install-recommends --no-remove \
-    -o DPkg::Lock::Timeout=60 bubblewrap
+    -o DPkg::Lock::Timeout=60 "$1"
   # A new machine may have no lists of packages, or stale ones.
   { briefly "$@" --download-only || { briefly apt-get update && briefly "$@" --download-only; }; } && "$@"
 }
 
-install_bubblewrap() {
+install_package() {
   if has apt-get; then
-    install_with_apt
+    install_with_apt "$1"
   elif has dnf; then
-    briefly dnf install -y bubblewrap
+    briefly dnf install -y "$1"
   elif has zypper; then
-    briefly zypper --non-interactive install bubblewrap
+    briefly zypper --non-interactive install "$1"
   elif has pacman; then
-    briefly pacman -S --noconfirm bubblewrap
+    briefly pacman -S --noconfirm "$1"
   else
     false
   fi
@@ -35,24 +35,31 @@ isolation_changed() {
 read_setup_line() {
   case $1 in
     installed:* | removed:*) isolation_changed "$1" ;;
-    "missing: bubblewrap"* | unchanged:* | kept:* | next:* | "") ;;
+    "missing: bubblewrap"* | "missing: nftables"* | unchanged:* | kept:* | next:* | "") ;;
     *) say note "stratavore-setup-host: $1" ;;
   esac
+}
+
+# Usage: provide_package PROGRAM PACKAGE WHO-NEEDS-IT
+provide_package() {
+  if has "$1" || [ -x "/usr/sbin/$1" ]; then
+    :
+  elif [ -z "$adds_packages" ]; then
+    say note "$2 is missing; $3 need it"
+  elif install_package "$2"; then
+    isolation_changed "installed: $2"
+  else
+    say note "$2 is missing, and could not be installed; for $3, install it and restart stratavore-agent"
+  fi
 }
 
 prepare_isolation() {
   # It has arrived as a text. The package of an older release has no such script.
   [ ! -f "$setup" ] || [ -x "$setup" ] || chmod 755 "$setup" || :
-  if has bwrap; then
-    :
-  elif [ "$scope" = user ] || [ -n "$restarts" ]; then
-    # An upgrade adds no package.
-    say note "bubblewrap is missing; sandboxes and containers need it"
-  elif install_bubblewrap && has bwrap; then
-    isolation_changed "installed: bubblewrap"
-  else
-    say note "bubblewrap is missing, and could not be installed; for sandboxes and containers, install it and restart stratavore-agent"
-  fi
+  # An upgrade adds no package.
+  if [ "$scope" = user ] || [ -n "$restarts" ]; then adds_packages=; else adds_packages=yes; fi
+  provide_package bwrap bubblewrap "sandboxes and containers"
+  ! has bwrap || provide_package nft nftables "sandboxed programs that ignore proxies"
   if [ "$scope" = system ] && [ -f "$setup" ]; then
     each "$(sh "$setup" </dev/null 2>&1 9<&- || :)$newline" read_setup_line
   fi
