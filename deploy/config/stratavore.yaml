@@ -134,7 +134,8 @@ agent:
   accounts_dir: /var/lib/stratavore-accounts
   uid_min: 2100000000       # user and group ids of those accounts
   uid_max: 2100999999
-  sandbox_paths: ""         # further directories that sandboxes can read, such as /home/ci/.rustup
+  sandbox_paths: ""         # further directories that sandboxes can read, such as /srv/fixtures
+  sandbox_toolchains: true  # sandboxes get the toolchains of nvm, pyenv, rustup and the like
   egress_private: ""        # private addresses that sandboxes may reach, such as 10.1.0.0/16, 10.2.0.5:4873
   container_runtime: ""     # podman, docker or a path; empty: podman, or Docker where only that exists
   images_max: 10            # how many unused images that were pulled or built for sessions are kept

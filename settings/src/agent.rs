@@ -47,8 +47,10 @@ pub struct AgentSection {
     /// The user and group ids of those accounts, which nothing else may use.
     pub uid_min: u32,
     pub uid_max: u32,
-    /// Comma-separated directories that sandboxes can read beside the system's, such as toolchains below a home directory.
+    /// Comma-separated directories that sandboxes can read beside the system's, such as shared data.
     pub sandbox_paths: String,
+    /// Sandboxes get the toolchains that known version managers have put on the host agent's `PATH`.
+    pub sandbox_toolchains: bool,
     /// Comma-separated `ADDRESS[/BITS][:PORT]` that the egress proxy connects to although they are not public.
     pub egress_private: String,
     /// The program that runs containers. Empty means podman, or Docker where only that exists.
@@ -80,6 +82,7 @@ impl Default for AgentSection {
             uid_min: 2_100_000_000,
             uid_max: 2_100_999_999,
             sandbox_paths: String::new(),
+            sandbox_toolchains: true,
             egress_private: String::new(),
             container_runtime: String::new(),
             images_max: 10,

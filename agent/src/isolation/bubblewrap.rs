@@ -108,9 +108,18 @@ impl BubblewrapSettings {
         command
     }
 
-    /// Runs this program with `arguments` as the first process of a sandbox.
-    pub(super) fn sandbox_command(&self, mounts: &[Mount], layers: &[Layer], arguments: &[&str]) -> Command {
+    /// Runs this program with `arguments` as the first process of a sandbox. `links` are made inside, with their targets.
+    pub(super) fn sandbox_command(
+        &self,
+        mounts: &[Mount],
+        layers: &[Layer],
+        links: &[(PathBuf, PathBuf)],
+        arguments: &[&str],
+    ) -> Command {
         let mut command = self.command(mounts);
+        for (link, target) in links {
+            command.arg("--dir").arg(link.parent().unwrap_or(link)).arg("--symlink").args([target, link]);
+        }
         for Layer { lower, upper, work, to } in layers {
             command.arg("--overlay-src").arg(lower).arg("--overlay").args([upper, work, to]);
         }
@@ -160,7 +169,12 @@ mod tests {
     #[test]
     fn only_system_and_listed_directories_are_shown_and_never_the_hosts_own() {
         let hidden = ["/opt/stratavore/data", "/home/ci"].map(PathBuf::from).into();
-        let bubblewrap = BubblewrapSettings { uid: None, listed: vec!["/home/ci/.rustup".into()], hidden };
+        let bubblewrap = BubblewrapSettings {
+            uid: None,
+            listed: vec!["/home/ci/.rustup".into()],
+            hidden,
+            shows_toolchains: false,
+        };
         let shows = |path: &str| bubblewrap.shows(Path::new(path));
         assert!(shows("/usr/bin/git") && shows("/opt/tool") && shows("/home/ci/.rustup/settings.toml"));
         assert!(

@@ -38,7 +38,10 @@ pub(super) type Variables = BTreeMap<String, String>;
 
 /// The environment of a process outside that passes `env` to a program inside.
 pub(crate) fn for_outside(env: Vec<v1::EnvVar>, config: &AgentSection) -> Vec<v1::EnvVar> {
-    let is_passed = |name: &str| HOST_VARIABLES.iter().any(|prefix| name.to_uppercase().starts_with(prefix));
+    let is_passed = |name: &str| {
+        super::toolchains::is_variable(name)
+            || HOST_VARIABLES.iter().any(|prefix| name.to_uppercase().starts_with(prefix))
+    };
     let own =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let proxy = Some(config.http_proxy.0.trim()).filter(|url| !matches!(*url, "" | "none"));

@@ -21,7 +21,8 @@ use rustix::process::{DumpableBehavior, Pid, Signal, WaitId, WaitIdOptions, Wait
 use stratavore_adapter::questions::wakeup;
 
 use super::EXEC_INSIDE;
-use super::sandbox::{AGENT_HOME, BIN, EGRESS_PORT, MODEL_PORT, OWN_PROGRAM};
+use super::sandbox::{AGENT_HOME, BIN, EGRESS_PORT, HOME, MODEL_PORT, OWN_PROGRAM};
+use super::skeleton::Skeleton;
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 
 /// In place of the warden's socket: only change to the user that follows, if any, and send a socket over stdin.
@@ -72,7 +73,8 @@ fn serve(socket: &Path) -> io::Result<()> {
     let mut env: BTreeMap<_, _> = std::env::vars().collect();
     let has_git = std::env::split_paths(env.entry("PATH".into()).or_insert_with(|| DEFAULT_PATH.into()))
         .any(|dir| dir.join("git").exists());
-    let ready = Ready { has_shell: Path::new("/bin/sh").exists(), has_git, env };
+    let home_problem = Skeleton::load().create(Path::new(HOME)).err().map(|error| error.to_string());
+    let ready = Ready { has_shell: Path::new("/bin/sh").exists(), has_git, home_problem, env };
     let wakeups = wakeup::bind_host_agent_socket(Path::new(AGENT_HOME));
     wire::send(&warden, &ready, &[egress?.as_fd(), model?.as_fd(), access.as_fd()])?;
     drop(access);
@@ -129,7 +131,8 @@ impl Children {
         let path = run.env.get("PATH").cloned().or_else(|| std::env::var("PATH").ok());
         let mut command = Command::new(OWN_PROGRAM);
         command.arg(EXEC_INSIDE).args(run.command).envs(run.env).stdin(stdin).stdout(stdout).stderr(stderr);
-        command.env("PATH", format!("{}:{BIN}", path.as_deref().unwrap_or(DEFAULT_PATH)));
+        let path = format!("{}:{BIN}", path.as_deref().unwrap_or(DEFAULT_PATH));
+        command.env("PATH", &path).env(super::toolchains::SAVED_PATH, &path);
         if let Some(dir) = run.dirs.iter().find(|dir| dir.is_dir()) {
             command.current_dir(dir).env("PWD", dir.components().as_path());
         }

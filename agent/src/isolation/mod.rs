@@ -31,8 +31,10 @@ mod removal;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;
 pub mod setup;
+mod skeleton;
 pub(crate) mod start_log;
 mod started;
+mod toolchains;
 pub(crate) mod warden;
 pub(crate) mod wire;
 
@@ -113,9 +115,11 @@ fn own_executable() -> PathBuf {
 
 /// Searches the runners' `PATH`, unless `name` is an absolute path.
 fn find_program(name: &str) -> Option<PathBuf> {
-    let is_executable =
-        |path: &PathBuf| path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok();
-    std::env::split_paths(&search_path()).map(|dir| dir.join(name)).find(is_executable)
+    std::env::split_paths(&search_path()).map(|dir| dir.join(name)).find(|file| is_executable(file))
+}
+
+fn is_executable(file: &Path) -> bool {
+    file.is_file() && rustix::fs::access(file, rustix::fs::Access::EXEC_OK).is_ok()
 }
 
 /// Tells the person at the runner's terminal.

@@ -8,13 +8,18 @@ use std::path::{Path, PathBuf};
 use super::SandboxContext;
 use super::bubblewrap::Mount;
 use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
+use super::toolchains::Toolchains;
 use super::{find_program, own_executable};
 use crate::egress::git::Git;
 
 /// The files in which coding agents keep a login, relative to a home directory.
 const LOGIN_FILES: [&str; 2] = [".claude/.credentials.json", ".codex/auth.json"];
 
-pub(super) fn prepare(context: &SandboxContext, git: &Git) -> io::Result<Vec<Mount>> {
+pub(super) fn prepare(
+    context: &SandboxContext,
+    git: &Git,
+    toolchains: &Toolchains,
+) -> io::Result<Vec<Mount>> {
     let (run, sandbox) = (&context.run, &context.sandbox);
     [run.shown(), run.shown().join("bin"), run.shown().join("programs")]
         .iter()
@@ -47,6 +52,7 @@ pub(super) fn prepare(context: &SandboxContext, git: &Git) -> io::Result<Vec<Mou
         );
     }
     mounts.extend(super::name_files::write(context)?);
+    mounts.extend(toolchains.prepare(run)?);
     let programs = stratavore_adapter::CODING_AGENTS.iter().map(|agent| agent.program).chain(["stratavore"]);
     for name in programs {
         mounts.extend(show_program(context, name)?);

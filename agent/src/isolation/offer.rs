@@ -11,8 +11,12 @@ use super::bubblewrap::Mount;
 use super::redirection::Redirection;
 use super::runtime::Runtime;
 use super::sandbox::{BubblewrapSettings, OWN_PROGRAM};
+use super::toolchains::{Host, Toolchains};
 use super::{INIT, init, own_executable, wire};
 use crate::config::AgentSection;
+
+/// The cluster refuses a host with a much longer feature.
+const HIDDEN_BYTES_MAX: usize = 500;
 
 /// What this host offers.
 #[derive(Debug, Clone)]
@@ -22,6 +26,8 @@ pub(crate) struct Offer {
     pub(crate) runtime: Result<Runtime, &'static str>,
     pub(crate) redirection: Result<Redirection, &'static str>,
     has_overlays: bool,
+    /// See [`Toolchains::hidden`].
+    hidden_path: Vec<String>,
 }
 
 impl Offer {
@@ -38,6 +44,7 @@ impl Offer {
                 .filter(|dir| dir.starts_with('/'))
                 .map(PathBuf::from)
                 .collect(),
+            shows_toolchains: config.sandbox_toolchains,
             hidden: private
                 .into_iter()
                 .chain(std::env::home_dir())
@@ -47,10 +54,14 @@ impl Offer {
         let socket = try_out(&bubblewrap);
         let redirection = socket.as_ref().map_err(|cause| *cause).and_then(try_redirection);
         let bubblewrap = socket.map(|_| bubblewrap);
+        let toolchains =
+            bubblewrap.as_ref().map(|settings| Toolchains::for_sandbox(&Host::current(), settings));
+        let hidden_path = toolchains.map(|toolchains| toolchains.hidden).unwrap_or_default();
         let runtime = Runtime::find(&config.container_runtime)
             .and_then(|runtime| bubblewrap.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
         Self {
             has_overlays: bubblewrap.is_ok() && super::bubblewrap::mounts_layers(),
+            hidden_path,
             redirection,
             bubblewrap,
             runtime,
@@ -77,7 +88,11 @@ impl Offer {
         };
         let redirection = self.redirection.as_ref().err().filter(|_| self.bubblewrap.is_ok());
         let redirection = redirection.map(|cause| format!("no-redirection:{cause}"));
-        [sandbox].into_iter().chain(container).chain(redirection).collect()
+        let dirs = self.hidden_path.join(":").replace(char::is_control, "?");
+        let (named, rest) = dirs.split_at(dirs.floor_char_boundary(HIDDEN_BYTES_MAX));
+        let hidden = (!dirs.is_empty())
+            .then(|| format!("sandbox-hides:{named}{}", if rest.is_empty() { "" } else { "…" }));
+        [sandbox].into_iter().chain(container).chain(redirection).chain(hidden).collect()
     }
 }
 
@@ -96,6 +111,7 @@ fn try_out(bubblewrap: &BubblewrapSettings) -> Result<OwnedFd, &'static str> {
     let uid = bubblewrap.uid.map(|uid| uid.to_string()).unwrap_or_default();
     let mut command = bubblewrap.sandbox_command(
         &[Mount::read_only(own_executable(), OWN_PROGRAM)],
+        &[],
         &[],
         &[INIT, init::PROBE, &uid],
     );

@@ -33,7 +33,7 @@ pub(crate) const AGENT_HOME: &str = "/workspace/.agent";
 pub(crate) const HISTORY: &str = "/workspace/.history";
 pub(super) const HOME: &str = "/home/agent";
 pub(super) const SHOWN: &str = "/run/stratavore";
-/// Has this program, the command line and the host's coding agents. It comes last in `PATH`.
+/// Has this program, the command line and the host's coding agents.
 pub(super) const BIN: &str = "/run/stratavore/bin";
 pub(super) const OWN_PROGRAM: &str = "/run/stratavore/bin/stratavore-agent";
 /// On a sandbox's loopback interface, beside the egress proxy's.
@@ -77,6 +77,8 @@ pub(crate) struct BubblewrapSettings {
     pub(crate) listed: Vec<PathBuf>,
     /// Hidden even if they lie below a directory that is shown.
     pub(crate) hidden: Vec<PathBuf>,
+    /// The host's setting `sandbox_toolchains`.
+    pub(crate) shows_toolchains: bool,
 }
 
 impl Sandbox {

@@ -25,6 +25,7 @@ use super::sandbox::{OWN_PROGRAM, SHOWN, workspace};
 use super::setup::{Layer, Provided, Steps};
 use super::start_log::{Phase, StartLog};
 use super::started::{Control, SOCKET, Started};
+use super::toolchains::{self, Toolchains};
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 use super::{Error, FileWorker, INIT, SESSION, SandboxContext, bridges, build, exec_socket, mounts, say};
 use crate::egress::{self, Egress, git};
@@ -46,7 +47,7 @@ pub(crate) fn run(
     program: Program<'_>,
 ) -> Result<ExitCode, Error> {
     let warden = Warden::new(context, worker)?;
-    let mounts = mounts::prepare(context, warden.egress.git())?;
+    let mounts = warden.prepare_mounts()?;
     // Early, so that `exec` waits for an image instead of finding no sandbox.
     let exec_listener = context.run.with_socket(exec_socket::SOCKET, UnixListener::bind)?;
     let mut log = match &program {
@@ -54,7 +55,7 @@ pub(crate) fn run(
         Program::Command(_) => StartLog::default(),
     };
     let (started, file, mut steps) = warden.open(mounts, &mut log).inspect_err(|_| warden.close_egress())?;
-    let defaults = started.defaults(&file);
+    let defaults = warden.defaults(&started, &file);
     let command = match program {
         Program::Command(command) => command,
         Program::Session(..) if !started.ready.has_shell => {
@@ -63,6 +64,11 @@ pub(crate) fn run(
         }
         Program::Session(_, plan) => {
             steps.commands.extend(file.start_commands);
+            if let Some(problem) = &started.ready.home_problem {
+                log.warn(format!(
+                    "toolchains can be missing, because the home directory cannot be prepared: {problem}"
+                ));
+            }
             print_notes(&started.ready);
             context.run.show_file("plan.json", plan(steps, log))?;
             vec![OWN_PROGRAM.into(), SESSION.into(), format!("{SHOWN}/plan.json")]
@@ -87,7 +93,7 @@ pub(crate) fn run(
 /// Only provides the image and the environment.
 pub(crate) fn warm(context: &SandboxContext, worker: &dyn FileWorker) -> Result<(), Error> {
     let warden = Warden::new(context, worker)?;
-    mounts::prepare(context, warden.egress.git())?;
+    warden.prepare_mounts()?;
     warden.warm(&warden.images().map(|images| warden.provide_image(&images)).transpose()?.unwrap_or_default())
 }
 
@@ -109,6 +115,7 @@ pub(super) struct Warden<'a> {
     pub(super) context: &'a SandboxContext,
     pub(super) worker: &'a dyn FileWorker,
     pub(super) egress: Arc<Egress>,
+    pub(super) toolchains: Arc<Toolchains>,
     /// Runs the proxy and the bridges.
     tasks: tokio::runtime::Handle,
 }
@@ -124,12 +131,31 @@ impl<'a> Warden<'a> {
             hostname: super::name_files::hostname().to_lowercase(),
             git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
         });
-        Ok(Self { context, worker, tasks: bridges::start_tasks(&egress)?, egress })
+        let toolchains = Arc::new(match sandbox.runtime {
+            Some(_) => Toolchains::for_container(),
+            None => Toolchains::for_sandbox(&toolchains::Host::current(), &sandbox.bubblewrap),
+        });
+        Ok(Self { context, worker, toolchains, tasks: bridges::start_tasks(&egress)?, egress })
     }
 
     /// A warden for another sandbox with the same way out.
     pub(super) fn at<'b>(&'b self, context: &'b SandboxContext) -> Warden<'b> {
-        Warden { context, worker: self.worker, egress: Arc::clone(&self.egress), tasks: self.tasks.clone() }
+        Warden {
+            context,
+            worker: self.worker,
+            toolchains: Arc::clone(&self.toolchains),
+            egress: Arc::clone(&self.egress),
+            tasks: self.tasks.clone(),
+        }
+    }
+
+    pub(super) fn prepare_mounts(&self) -> io::Result<Vec<Mount>> {
+        mounts::prepare(self.context, self.egress.git(), &self.toolchains)
+    }
+
+    /// The variables that a launch can override.
+    fn defaults(&self, started: &Started, file: &DevContainer) -> Variables {
+        self.toolchains.variables.clone().into_iter().chain(started.defaults(file)).collect()
     }
 
     pub(super) fn images(&self) -> Option<Images> {
@@ -175,7 +201,7 @@ impl<'a> Warden<'a> {
             (&self.context.sandbox.bubblewrap, format!("stratavore-{}", uuid::Uuid::new_v4().simple()));
         let arguments = [INIT, &format!("{SHOWN}/{SOCKET}")];
         let command = match self.images() {
-            None => bubblewrap.sandbox_command(mounts, layers, &arguments),
+            None => bubblewrap.sandbox_command(mounts, layers, &self.toolchains.links, &arguments),
             Some(images) => {
                 images.runtime.run_command(image, (&name, &images.label()), (mounts, layers), &arguments)
             }
@@ -203,7 +229,7 @@ impl<'a> Warden<'a> {
             .bubblewrap
             .uid
             .map_or(Ok(()), |uid| crate::machine::user::chown_stdio(&[writer.as_fd()], uid))?;
-        let env = environment::for_build(given, started.defaults(file), sandbox);
+        let env = environment::for_build(given, self.defaults(started, file), sandbox);
         let run = Run { command, env, dirs: vec![workspace(&self.context.project)] };
         wire::send(&job, &Request::Run(run), &[nothing.as_fd(), writer.as_fd(), writer.as_fd()])?;
         thread::Builder::new().spawn(move || {

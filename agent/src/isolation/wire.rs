@@ -37,6 +37,8 @@ pub(super) struct Setup {
 pub struct Ready {
     pub(super) has_shell: bool,
     pub(super) has_git: bool,
+    /// Why the skeleton of the home is not complete.
+    pub(super) home_problem: Option<String>,
     /// The variables of the image.
     pub(super) env: BTreeMap<String, String>,
 }

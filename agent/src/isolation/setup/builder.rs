@@ -15,6 +15,7 @@ use stratavore_checkpoint::{Secrets, file_hash};
 use super::delivery::{Copier, walk};
 use super::{SOURCE, kill_descendants, run_command};
 use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN};
+use crate::isolation::skeleton::Skeleton;
 
 pub(super) const ORDER_FILE: &str = "build.json";
 /// In the directory that is the coding agent's home in a session. It holds a `Result<Contents, String>`.
@@ -77,6 +78,7 @@ fn build() -> io::Result<Result<Contents, String>> {
     }
     // A daemon would go on writing.
     kill_descendants(1);
+    Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
     let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
     let mut harvest = Harvest { contents: Contents::default(), secrets: Secrets::of(&values) };

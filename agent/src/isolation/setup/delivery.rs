@@ -15,6 +15,7 @@ use stratavore_checkpoint::{LAYER_MARKER, file_hash};
 use super::builder::{Contents, RESULT_FILE};
 use super::{ENVIRONMENT, some_of};
 use crate::isolation::sandbox::HOME;
+use crate::isolation::skeleton::Skeleton;
 
 /// Copies all but the `layers`, which are mounted. `made_at` is when the tree was written. Returns what the session must be told.
 pub(crate) fn deliver(
@@ -40,6 +41,10 @@ pub(crate) fn deliver(
             !path.ends_with(".git") && !mounted.iter().any(|dir| dir == path)
         });
     }
+    // What the setup has changed of the skeleton, as with `rustup default`, is no conflict.
+    let mut replaced = Skeleton::load();
+    replaced.0.retain(|path, _| environment.join("home").join(path).symlink_metadata().is_ok());
+    replaced.remove_unchanged(Path::new(HOME))?;
     let mut copier = Copier { layers, changed, conflicts: Vec::new() };
     copier.merge(&environment.join("tree"), tree, "tree")?;
     copier.merge(&environment.join("home"), Path::new(HOME), "home")?;

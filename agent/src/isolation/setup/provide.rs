@@ -22,7 +22,7 @@ use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_w
 use crate::isolation::start_log::{Phase, StartLog};
 use crate::isolation::warden::Warden;
 use crate::isolation::wire::Exit;
-use crate::isolation::{BUILD, Error, SandboxContext, mounts, say};
+use crate::isolation::{BUILD, Error, SandboxContext, say};
 
 /// Beside a session's files: its [`Attachment`], and the link that keeps its environment.
 const ATTACHMENT: &str = "environment";
@@ -220,8 +220,9 @@ impl Warden<'_> {
         let system = match self.images() {
             Some(images) => images.id_of(&file.image).ok_or_else(|| io::Error::other("the image is gone"))?,
             None => {
+                let toolchains = (&self.toolchains.variables, &self.toolchains.skeleton);
                 fs::read_to_string("/etc/os-release").unwrap_or_default()
-                    + &std::env::var("PATH").unwrap_or_default()
+                    + &serde_json::to_string(&toolchains)?
             }
         };
         let (commands, variables) = (self.context.creation_commands(file), self.context.build_variables());
@@ -279,7 +280,8 @@ impl Warden<'_> {
         context.sandbox.create_files_dir(&context.files)?;
         create_dir_with_mode(&context.files.join("tree"), 0o755)?;
         context.sandbox.hand_over(&context.files.join("tree"))?;
-        let mut mounts = mounts::prepare(&context, self.egress.git())?;
+        let warden = self.at(&context);
+        let mut mounts = warden.prepare_mounts()?;
         mounts.push(Mount::read_only(self.context.files.join("tree"), SOURCE));
         let order = Order {
             commands: context.creation_commands(file),
@@ -290,7 +292,6 @@ impl Warden<'_> {
         context.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
 
         say("building the environment, which later sessions get ready-made");
-        let warden = self.at(&context);
         let started = match warden.start_sandbox(&file.image, &mounts, &[]) {
             Ok(started) => started,
             Err(why) => return Ok(Err(why)),
