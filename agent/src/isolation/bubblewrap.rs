@@ -88,7 +88,9 @@ impl BubblewrapSettings {
         }
         // A listed directory can lie below `/tmp`, so it is mounted after that.
         let (system, listed) = (SYSTEM_DIRS.iter().map(Path::new), self.listed.iter().map(PathBuf::as_path));
-        let (tmp, others): (Vec<_>, Vec<_>) = mounts.iter().partition(|mount| mount.to == Path::new("/tmp"));
+        let (tmp, others): (Vec<_>, Vec<_>) = mounts
+            .iter()
+            .partition(|mount| ["/tmp", "/var/tmp"].map(Path::new).contains(&mount.to.as_path()));
         for dir in system {
             match dir.read_link() {
                 Ok(target) if dir.parent() == Some(Path::new("/")) && target.starts_with("usr") => {

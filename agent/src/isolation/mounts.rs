@@ -44,6 +44,8 @@ pub(super) fn prepare(
         mounts.push(Mount::writable(dir, inside));
     }
     if sandbox.runtime.is_none() {
+        create_dir_with_mode(&run.var_tmp(), 0o1777)?;
+        mounts.push(Mount::writable(run.var_tmp(), "/var/tmp"));
         let uid = sandbox.bubblewrap.uid_inside();
         run.show_file("passwd", format!("root:x:0:0::/root:/bin/sh\nagent:x:{uid}:{uid}::{HOME}:/bin/sh\n"))?;
         run.show_file("group", format!("root:x:0:\nagent:x:{uid}:\n"))?;

@@ -11,7 +11,7 @@
 //! layers-ID/N/                  what the session has written to a layer of its environment
 //! stays/EPOCH.run/              a [`RunDir`]
 //!     shown/                    /run/stratavore, read-only
-//!     tmp/                      /tmp
+//!     tmp/, var-tmp/            /tmp, /var/tmp
 //!     door.sock, rules.json, report.json
 //! ```
 
@@ -139,6 +139,10 @@ impl RunDir {
         self.0.join("tmp")
     }
 
+    pub(super) fn var_tmp(&self) -> PathBuf {
+        self.0.join("var-tmp")
+    }
+
     /// Has the work directories of overlays.
     pub(super) fn layers(&self) -> PathBuf {
         self.0.join("layers")
@@ -146,7 +150,7 @@ impl RunDir {
 
     /// Removes what only a running sandbox needs. The rest serves `exec` after its end.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        [self.tmp(), self.shown(), self.layers()]
+        [self.tmp(), self.var_tmp(), self.shown(), self.layers()]
             .iter()
             .try_for_each(|dir| crate::isolation::force_remove_dir(dir))
     }
