@@ -18,9 +18,13 @@ use super::{Error, INIT, SandboxContext, find_program, own_executable, say};
 /// The official command line, which installs features.
 const FEATURES_PROGRAM: &str = "devcontainer";
 
+pub(super) fn lacks_features(file: &DevContainer) -> bool {
+    !file.features.is_empty() && find_program(FEATURES_PROGRAM).is_none()
+}
+
 /// Whether the image has to be built, and not only pulled.
 pub(super) fn is_needed(file: &DevContainer) -> bool {
-    if !file.features.is_empty() && find_program(FEATURES_PROGRAM).is_none() {
+    if lacks_features(file) {
         say(
             "the features of devcontainer.json are left out; next: run `npm install -g @devcontainers/cli` on the host",
         );

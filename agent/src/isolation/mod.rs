@@ -17,6 +17,7 @@ mod bridges;
 pub(crate) mod bubblewrap;
 mod build;
 mod context;
+mod description;
 pub(crate) mod devcontainer;
 pub(crate) mod environment;
 mod error;

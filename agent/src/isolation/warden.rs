@@ -18,6 +18,7 @@ use stratavore_proto::access::{self, Access};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::bubblewrap::Mount;
+use super::description::Description;
 use super::devcontainer::{self, DevContainer};
 use super::environment::{self, Variables};
 use super::images::Images;
@@ -188,7 +189,19 @@ impl<'a> Warden<'a> {
                 other => other,
             }
         })?;
-        Ok((started, file, provided.steps))
+        let left_out = Vec::from_iter(
+            file.left_out.iter().cloned().chain(build::lacks_features(&file).then(|| "features".into())),
+        );
+        let description = Description {
+            project: &self.context.project,
+            sandbox: &self.context.sandbox,
+            rules: self.egress.rules(),
+            toolchains: &self.toolchains,
+            is_redirected: started.is_redirected,
+            layers: provided.layers.into_iter().map(|layer| layer.to).collect(),
+            left_out: &left_out,
+        };
+        Ok((started, file, Steps { description: Some(description.text()), ..provided.steps }))
     }
 
     pub(super) fn start_sandbox(

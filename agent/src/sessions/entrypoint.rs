@@ -156,6 +156,10 @@ fn run_plan(
     untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
     log.complete(&mut start);
+    let descriptions = Vec::from_iter(steps.description.into_iter().chain(work.describe_checks()));
+    if !descriptions.is_empty() {
+        start.add_instructions(&descriptions.join("\n"));
+    }
     std::env::set_current_dir(start.working_dir())
         .map_err(|error| format!("{}: {error}", start.subdirectory))?;
     if start.command.is_empty() {

@@ -123,6 +123,26 @@ impl Start {
         *place = Vec::from_iter(parts.filter(|part| !part.is_empty())).join("\n\n");
     }
 
+    /// Adds what Stratavore itself tells the model for the whole run. Call it after [`Self::brief`].
+    pub fn add_instructions(&mut self, text: &str) {
+        let place = match self.kind {
+            Kind::Command => return,
+            Kind::Acp if self.mail.is_on => &mut self.mail.notice,
+            // A briefing would begin a turn that nobody has asked for, or hide a slash command.
+            Kind::Acp
+                if self
+                    .prompt()
+                    .or_else(|| self.message.clone())
+                    .is_none_or(|first| crate::mail::is_slash_command(&first)) =>
+            {
+                return;
+            }
+            Kind::Acp => &mut self.briefing,
+            _ => &mut self.instructions,
+        };
+        *place = format!("{NOTICE_MARK}{text}\n\n{place}").trim_end().into();
+    }
+
     /// The directory in which the program starts. That is the top of the tree if the subdirectory is gone.
     pub fn working_dir(&self) -> PathBuf {
         let subdirectory =

@@ -36,7 +36,7 @@ pub(crate) struct Remote {
     /// As the repository's configuration or the project's list has it, without `.git`.
     written: String,
     /// Over HTTP or HTTPS.
-    pub(crate) url: String,
+    pub(super) url: String,
     pub(super) origin: Origin,
     /// Such as `team/web`.
     path: String,
@@ -88,6 +88,11 @@ impl Remote {
             origin: Origin::of(&uri)?,
             path: without_suffix(uri.path()).into(),
         })
+    }
+
+    /// The URL without a login that it may have.
+    pub(crate) fn location(&self) -> String {
+        format!("{}/{}", self.origin, self.path)
     }
 
     /// What follows this repository in a request's path. Forges ignore the case of letters.

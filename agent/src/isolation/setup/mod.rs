@@ -66,6 +66,8 @@ pub(crate) struct Steps {
     /// Copy the environment, but for these layers.
     pub(crate) delivery: Option<Vec<String>>,
     pub(crate) commands: Vec<String>,
+    /// Tell the model this about its sandbox.
+    pub(crate) description: Option<String>,
 }
 
 /// Runs a shell command in the current directory. An error continues "the command …".

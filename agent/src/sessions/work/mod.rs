@@ -133,6 +133,21 @@ impl Work {
         !self.checks.is_empty() || !self.terms.checks.commands.is_empty() || self.terms.problem.is_some()
     }
 
+    /// For the model. `None` if nothing will be checked.
+    pub(super) fn describe_checks(&self) -> Option<String> {
+        let commands = Vec::from_iter(
+            self.checks_of_project()
+                .chain(&self.checks)
+                .map(|command| stratavore_adapter::mail::quoted(&format!("{command:.500}"))),
+        );
+        (self.is_task && !commands.is_empty()).then(|| {
+            format!(
+                "When you have finished, these checks judge your work, and all must pass:\n{}",
+                commands.join("\n")
+            )
+        })
+    }
+
     fn has_checks(&self) -> bool {
         self.has_check_commands() || !self.terms.conflicts.is_empty()
     }

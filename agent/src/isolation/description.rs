@@ -1,0 +1,114 @@
+//! Tells a model where it is. The text has nothing that differs between turns or forks, such as a time or a name, so the provider's cache of
+//! the conversation stays valid.
+
+use std::path::{Path, PathBuf};
+
+use super::sandbox::{EGRESS_PORT, HOME, Sandbox, workspace};
+use super::toolchains::Toolchains;
+use crate::egress::rules::Rules;
+
+const NAMED_MAX: usize = 60;
+
+/// What is true of a sandbox that has started.
+pub(super) struct Description<'a> {
+    pub(super) project: &'a str,
+    pub(super) sandbox: &'a Sandbox,
+    pub(super) rules: Rules,
+    pub(super) toolchains: &'a Toolchains,
+    pub(super) is_redirected: bool,
+    /// The mount points of the environment.
+    pub(super) layers: Vec<PathBuf>,
+    /// What `devcontainer.json` asks for and does not get.
+    pub(super) left_out: &'a [String],
+}
+
+/// A stranger may have chosen some of the names, so they are short and on one line.
+fn list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
+    let mut names = Vec::new();
+    for name in items.into_iter().map(|item| format!("{item:.120}").replace(char::is_control, "?")) {
+        if names.len() == NAMED_MAX {
+            return names.join(", ") + " and more";
+        } else if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names.join(", ")
+}
+
+impl Description<'_> {
+    pub(super) fn text(&self) -> String {
+        let place = if self.sandbox.runtime.is_some() { "a container" } else { "a sandbox" };
+        let topics = [self.files(), self.network(), self.tools()].into_iter().chain(self.git());
+        format!("You work in {place} on a Stratavore host.\n- {}", Vec::from_iter(topics).join("\n- "))
+    }
+
+    fn files(&self) -> String {
+        let tree = workspace(self.project);
+        let mut text = format!(
+            "Files: {} is saved, and moves with the session, apart from what git ignores. Ignored files and {HOME} stay on this host. \
+             All else, such as /tmp, is lost when the session stops, so keep work and git worktrees inside the project's directory.",
+            tree.display()
+        );
+        if !self.layers.is_empty() {
+            let dirs = list(self.layers.iter().map(PathBuf::as_path).map(Path::display));
+            text +=
+                &format!(" These are mount points, which you can empty but not remove or rename: {dirs}.");
+        }
+        text
+    }
+
+    fn network(&self) -> String {
+        let asking = "A connection to any other host asks a person, and waits a minute for the answer. A refusal is the status 403, \
+            the TLS alert \"access denied\" or a closed connection. Then say which host you need and why, and do not look for a way around it.";
+        let hosts = match self.rules.network.as_str() {
+            "open" => "you can reach all public hosts over TCP.".into(),
+            "listed" if self.rules.hosts.is_empty() => format!("you can reach localhost. {asking}"),
+            "listed" => format!("over TCP you can reach localhost, {}. {asking}", list(&self.rules.hosts)),
+            _ => {
+                return "Network: there is none but localhost. If you need a host, say which and why.".into();
+            }
+        };
+        match self.is_redirected {
+            true => format!("Network: {hosts} Programs need no proxy settings."),
+            false => format!(
+                "Network: {hosts} Programs must use the proxy 127.0.0.1:{EGRESS_PORT}, which HTTPS_PROXY names."
+            ),
+        }
+    }
+
+    fn tools(&self) -> String {
+        let mut text = match &self.sandbox.runtime {
+            Some(runtime) if runtime.is_docker && !rustix::process::geteuid().is_root() => {
+                "Tools: you have those of the image, and are not root. Install others into your home."
+            }
+            Some(_) => "Tools: you are root, and can install system packages, which last until the session stops.",
+            None => {
+                "Tools: the host's are read-only, and there is no sudo. `npm install -g`, `pip install --user`, `cargo install` and \
+                 `go install` go to your home and PATH. For system packages, a person must use --isolation container."
+            }
+        }
+        .to_owned();
+        let Toolchains { managers, hidden, .. } = self.toolchains;
+        if !managers.is_empty() {
+            text +=
+                &format!(" You have the host's toolchains from {}, without their logins.", list(managers));
+        }
+        if !hidden.is_empty() {
+            text += &format!(" The host's programs in {} are hidden.", list(hidden));
+        }
+        if !self.left_out.is_empty() {
+            text += &format!(" Of devcontainer.json, this is left out: {}.", list(self.left_out));
+        }
+        text + " There is no Docker."
+    }
+
+    fn git(&self) -> Option<String> {
+        let remotes = self.sandbox.remotes();
+        (!remotes.is_empty() && self.rules.network != "none").then(|| {
+            format!(
+                "Git: a proxy adds the login for {}, so you need no token. It lets a push change only the session's own branch.",
+                list(remotes.iter().map(|remote| remote.location()))
+            )
+        })
+    }
+}
