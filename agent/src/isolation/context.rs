@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sandbox::{RunDir, Sandbox};
 use super::setup::Recipe;
+use super::setup::reads::Fingerprints;
 
 /// A session's sandbox on this host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -34,4 +35,7 @@ pub(crate) struct SandboxContext {
 pub(crate) trait FileWorker {
     /// Returns those of an environment's layers that have got a mount point.
     fn make_mount_points(&self, layers: &[String]) -> io::Result<Vec<String>>;
+
+    /// See [`super::setup::reads::differences`].
+    fn differences(&self, read: Fingerprints) -> io::Result<Vec<String>>;
 }

@@ -30,16 +30,17 @@ use stratavore_checkpoint::{
 };
 use stratavore_journal::Terms;
 
+use super::Error;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::task_files::{end_base_trial, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::work::Git;
 use super::worker::{Confinement, Outcome, Workers};
-use super::{Error, session_dir};
 use crate::isolation::account::Account;
 use crate::isolation::devcontainer;
 use crate::isolation::sandbox::BubblewrapSettings;
+use crate::isolation::setup::reads::{self, Fingerprints};
 
 /// The timeout for a job on a few files.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(1);
@@ -111,6 +112,7 @@ jobs! {
     LONG_TIMEOUT check_out(source: RemoteBranch, tree: PathBuf, branch: String, shared: SharedHistory) -> Vec<String>;
     LONG_TIMEOUT hidden_values(vault: PathBuf, tree: PathBuf, secrets: Vec<String>, plain: Vec<String>) -> Vec<String>;
     LONG_TIMEOUT inputs_hash(tree: PathBuf) -> String;
+    LONG_TIMEOUT setup_differences(tree: PathBuf, read: Fingerprints) -> Vec<String>;
     LONG_TIMEOUT make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Vec<String>;
     LONG_TIMEOUT share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> ();
     LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<NewCheckpoint>;
@@ -349,6 +351,10 @@ fn check_out(
 
 fn inputs_hash(tree: PathBuf) -> Result<String, Error> {
     Ok(stratavore_checkpoint::inputs_hash(&tree)?)
+}
+
+fn setup_differences(tree: PathBuf, read: Fingerprints) -> Result<Vec<String>, Error> {
+    Ok(reads::differences(&tree, &read))
 }
 
 fn make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Result<Vec<String>, Error> {

@@ -9,6 +9,7 @@ use stratavore_proto::v1;
 use super::session_dir::{self, RunPlan};
 use super::{Error, Owner, Sessions};
 use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
+use crate::isolation::setup::reads::Fingerprints;
 use crate::isolation::warden::{self, Program};
 use crate::isolation::{FileWorker, SandboxContext, exec_socket};
 
@@ -111,6 +112,10 @@ impl SessionFiles {
 }
 
 impl FileWorker for SessionFiles {
+    fn differences(&self, read: Fingerprints) -> std::io::Result<Vec<String>> {
+        Ok(self.owner().setup_differences(self.0.files.join("tree"), read)?)
+    }
+
     fn make_mount_points(&self, layers: &[String]) -> std::io::Result<Vec<String>> {
         let owner = self.owner();
         let mut made = Vec::new();

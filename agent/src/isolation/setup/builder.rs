@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Secrets, file_hash};
 
 use super::delivery::{Copier, walk};
-use super::{SOURCE, kill_descendants, run_command};
+use super::reads::{Fingerprints, Watcher};
+use super::{SOURCE, git_settings, kill_descendants, run_command};
 use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN};
 use crate::isolation::skeleton::Skeleton;
 
@@ -48,6 +49,11 @@ pub(super) struct Contents {
     /// The files of the tree that the commands have changed, with the hash that each had before.
     pub(super) changed: BTreeMap<String, String>,
     pub(super) removed: Vec<String>,
+    #[serde(default)]
+    pub(super) read: Fingerprints,
+    /// By the path of a repository's configuration.
+    #[serde(default)]
+    pub(super) git_settings: BTreeMap<String, git_settings::Settings>,
     /// The commands have written to the container's own files, as `apt-get install` does.
     pub(super) changes_image: bool,
     /// A file that holds a secret, or that cannot be searched for one.
@@ -70,6 +76,9 @@ fn build() -> io::Result<Result<Contents, String>> {
     Copier::default().merge(Path::new(SOURCE), &tree, "tree")?;
     let result_file = Path::new(AGENT_HOME).join(RESULT_FILE);
     let began = changed_at(&fs::File::create(&result_file)?.metadata()?);
+    // The copy has other inodes, so the first `git status` of the setup would read every file.
+    std::process::Command::new("git").args(["update-index", "-q", "--refresh"]).output().ok();
+    let watcher = Watcher::start(&tree);
     for command in &order.commands {
         if let Err(what) = run_command(command, order.timeout) {
             let more = if command.trim().chars().count() > 80 { "…" } else { "" };
@@ -78,10 +87,12 @@ fn build() -> io::Result<Result<Contents, String>> {
     }
     // A daemon would go on writing.
     kill_descendants(1);
+    let read = watcher.finish(&tree, Path::new(SOURCE));
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
     let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
-    let mut harvest = Harvest { contents: Contents::default(), secrets: Secrets::of(&values) };
+    let mut harvest =
+        Harvest { contents: Contents { read, ..Contents::default() }, secrets: Secrets::of(&values) };
     harvest.keep_changes(&tree, Some(Path::new(SOURCE)), "tree")?;
     harvest.keep_changes(Path::new(HOME), None, "home")?;
     Path::new(AGENT_HOME).read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
@@ -146,6 +157,12 @@ impl Harvest {
                 Some((before, original)) if before.is_file() && found.is_file() => {
                     let stamp = |file: &Metadata| (file.len(), file.mode() & 0o777, file.modified().ok());
                     if stamp(&before) == stamp(&found) {
+                        fs::remove_file(&path)?;
+                    } else if path.ends_with(".git/config")
+                        && let Ok(changes) = git_settings::changes(&original, &path)
+                    {
+                        self.contents.git_settings.insert(name_of(&path), changes);
+                        self.count(&path, &found);
                         fs::remove_file(&path)?;
                     } else {
                         self.contents.changed.insert(name_of(&path), file_hash(&original)?);

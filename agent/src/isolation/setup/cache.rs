@@ -48,6 +48,8 @@ pub(crate) struct About {
     pub(crate) build_ms: u64,
     pub(crate) created_ms: u64,
     pub(super) layers: Vec<String>,
+    /// The targets that the list kept the build from reaching.
+    pub(super) refused_hosts: Vec<String>,
     /// The runtime that has the image which the build has left.
     pub(super) committed_with: Option<Runtime>,
     /// Why the files were not kept. Each session then runs the setup by itself.
@@ -127,14 +129,22 @@ impl Cache {
         all
     }
 
-    /// Finds an environment that may serve `person` (rule X7), and keeps it for as long as `pin` exists.
-    pub(super) fn take(&self, key: &str, person: &str, pin: &Path) -> io::Result<Option<About>> {
-        let _lock = self.lock()?;
+    /// The environments that may serve `person` (rule X7). The newest of the base branch comes first.
+    pub(super) fn candidates(&self, key: &str, person: &str) -> Vec<About> {
         let serves = |Entry { about, is_retired, .. }: &Entry| {
             !is_retired && about.key == key && ["", person].contains(&about.person.as_str())
         };
-        let found = self.list().into_iter().filter(serves).min_by_key(|entry| entry.about.person.len());
-        found.map(|entry| self.pin(&entry.about.id, pin).map(|()| entry.about)).transpose()
+        let mut found = Vec::from_iter(self.list().into_iter().filter(serves).map(|entry| entry.about));
+        if let Some(at) = found.iter().position(|about| about.person.is_empty()) {
+            found[..=at].rotate_right(1);
+        }
+        found
+    }
+
+    /// Keeps an environment for as long as `pin` exists. Returns false if it has just been removed.
+    pub(super) fn take(&self, id: &str, pin: &Path) -> io::Result<bool> {
+        let _lock = self.lock()?;
+        self.read(id).map_or(Ok(false), |_| self.pin(id, pin).map(|()| true))
     }
 
     /// A copy of the data directory has lost its hard links, so each start makes its own again.

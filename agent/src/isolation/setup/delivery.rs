@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use stratavore_checkpoint::{LAYER_MARKER, file_hash};
@@ -26,7 +27,7 @@ pub(crate) fn deliver(
     let (environment, result_file) =
         (Path::new(ENVIRONMENT), Path::new(ENVIRONMENT).join("agent").join(RESULT_FILE));
     let result: Result<Contents, String> = serde_json::from_slice(&fs::read(&result_file)?)?;
-    let Contents { changed, mut removed, .. } = result.map_err(io::Error::other)?;
+    let Contents { changed, mut removed, git_settings, .. } = result.map_err(io::Error::other)?;
     let in_tree = |name: &String| name.strip_prefix("tree/").map(|name| tree.join(name));
     // A build tool would take what was compiled from another session's sources for up to date.
     if made_at
@@ -48,6 +49,13 @@ pub(crate) fn deliver(
     let mut copier = Copier { layers, changed, conflicts: Vec::new() };
     copier.merge(&environment.join("tree"), tree, "tree")?;
     copier.merge(&environment.join("home"), Path::new(HOME), "home")?;
+    for (name, changes) in git_settings {
+        if in_tree(&name).is_none_or(|file| super::git_settings::apply(&file, &changes).is_err()) {
+            copier.conflicts.push(name);
+        }
+    }
+    // A tree need not be a repository.
+    reset_index_sizes(tree, &copier.changed).ok();
     removed.retain(|name| in_tree(name).is_some_and(|path| path.symlink_metadata().is_ok()));
     let shown =
         |name: &String| name.strip_prefix("tree/").map_or_else(|| name.replacen("home", "~", 1), Into::into);
@@ -55,6 +63,34 @@ pub(crate) fn deliver(
     Ok((!kept.is_empty()).then(|| {
         format!("the setup changes or removes {}, and this session keeps its own version", some_of(&kept))
     }))
+}
+
+/// Makes git compare the contents of the files that the setup has changed. It takes another size for an edit, even where a filter
+/// such as Git LFS gives back what is committed.
+fn reset_index_sizes(tree: &Path, changed: &BTreeMap<String, String>) -> io::Result<()> {
+    if changed.is_empty() {
+        return Ok(());
+    }
+    let filtered = ["ls-files", "-zsv", "--", super::reads::FILTERED_FILES];
+    let listed = Command::new("git").current_dir(tree).args(filtered).output()?.stdout;
+    let is_changed = |entry: &&[u8]| {
+        String::from_utf8_lossy(entry)
+            .split_once(" 0\t")
+            .is_some_and(|(_, name)| changed.contains_key(&format!("tree/{name}")))
+    };
+    // Any other letter stands for a flag, which the entry would lose.
+    let entries = listed.split(|byte| *byte == 0).filter_map(|entry| entry.strip_prefix(b"H "));
+    let input = Vec::from_iter(entries.filter(is_changed).flat_map(|entry| [entry, b"\0"].concat()));
+    if input.is_empty() {
+        return Ok(());
+    }
+    let mut update = Command::new("git")
+        .current_dir(tree)
+        .args(["update-index", "-z", "--index-info"])
+        .stdin(Stdio::piped())
+        .spawn()?;
+    let written = update.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(&input));
+    update.wait().and(written)
 }
 
 /// Calls `visit` for `top` and all below it, and enters the directories for which it returns true. No link is followed.

@@ -7,7 +7,10 @@
 pub mod builder;
 pub(crate) mod cache;
 pub(crate) mod delivery;
+mod fitness;
+mod git_settings;
 mod provide;
+pub(crate) mod reads;
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::lchown;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,11 @@ pub(crate) fn forget_environment(files: &Path) {
 }
 
 impl SandboxContext {
-    fn cache(&self) -> Cache {
+    pub(super) fn pin_file(&self) -> PathBuf {
+        self.files.with_extension(PIN)
+    }
+
+    pub(super) fn cache(&self) -> Cache {
         Cache::new(&self.data_dir, self.sandbox.environment_bounds)
     }
 
@@ -127,12 +131,18 @@ impl Warden<'_> {
             && context.runner_dir.is_some()
             && !commands.is_empty();
         if is_new {
-            match log.time(Phase::Environment, |_| self.find_or_build(file)) {
+            match log.time(Phase::Environment, |log| self.find_or_build(file, log)) {
                 Ok(About { refusal: Some(why), .. }) => {
                     log.note(format!("the setup runs again for each session, because {why}"));
                     context.attach(&Attachment::default())?;
                 }
                 Ok(about) => {
+                    if !about.refused_hosts.is_empty() {
+                        log.warn(format!(
+                            "the setup was refused {}, so what it fetches from there is missing",
+                            super::some_of(&about.refused_hosts)
+                        ));
+                    }
                     let wanted = if context.sandbox.mounts_layers { about.layers } else { Vec::new() };
                     let layers = log.time(Phase::Environment, |_| self.worker.make_mount_points(&wanted))?;
                     let changes = format!("layers-{}", uuid::Uuid::new_v4().simple());
@@ -154,7 +164,7 @@ impl Warden<'_> {
             }
             return Ok(provided);
         };
-        context.cache().pin(&about.id, &context.files.with_extension(PIN)).ok();
+        context.cache().pin(&about.id, &context.pin_file()).ok();
         let files = context.cache().dir_of(&about.id).join("files");
         if about.committed_with.is_some() {
             provided.image = about.own_image();
@@ -174,7 +184,7 @@ impl Warden<'_> {
         self.context.sandbox.runtime.as_ref().map_or(Ok(()), |_| self.context.attach(&Attachment::default()))
     }
 
-    fn has_image_of(&self, about: &About) -> bool {
+    pub(super) fn has_image_of(&self, about: &About) -> bool {
         about.committed_with.is_none()
             || self.images().is_some_and(|images| images.id_of(&about.own_image()).is_some())
     }
@@ -198,8 +208,10 @@ impl Warden<'_> {
             }
             let [upper, work] = [context.files.with_file_name(&attachment.changes), context.run.layers()]
                 .map(|dir| dir.join(number.to_string()));
+            // An overlay has the mode of its upper directory, and PostgreSQL insists on its own.
+            let mode = files.join(name).metadata()?.mode() & 0o777;
             for dir in [&upper, &work].into_iter().filter(|dir| !dir.exists()) {
-                create_dir_with_mode(dir, 0o755)?;
+                create_dir_with_mode(dir, mode | 0o700)?;
                 lchown(dir, context.sandbox.bubblewrap.uid, context.sandbox.bubblewrap.uid)?;
             }
             layers.push(Layer { lower: files.join(name), upper, work, to });
@@ -212,7 +224,9 @@ impl Warden<'_> {
         if self.context.creation_commands(file).is_empty() {
             return Ok(());
         }
-        self.find_or_build(file)?.refusal.map_or(Ok(()), |why| Err(Error::NotKept(why)))
+        self.find_or_build(file, &mut StartLog::default())?
+            .refusal
+            .map_or(Ok(()), |why| Err(Error::NotKept(why)))
     }
 
     fn key(&self, file: &DevContainer) -> io::Result<String> {
@@ -226,20 +240,19 @@ impl Warden<'_> {
             }
         };
         let (commands, variables) = (self.context.creation_commands(file), self.context.build_variables());
-        let all = (project, system, sandbox.bubblewrap.uid, commands, &recipe.inputs, &file.env, variables);
+        // A setup can have gone on without what these would have let it fetch.
+        let reach = (&sandbox.listed_remotes, &sandbox.private_addresses, sandbox.redirection.is_some());
+        let all =
+            (project, system, sandbox.bubblewrap.uid, commands, &recipe.inputs, &file.env, variables, reach);
         Ok(names::with_content_hash("", &serde_json::to_vec(&all)?))
     }
 
     /// Sessions that want the same key wait for one build, and share its failure too.
-    fn find_or_build(&self, file: &DevContainer) -> Result<About, Error> {
-        let (cache, person, pin) =
-            (self.context.cache(), &self.context.recipe.person, self.context.files.with_extension(PIN));
+    fn find_or_build(&self, file: &DevContainer, log: &mut StartLog) -> Result<About, Error> {
+        let cache = self.context.cache();
+        let person = &self.context.recipe.person;
         let key = self.key(file).map_err(Error::Cache)?;
-        let find = || match cache.take(&key, person, &pin)? {
-            Some(about) if !self.has_image_of(&about) => cache.clear(&about.id).map(|()| None),
-            found => Ok(found),
-        };
-        if let Some(about) = find().map_err(Error::Cache)? {
+        if let Some(about) = self.search(&key).map_err(Error::Cache)?.accept(log) {
             return Ok(about);
         }
         if !person.is_empty() {
@@ -247,23 +260,28 @@ impl Warden<'_> {
             cache.turn_file(&key, "").and_then(await_turn).map_err(Error::Cache)?;
         }
         let (mut turn, failure) = cache.turn_file(&key, person).and_then(await_turn).map_err(Error::Cache)?;
-        match find().map_err(Error::Cache)? {
+        let search = self.search(&key).map_err(Error::Cache)?;
+        match search.accept(log) {
             Some(about) => return Ok(about),
-            None if !failure.is_empty() => {
-                return Err(Error::AwaitedSetup(failure));
-            }
+            None if !failure.is_empty() => return Err(Error::AwaitedSetup(failure)),
             None => turn.set_len(0).map_err(Error::Cache)?,
         }
+        if let Some(why) = search.difference {
+            log.note(format!("the environment is built again, because {why}"));
+        }
+        self.build_and_keep(key, file).inspect_err(|why| drop(turn.write_all(why.to_string().as_bytes())))
+    }
+
+    fn build_and_keep(&self, key: String, file: &DevContainer) -> Result<About, Error> {
+        let cache = self.context.cache();
+        let pin = self.context.pin_file();
         cache.trim();
         let built = cache.begin().and_then(|(id, _lock)| {
-            let built = self.build(About { id, key: key.clone(), ..About::default() }, file)?;
+            let built = self.build(About { id, key, ..About::default() }, file)?;
             built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)
         });
         cache.trim();
-        built
-            .map_err(Error::Cache)
-            .flatten()
-            .inspect_err(|why| drop(turn.write_all(why.to_string().as_bytes())))
+        built.map_err(Error::Cache).flatten()
     }
 
     /// Completes `about`. The inner error is that of the setup.
@@ -297,12 +315,15 @@ impl Warden<'_> {
             Err(why) => return Ok(Err(why)),
         };
         let limit = order.timeout.saturating_mul(order.commands.len() as u32).saturating_add(BUILD_MARGIN);
-        let exit = warden.run_alone(
-            &started,
-            vec![OWN_PROGRAM.into(), BUILD.into()],
-            (file, context.build_variables()),
-            limit,
-        );
+        let (exit, refused_hosts) = self.egress.with_refused_targets(|| {
+            warden.run_alone(
+                &started,
+                vec![OWN_PROGRAM.into(), BUILD.into()],
+                (file, context.build_variables()),
+                limit,
+            )
+        });
+        about.refused_hosts = refused_hosts;
         let mut result = match exit {
             Ok(Exit::Code(0)) => read_result(&context.files).map_err(Error::Setup),
             _ => Err(Error::Setup("the setup was killed, or has filled the disk".into())),
@@ -354,7 +375,7 @@ fn await_turn(mut file: File) -> io::Result<(File, String)> {
 }
 
 /// The setup could have written this file, or put a link or pipe in its place.
-fn read_result(files: &Path) -> Result<Contents, String> {
+pub(super) fn read_result(files: &Path) -> Result<Contents, String> {
     use rustix::fs::{Mode, OFlags};
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::open(files.join("agent").join(RESULT_FILE), flags, Mode::empty()).map(File::from);
