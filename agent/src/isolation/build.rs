@@ -13,7 +13,8 @@ use super::devcontainer::{Build, DevContainer};
 use super::environment::{proxy_variables, remove_given};
 use super::images::{Images, run_with_progress};
 use super::started::SOCKET;
-use super::{Error, INIT, SandboxContext, find_program, own_executable, say};
+use super::{Error, INIT, SandboxContext, find_program, own_executable, refused_builds, say};
+use crate::egress::rules::Rules;
 
 /// The official command line, which installs features.
 const FEATURES_PROGRAM: &str = "devcontainer";
@@ -51,16 +52,18 @@ pub(super) fn build(
     images: &Images,
     file: &DevContainer,
     holder: Option<i32>,
+    rules: &Rules,
 ) -> Result<String, Error> {
     let network: Vec<_> = match holder {
         Some(pid) => {
             let proxies = proxy_variables().map(|(name, value)| format!("--build-arg={name}={value}"));
             let name_files = ["hosts", "resolv.conf"]
                 .map(|name| format!("--volume={}:/etc/{name}:ro", context.run.shown().join(name).display()));
-            [format!("--network=ns:/proc/{pid}/ns/net"), "--http-proxy=false".into()]
+            [format!("--network=ns:/proc/{pid}/ns/net"), "--http-proxy=false".into(), "--dns=none".into()]
                 .into_iter()
                 .chain(proxies)
                 .chain(name_files)
+                .chain(newer_options(images, rules))
                 .collect()
         }
         None => {
@@ -90,6 +93,19 @@ pub(super) fn build(
         }
         None => Ok(base),
     }
+}
+
+/// The options that came with podman 4.1 and 4.3.
+fn newer_options(images: &Images, rules: &Rules) -> Vec<String> {
+    let help =
+        images.runtime.command(&["build", "--help"]).output().map(|help| help.stdout).unwrap_or_default();
+    let has = |option: &str| String::from_utf8_lossy(&help).contains(option);
+    let cache = refused_builds::cache_age_max(&images.data_dir, rules).map(|age| match has("--cache-ttl") {
+        true => format!("--cache-ttl={}ms", age.as_millis().max(1)),
+        false => "--no-cache".into(),
+    });
+    // podman would put a copy of the host's file over ours.
+    has("--no-hosts").then(|| "--no-hosts".into()).into_iter().chain(cache).collect()
 }
 
 fn build_dockerfile(

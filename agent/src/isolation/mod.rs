@@ -28,6 +28,7 @@ mod mounts;
 mod name_files;
 pub(crate) mod offer;
 pub mod redirection;
+mod refused_builds;
 mod removal;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;

@@ -95,7 +95,13 @@ pub(crate) fn run(
 pub(crate) fn warm(context: &SandboxContext, worker: &dyn FileWorker) -> Result<(), Error> {
     let warden = Warden::new(context, worker)?;
     warden.prepare_mounts()?;
-    warden.warm(&warden.images().map(|images| warden.provide_image(&images)).transpose()?.unwrap_or_default())
+    warden.warm(
+        &warden
+            .images()
+            .map(|images| warden.provide_image(&images, &mut StartLog::default()))
+            .transpose()?
+            .unwrap_or_default(),
+    )
 }
 
 fn print_notes(ready: &Ready) {
@@ -172,7 +178,7 @@ impl<'a> Warden<'a> {
         mut mounts: Vec<Mount>,
         log: &mut StartLog,
     ) -> Result<(Started, DevContainer, Steps), Error> {
-        let file = self.images().map(|images| log.time(Phase::Image, |_| self.provide_image(&images)));
+        let file = self.images().map(|images| log.time(Phase::Image, |log| self.provide_image(&images, log)));
         let file = file.transpose()?.unwrap_or_default();
         let mut provided = self.provide_environment(&file, log)?;
         mounts.extend(provided.mount.take());
@@ -257,7 +263,7 @@ impl<'a> Warden<'a> {
     }
 
     /// Pulls or builds the image, and puts its name into the result.
-    fn provide_image(&self, images: &Images) -> Result<DevContainer, Error> {
+    fn provide_image(&self, images: &Images, log: &mut StartLog) -> Result<DevContainer, Error> {
         let (context, sandbox) = (self.context, &self.context.sandbox);
         let file = match sandbox.image.as_str() {
             "" => devcontainer::parse(&sandbox.pinned.container_files, &workspace(&context.project))?,
@@ -278,11 +284,20 @@ impl<'a> Warden<'a> {
         let image = if !build::is_needed(&file) {
             images.ensure(&file.image)?
         } else if images.runtime.is_docker {
-            build::build(context, images, &file, None)?
+            build::build(context, images, &file, None, &self.egress.rules())?
         } else {
             let holder = self.start(build::network_holder(context, images), None)?;
-            let built = build::build(context, images, &file, Some(holder.pid));
+            let watched = super::refused_builds::watch(&context.data_dir, &self.egress, || {
+                build::build(context, images, &file, Some(holder.pid), &self.egress.rules())
+            });
             holder.finish();
+            let (built, refused) = watched?;
+            if !refused.is_empty() {
+                log.warn(format!(
+                    "the image's build was refused {}, so what it fetches from there is missing",
+                    super::setup::some_of(&refused)
+                ));
+            }
             built?
         };
         std::fs::create_dir_all(context.data_dir.join("images"))

@@ -112,7 +112,7 @@ fn kill_descendants(root: i32) {
 }
 
 /// The first few names, for a message.
-fn some_of(names: &[String]) -> String {
+pub(super) fn some_of(names: &[String]) -> String {
     const NAMED_MAX: usize = 5;
     match names.split_at_checked(NAMED_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
