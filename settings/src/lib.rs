@@ -21,6 +21,7 @@ pub mod log;
 pub mod owner;
 pub mod project;
 pub mod quotas;
+pub mod remove;
 mod sections;
 mod sources;
 mod stderr;

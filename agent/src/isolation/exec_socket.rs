@@ -7,6 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use stratavore_settings::remove::force_remove_dir;
+
 use super::environment::{self, Variables};
 use super::sandbox::{RunDir, workspace};
 use super::warden::{self, Program};
@@ -98,7 +100,7 @@ pub(crate) fn exec(
     let run = RunDir(context.run.0.with_file_name(format!("exec-{}.run", uuid::Uuid::new_v4().simple())));
     let context = SandboxContext { run, runner_dir: None, ..context };
     let result = warden::run(&context, worker, Program::Command(command));
-    crate::isolation::force_remove_dir(&context.run.0).ok();
+    force_remove_dir(&context.run.0).ok();
     result
 }
 

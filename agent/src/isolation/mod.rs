@@ -29,7 +29,6 @@ mod name_files;
 pub(crate) mod offer;
 pub mod redirection;
 mod refused_builds;
-mod removal;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;
 pub mod setup;
@@ -49,7 +48,6 @@ use stratavore_settings::dirs::CURRENT_EXE;
 use self::account::Account;
 pub(crate) use self::context::{FileWorker, SandboxContext};
 pub use self::error::Error;
-pub(crate) use self::removal::force_remove_dir;
 use crate::runner::search_path;
 
 /// As the first argument of `stratavore-agent`, this selects the runner of a session.

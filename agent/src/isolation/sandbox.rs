@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::Pinned;
+use stratavore_settings::remove::force_remove_dir;
 
 use super::runtime::Runtime;
 use super::setup::cache::Bounds;
@@ -152,7 +153,7 @@ impl RunDir {
     pub(crate) fn clear(&self) -> io::Result<()> {
         [self.tmp(), self.var_tmp(), self.shown(), self.layers()]
             .iter()
-            .try_for_each(|dir| crate::isolation::force_remove_dir(dir))
+            .try_for_each(|dir| force_remove_dir(dir))
     }
 
     /// `None` if the file is missing, or not complete yet.

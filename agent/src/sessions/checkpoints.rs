@@ -20,6 +20,7 @@ use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
+use stratavore_settings::remove::force_remove_dir;
 
 use super::core::{Entry, Event};
 use super::owner::{Access, CheckpointSource};
@@ -168,7 +169,7 @@ impl Sessions {
         let stored = self.take_and_upload(&gateway, (&session_dir, location), checkpoint_source).await;
         run_blocking(move || {
             let removed = session_dir.owner.remove(session_dir.writable_dir());
-            crate::isolation::force_remove_dir(&session_dir.root)?;
+            force_remove_dir(&session_dir.root)?;
             removed
         })
         .await?;

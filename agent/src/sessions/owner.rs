@@ -29,6 +29,7 @@ use stratavore_checkpoint::{
     NewCheckpoint, Pack, PackDir, RemoteBranch, Settings, SharedHistory, TestChanges, Vault,
 };
 use stratavore_journal::Terms;
+use stratavore_settings::remove::force_remove_dir;
 
 use super::Error;
 use super::entrypoint::StatusWriter;
@@ -320,17 +321,14 @@ fn remove_packs(vault: PathBuf, packs: Vec<Pack>) -> Result<(), Error> {
 
 /// Removes a directory with all its contents.
 fn remove(dir: PathBuf) -> Result<(), Error> {
-    Ok(crate::isolation::force_remove_dir(&dir)?)
+    Ok(force_remove_dir(&dir)?)
 }
 
 /// Removes a work tree, and the temporary directories that an interrupted restore has left beside it.
 fn remove_tree(tree: PathBuf) -> Result<(), Error> {
     let siblings = tree.with_file_name("").read_dir()?.flatten();
     let leftovers = siblings.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));
-    Ok(leftovers
-        .map(|entry| entry.path())
-        .chain([tree])
-        .try_for_each(|dir| crate::isolation::force_remove_dir(&dir))?)
+    Ok(leftovers.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| force_remove_dir(&dir))?)
 }
 
 /// Creates the work tree `tree` as a clone of the repository `source`, on a new branch.

@@ -32,6 +32,7 @@ use stratavore_adapter::{Kind, Mode, Start};
 use stratavore_checkpoint::{PackDir, SharedHistory};
 use stratavore_journal::{Point, names};
 use stratavore_proto::v1;
+use stratavore_settings::remove::force_remove_dir;
 
 use super::repository::Repository;
 use super::start_log::StartLog;
@@ -319,9 +320,9 @@ impl SessionDir {
 
     /// Removes the files that were published for isolated runners.
     pub(super) fn remove_plan_copies(&self) -> std::io::Result<()> {
-        self.accounts().iter().try_for_each(|account| {
-            crate::isolation::force_remove_dir(&account.published_files_dir(&self.session))
-        })
+        self.accounts()
+            .iter()
+            .try_for_each(|account| force_remove_dir(&account.published_files_dir(&self.session)))
     }
 
     /// Lists the directories of all sessions on this host.

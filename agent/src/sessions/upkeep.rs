@@ -15,6 +15,7 @@ use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, Point, conversation};
 use stratavore_proto::v1::Words;
 use stratavore_proto::v1::host_call::Call;
+use stratavore_settings::remove::force_remove_dir;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -131,12 +132,12 @@ impl Sessions {
         self.run_tree_job(move || {
             // The runner's directory holds the terminal output.
             for runner_key in session_dir.read_plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
-                crate::isolation::force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
+                force_remove_dir(&crate::shim::log::dir(&data_dir.epoch_dir(&runner_key)))?;
             }
             // A run that used a separate Unix account has also left files, and a copy of its plan, outside `session_dir.root`.
             session_dir.remove_files_of_unix_accounts()?;
             session_dir.remove_plan_copies()?;
-            Ok(crate::isolation::force_remove_dir(&session_dir.root)?)
+            Ok(force_remove_dir(&session_dir.root)?)
         })
         .await
     }
@@ -307,9 +308,7 @@ impl Sessions {
         let dir_for_job = session_dir.clone();
         self.run_tree_job(move || dir_for_job.remove_files_of_unix_accounts()).await?;
         let trash = self.registry.data_dir().sessions().join("removed");
-        let remove = |dir: std::path::PathBuf| {
-            self.run_tree_job(move || Ok(crate::isolation::force_remove_dir(&dir)?))
-        };
+        let remove = |dir: std::path::PathBuf| self.run_tree_job(move || Ok(force_remove_dir(&dir)?));
         // Remove what an interrupted eviction might have left in the trash.
         remove(trash.clone()).await?;
         {

@@ -230,11 +230,8 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     // The local cluster's own Postgres server can have its directory outside the state directory.
     servers::remove_external_postgres_dir(layout);
     remove_sockets(layout);
-    match std::fs::remove_dir_all(layout.root()) {
-        Ok(()) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(cannot_remove(layout.root().display().to_string(), error.to_string())),
-    }
+    stratavore_settings::remove::force_remove_dir(layout.root())
+        .map_err(|error| cannot_remove(layout.root().display().to_string(), error.to_string()))?;
     let file = contexts_file(globals)?;
     if !file.exists() {
         return Ok(());

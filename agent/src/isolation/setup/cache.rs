@@ -16,8 +16,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use stratavore_settings::clock::unix_ms;
+use stratavore_settings::remove::force_remove_dir;
 
-use crate::isolation::force_remove_dir;
 use crate::isolation::runtime::Runtime;
 use crate::machine::disk::Disk;
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::LAYER_MARKER;
 use stratavore_journal::names;
 use stratavore_journal::progress::format_size;
+use stratavore_settings::remove::force_remove_dir;
 
 use super::builder::{Contents, LAYERS_MAX, ORDER_FILE, Order, RESULT_FILE};
 use super::cache::{About, Cache};
@@ -17,7 +18,6 @@ use super::{ENVIRONMENT, SOURCE, Steps};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
 use crate::isolation::environment::{self, Variables};
-use crate::isolation::force_remove_dir;
 use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, workspace};
 use crate::isolation::start_log::{Phase, StartLog};
 use crate::isolation::warden::Warden;
