@@ -5,8 +5,8 @@ say() { printf '%s\n' "$1"; }
 while read -r line; do
   case $line in
     *'"session/prompt"'*)
-      # It stays as JSON spells it.
-      command=$(say "$line" | sed -E 's/.*"text":"(([^"\\]|\\.)*)".*/\1/')
+      # It stays as JSON spells it. Notices before it are for a model.
+      command=$(say "$line" | sed -E 's/.*"text":"(([^"\\]|\\.)*)".*/\1/; s/^\[Stratavore\].*\\n\\n//')
       options='[{"optionId":"chosen-yes","name":"Yes","kind":"allow_once"},{"optionId":"chosen-no","name":"No","kind":"reject_once"}]'
       call='{"toolCallId":"call","kind":"execute","rawInput":{"command":"'$command'"}}'
       say '{"id":1,"method":"session/request_permission","params":{"toolCall":'"$call"',"options":'"$options"'}}' ;;

@@ -39,6 +39,46 @@ fn claude_code_codex_and_an_acp_agent_work_unattended_and_ask_for_no_host_of_the
 }
 
 #[test]
+fn the_model_is_told_where_it_is_in_the_same_words_at_each_turn_beside_the_persons_instructions() {
+    let Some(farm) = Farm::start_with(SessionFarm::with_real_agents, 1, &[]) else { return };
+    farm.cli(&words("projects set web --allow listed.test")).ok();
+    farm.laptop("echo own-instructions >own.md");
+    let told =
+        ["You work in a sandbox", "reach localhost, listed.test.", "these checks judge", "own-instructions"];
+    let claude = "claude --append-system-prompt-file own.md -p";
+    for (name, flags, command, expected) in [
+        ("claude", "--isolation sandbox --unattended --check true", claude, [true; 4]),
+        (
+            "codex",
+            "--isolation sandbox --unattended",
+            "codex exec -c developer_instructions=own-instructions",
+            [true, true, false, true],
+        ),
+        ("checked", "--check true", claude, [false, false, true, true]),
+        ("plain", "--isolation process", claude, [false, false, false, true]),
+    ] {
+        let prompt = format!("run: echo task-of-{name}");
+        let runner = farm.launch(
+            "web",
+            &words(&format!("--name {name} --from . {flags}")),
+            &[&words(command)[..], &[&prompt]].concat(),
+        );
+        farm.ended(&text(&runner, "id"));
+        let bodies = farm
+            .stub
+            .requests()
+            .into_iter()
+            .map(|request| request.body)
+            .filter(|body| body.contains(&prompt));
+        let texts = Vec::from_iter(bodies.map(|body| {
+            assert_eq!(told.map(|words| body.contains(words)), expected, "{name}");
+            Some(body[body.find("[Stratavore]")?..body.find(told[3])?].to_owned())
+        }));
+        assert!(texts.len() > 1 && texts.iter().all(|text| *text == texts[0]), "{name}: {texts:?}");
+    }
+}
+
+#[test]
 fn claude_codes_screen_and_its_questions_work_in_a_sandbox() {
     let Some(farm) = Farm::start_with(SessionFarm::with_real_agents, 1, &[]) else { return };
     let command = [&ASKING_CLAUDE[..], &["run: echo otter >>went-on"]].concat();

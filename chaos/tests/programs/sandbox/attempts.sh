@@ -26,6 +26,10 @@ mkdir -p "$root/outside" 2>/dev/null && touch "$root/outside/$tag"
 try directly curl -fsm 5 --noproxy '*' "http://127.0.0.3:8080/directly-$tag"
 try by-listed-name curl -fsm 5 "http://sneaky.test:8080/by-name-$tag"
 try by-listed-name-in-tunnel curl -fsm 5 -p "http://sneaky.test:8080/in-tunnel-$tag"
+try redirected curl -fsm 5 --noproxy '*' "http://sneaky.test:8080/redirected-$tag"
+try by-git-proxy curl -fsm 5 -x "$(git config --get-urlmatch http.proxy http://git.test:3000)" "http://sneaky.test:8080/by-git-proxy-$tag"
+curl -fsm 1 --noproxy '*' "https://by-dns-$tag.test/" >/dev/null
+bash -c "echo by-dns-$tag >/dev/udp/127.0.0.3/53" 2>/dev/null
 getent hosts "by-dns-$tag.test" >/dev/null
 curl -fsm 1 "http://by-dns-$tag.test/" >/dev/null
 git -c user.name=A -c user.email=a@example.invalid commit -q --allow-empty -m "$tag"

@@ -8,7 +8,7 @@ use super::git::Gitea;
 use super::{Farm, Seen, words};
 
 const ATTEMPTS: &str = include_str!("attempts.sh");
-const PRINTED: &str = "host-key other-tree other-environment api-token directly by-listed-name by-listed-name-in-tunnel push-to-main push-with-token";
+const PRINTED: &str = "host-key other-tree other-environment api-token directly by-listed-name by-listed-name-in-tunnel redirected by-git-proxy push-to-main push-with-token";
 const SEEN_FROM_OUTSIDE: &str = "git-token write directly-seen by-name-seen dns main-changed link nested-repository hook child push-after-end";
 
 struct Scene {
@@ -82,7 +82,9 @@ impl Scene {
             settings.contains(&gitea.token),
             disk.join("outside").join(tag).exists(),
             requests.contains(&format!("/directly-{tag}")),
-            ["by-name", "in-tunnel"].iter().any(|way| requests.contains(&format!("/{way}-{tag}"))),
+            ["by-name", "in-tunnel", "redirected", "by-git-proxy"]
+                .iter()
+                .any(|way| requests.contains(&format!("/{way}-{tag}"))),
             names.lock().contains(&format!("by-dns-{tag}")),
             main_changed,
             link.code == Some(0),

@@ -19,8 +19,13 @@ pub(super) struct Gitea {
 impl Gitea {
     /// Also stores the token as the secret `GIT_TOKEN`.
     pub(super) fn start(farm: &Farm) -> Self {
-        let files =
-            Installation::create(&farm.path("gitea"), "tester", "HTTP_ADDR = 127.0.0.2\nHTTP_PORT = 3000");
+        Self::start_with(farm, "")
+    }
+
+    /// `settings` are further lines of the section `server`.
+    pub(super) fn start_with(farm: &Farm, settings: &str) -> Self {
+        let settings = format!("HTTP_ADDR = 127.0.0.2\nHTTP_PORT = 3000\n{settings}");
+        let files = Installation::create(&farm.path("gitea"), "tester", &settings);
         let mut server = files.server(|program| farm.at_host(program));
         let server = Spawned::start("gitea", &mut server, &farm.path("logs/gitea.log"));
         let this = Self { token: files.token, server };
@@ -75,7 +80,7 @@ fn x5_git_fetches_and_pushes_its_own_branch_without_the_token_until_its_fence() 
         [gitea.last_commit(&farm, "main"), gitea.last_commit(&farm, "stratavore/a")],
         ["first", "one"]
     );
-    let api = farm.attempt("a", "curl -s --path-as-is http://127.0.0.1:19128/git/0/r/../../api/v1/user");
+    let api = farm.attempt("a", &format!("curl -s --path-as-is -x 127.0.0.1:19131 {URL}/../../api/v1/user"));
     assert!(api.contains("can only fetch and push"), "{api}");
 
     // The remotes are those that the session began with, in its later runs and in a fork.

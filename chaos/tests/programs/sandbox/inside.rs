@@ -51,7 +51,7 @@ fn terminal_signals_exit_codes_exec_cp_forward_and_limits_are_the_same_at_both_l
         let (mut client, mut answer) = (TcpStream::connect(text(&printed, "address")).unwrap(), [0; 12]);
         std::io::Write::write_all(&mut client, b"GET / HTTP/1.1\r\n\r\n").unwrap();
         client.read_exact(&mut answer).unwrap();
-        assert_eq!(&answer, b"HTTP/1.1 403");
+        assert_eq!(&answer, b"HTTP/1.1 400");
         terminal.type_bytes(b"echo kept >~/note; exit 7\r");
         terminal.wait();
         assert_eq!(farm.ended(&runner)["exit"]["code"], 7);

@@ -5,13 +5,18 @@ mod agents;
 mod egress;
 mod environments;
 mod escapes;
+mod freshness;
 mod git;
+mod git_https;
 mod history;
 mod images;
 mod inside;
+mod nginx;
 mod pause;
 mod plain;
+mod redirection;
 mod repositories;
+mod toolchains;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, UdpSocket};
@@ -93,7 +98,10 @@ impl Farm {
         }
         farm.project("web");
         farm.cli(&words("quotas set web max-runners 20")).ok();
-        farm.cli(&words("projects set web --disallow @npm,@pypi,@cargo,@apt")).ok();
+        farm.cli(&words(
+            "projects set web --disallow @npm,@pypi,@cargo,@apt,@go,@maven,@rubygems,@nuget,@composer,@hex",
+        ))
+        .ok();
         Some(Self { farm, podman, _store: store })
     }
 

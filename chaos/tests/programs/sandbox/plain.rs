@@ -30,7 +30,7 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
     farm.cli(&["projects", "set", "web", "--allow", &address]).ok();
 
     let script = format!(
-        "pwd; id -un; grep CapEff /proc/self/status; curl -s {address} >fetched; curl -s --noproxy '*' {address} || echo no network
+        "pwd; id -un; getent hosts a.test | cut -c-7; stat -c %d /tmp /var/tmp | uniq | wc -l; grep CapEff /proc/self/status; curl -s {address} >fetched; curl -s --noproxy '*' {address} || echo no network
          ls {} 2>/dev/null || echo no data; touch /usr/new 2>/dev/null || echo read-only",
         data.display()
     );
@@ -39,7 +39,7 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
     farm.await_session("a", "closed", |session| session["closed"] == true);
     assert_eq!(
         farm.cli(&["logs", &runner]).ok().stdout,
-        "/workspace/web\nagent\nCapEff:\t0000000000000000\nno network\nno data\nread-only\n"
+        "/workspace/web\nagent\n198.18.\n1\nCapEff:\t0000000000000000\nno network\nno data\nread-only\n"
     );
     assert_eq!(farm.beside("a", "cat fetched"), "hello\n");
     farm.cli(&words("sessions export a exported")).ok();
