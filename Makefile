@@ -39,6 +39,8 @@ SELECTION = $(if $(AREA),--area '$(AREA)') $(if $(ONLY),--only '$(ONLY)')
 RECORDS ?= target/tests
 # One test of sessions needs a model of embeddings, which is too large to fetch for the gate.
 EMBEDDER = $(if $(findstring sessions,$(AREA))$(filter all,$(AREA)),embedder)
+# So are the toolchains and the image of most stacks.
+STACKS = $(if $(findstring stacks,$(AREA))$(filter all,$(AREA)),stacks)
 # Of `make test-long`.
 PARTS := 6
 # Of `make fuzz`: all targets, and for each of them this long.
@@ -143,11 +145,11 @@ test test-long test-tools optional-tools: export PATH := $(CACHE)/bin:$(PATH)
 
 test-tools: packages cargo ## install all that the tests need, or print the commands that do
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh required $(EMBEDDER)
+	@chaos/tools/install.sh required $(EMBEDDER) $(STACKS)
 
 optional-tools: packages cargo
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh optional $(EMBEDDER)
+	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS)
 
 test-build: packages cargo
 	$(WITH_ROCKSDB) cargo build --bins $(TESTS) $(BUILD_FLAGS)

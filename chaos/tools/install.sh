@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs that tests drive. Usage: install.sh required|optional [embedder]
+# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks]
 # With `optional` it asks nothing and succeeds with whatever it can get, and the tests then say what they lack.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -26,7 +26,14 @@ attempt ./unpack.sh docker-registry
 attempt ./unpack.sh nginx
 for program in actionlint gh gitea ntfy; do attempt ./conda.sh "$program"; done
 for script in agents archives clients github pgvector schemathesis; do attempt "./$script.sh"; done
-for environment in generator "${@:2}"; do attempt ./venv.sh "$environment"; done
+attempt ./venv.sh generator
+attempt ./stacks.sh node
+for extra in "${@:2}"; do
+  case $extra in
+    embedder) attempt ./venv.sh embedder ;;
+    stacks) attempt ./stacks.sh languages ;;
+  esac
+done
 attempt ./page.sh nodejs
 attempt ./page.sh install
 

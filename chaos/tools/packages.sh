@@ -28,13 +28,16 @@ case "${1:-}" in
   package) wanted+=(venv npm readelf rpmbuild qemu-aarch64 arm-libc) ;;
   # What a prebuilt RocksDB is linked with.
   rocksdb) wanted+=(libsnappy.a libz.a liblz4.a) ;;
+  # Debian images for rootless podman.
+  images) wanted+=(npm openssl mmdebstrap newuidmap "${sandboxes[@]}") ;;
+  stacks) wanted+=(system-venv go javac mvn bundle) ;;
   test)
     wanted+=(npm curl xz git-lfs venv pyyaml man shellcheck chromium tmux vim top "${sandboxes[@]}")
     wanted+=("${history[@]}" pgbouncer openssl)
     # Hosts that boot, and networks between them.
     wanted+=(runuser systemd-analyze systemd-nspawn dbus-daemon pam_systemd ssh sshd sudo rpmbuild ip nft tinyproxy)
     ;;
-  *) say "usage: $0 [--no-sudo] build|npm|demos|history|chaos|bench|package|rocksdb|test"; exit 2 ;;
+  *) say "usage: $0 [--no-sudo] build|npm|demos|history|chaos|bench|package|rocksdb|images|stacks|test"; exit 2 ;;
 esac
 
 any_exists() {
@@ -74,6 +77,7 @@ has() {
     tzdata) any_exists "${TZDIR:-$system/usr/share/zoneinfo}/Europe/Berlin" ;;
     arm-libc) any_exists "$system/usr/aarch64-linux-gnu/lib/libc.so.6" ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
+    system-venv) "$system/usr/bin/python3" -c 'import ensurepip' 2>/dev/null ;;
     pyyaml) python3 -c 'import yaml' 2>/dev/null ;;
     *) has_program "$1" ;;
   esac
