@@ -190,6 +190,7 @@ sandbox:
   gate:
     - "programs/sandbox::plain::x1_x3"
     - "programs/sandbox::escapes::"
+    - "programs/sandbox::redirection::x3"
   rest:
     - "programs/isolation"
     - "programs/sandbox::"
@@ -240,6 +241,14 @@ simulation:
     - "sim/spending::s10_budgets_and_a_schedule"
     - "sim/steady::"
     - "sim/store::s4_a_death_while"
+
+stacks:
+  gate:
+    - "programs/stacks::pnpm_"
+    - "programs/stacks::yarn_"
+    - "programs/stacks::the_manual_"
+  rest:
+    - "programs/stacks::"
 
 tooling:
   gate:

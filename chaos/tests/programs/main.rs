@@ -61,6 +61,7 @@ mod sandbox;
 mod scripts;
 mod sessions;
 mod ssh_install;
+mod stacks;
 mod store_nodes;
 mod store_restore;
 mod store_share;

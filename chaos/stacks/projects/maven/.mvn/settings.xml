@@ -1,0 +1,9 @@
+<settings>
+  <mirrors>
+    <mirror>
+      <id>listed</id>
+      <mirrorOf>*</mirrorOf>
+      <url>https://listed.test/maven</url>
+    </mirror>
+  </mirrors>
+</settings>

@@ -1,0 +1,3 @@
+npmRegistryServer: https://listed.test/npm
+httpsCaFilePath: /opt/tools/ca.pem
+enableTelemetry: false
