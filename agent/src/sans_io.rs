@@ -6,7 +6,7 @@ pub use crate::link::REDIAL_INTERVAL_MAX;
 pub use crate::link::followed::{may_switch_incarnation, proves_quorum};
 // Before the host agent starts a command, it records on disk its *intent* to do so. `MissingIntents` tracks the intents that
 // could not be recorded yet.
-pub use crate::event_loop::missing_intents::MissingIntents;
+pub use crate::data_dir::missing_intents::MissingIntents;
 pub use crate::runner::DeadShim;
 // `event_loop` is the host agent's I/O layer, but these items from it do no I/O.
 pub use crate::event_loop::connection_numbers::highest_used_connection;

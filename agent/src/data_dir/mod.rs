@@ -3,8 +3,10 @@
 //! Each epoch of a runner has a subdirectory, in which the runner's shim writes its files.
 
 pub(crate) mod dir_pool;
+pub(crate) mod ledger;
 pub(crate) mod lock;
 pub(crate) mod membership;
+pub(crate) mod missing_intents;
 pub(crate) mod sockets;
 pub(crate) mod watermarks;
 

@@ -10,9 +10,9 @@ use stratavore_settings::format_error_chain;
 use tracing::{info, warn};
 
 use crate::data_dir::DataDir;
+use crate::data_dir::ledger::read_unstarted_exit;
 use crate::data_dir::watermarks::DurableCounters;
 use crate::epoch::RunnerKey;
-use crate::event_loop::ledger::read_unstarted_exit;
 use crate::event_loop::registry::Registry;
 use crate::runner::{Adoption, Client, Launcher};
 use crate::supervisor::Inventory;

@@ -11,8 +11,8 @@ use stratavore_proto::v1::agent_message::Message;
 use tracing::debug;
 
 use super::{EventLoop, deadlines, runner};
+use crate::data_dir::ledger::Op;
 use crate::epoch::RunnerKey;
-use crate::event_loop::ledger::Op;
 use crate::machine::facts;
 use crate::supervisor::Effect;
 

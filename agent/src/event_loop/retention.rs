@@ -139,12 +139,6 @@ impl Now {
     }
 }
 
-/// The content of a new marker: the boot id and the milliseconds since boot.
-pub(crate) fn marker_content() -> String {
-    let Now { boot_id, since_boot, .. } = Now::read();
-    format!("{boot_id} {}\n", since_boot.as_millis())
-}
-
 /// Returns when the cluster acknowledged that a runner has ended. Normally that is the marker's modification time. But the
 /// modification time is wrong if the marker was written soon after boot, before the clock was set. For a marker of the current
 /// boot, the time is therefore recomputed from the marker's content, and a wrong modification time is corrected on disk.
@@ -258,7 +252,7 @@ mod tests {
     fn a_marker_written_before_the_clock_was_set_is_corrected() {
         let temp = tempfile::tempdir().unwrap();
         let marker = temp.path().join("acknowledged");
-        std::fs::write(&marker, marker_content()).unwrap();
+        std::fs::write(&marker, crate::data_dir::ledger::marker_content()).unwrap();
         let long_ago = SystemTime::now() - 8 * DAY;
         std::fs::File::open(&marker).unwrap().set_modified(long_ago).unwrap();
         let age = |now: &Now| {

@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::AgentConfig;
+use crate::data_dir::ledger::RunnerLedger;
 use crate::data_dir::membership::{JOIN_ADVICE, Membership, TrustBundle};
 use crate::data_dir::sockets::{build_launcher, socket_dir};
 use crate::data_dir::{DataDir, lock_socket_dir};
 use crate::event_loop::adopt::adopt_all;
-use crate::event_loop::ledger::RunnerLedger;
 use crate::event_loop::registry::Registry;
 use crate::event_loop::retention;
 use crate::event_loop::{self, Ending, EventLoop};

@@ -14,8 +14,8 @@ use tracing::warn;
 use super::entrypoint::StatusWriter;
 use super::pressure::ParkingRank;
 use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, now_ms, prepare};
+use crate::data_dir::ledger::read_unstarted_exit;
 use crate::epoch::RunnerKey;
-use crate::event_loop::ledger::read_unstarted_exit;
 use crate::shim::exit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

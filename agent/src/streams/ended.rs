@@ -12,8 +12,8 @@ use stratavore_proto::v1::host_stream_reply::Reply;
 
 use super::{StreamFailure, Writer, next_unless_disconnected};
 use crate::data_dir::DataDir;
+use crate::data_dir::ledger::read_unstarted_exit;
 use crate::epoch::RunnerKey;
-use crate::event_loop::ledger::read_unstarted_exit;
 use crate::runner;
 use crate::shim::exit;
 

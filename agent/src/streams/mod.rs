@@ -24,8 +24,8 @@ use stratavore_proto::v1::stream_header::Request;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, warn};
 
+use crate::data_dir::ledger::read_unstarted_exit;
 use crate::epoch::RunnerKey;
-use crate::event_loop::ledger::read_unstarted_exit;
 use crate::event_loop::registry::Registry;
 use crate::runner::{self, Client, ClientError};
 use crate::sessions::Sessions;

@@ -389,7 +389,7 @@ impl World {
         true
     }
 
-    /// Creates the runners' directories and then syncs the seen index, as `crate::event_loop::ledger` does. If `should_sync` is false, it
+    /// Creates the runners' directories and then syncs the seen index, as `crate::data_dir::ledger` does. If `should_sync` is false, it
     /// stops between the two steps, as in a crash.
     pub(super) fn record_intents(&mut self, keys: Vec<RunnerKey>, seen: StatePosition, should_sync: bool) {
         for key in &keys {

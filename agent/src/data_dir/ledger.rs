@@ -21,11 +21,12 @@ use tracing::{error, warn};
 
 use crate::data_dir::DataDir;
 use crate::data_dir::dir_pool::DirPool;
+use crate::data_dir::missing_intents::MissingIntents;
 use crate::data_dir::watermarks::{CounterFile, DurableCounters};
 use crate::epoch::{RunnerKey, StatePosition};
-use crate::event_loop::missing_intents::MissingIntents;
-use crate::event_loop::retention;
+use crate::machine::clock;
 use crate::machine::disk::{Disk, is_no_space};
+use crate::machine::facts::boot_id;
 use crate::runner;
 use crate::supervisor::{RunnerEvent, blank_report};
 
@@ -228,7 +229,7 @@ impl RunnerLedger {
     /// report the end once more.
     fn acknowledge(&mut self, key: &RunnerKey) {
         let marker_path = self.dir.acknowledged_marker(key);
-        if let Err(error) = std::fs::write(marker_path, retention::marker_content()) {
+        if let Err(error) = std::fs::write(marker_path, marker_content()) {
             warn!(runner = %key, %error, "cannot record the acknowledgement of the runner's end; a restart will report the end again");
         }
     }
@@ -254,6 +255,11 @@ impl RunnerLedger {
             other => other,
         }
     }
+}
+
+/// The content of the marker of an acknowledged end: the boot id and the milliseconds since boot.
+pub(crate) fn marker_content() -> String {
+    format!("{} {}\n", boot_id(), clock::boottime_ns() / 1_000_000)
 }
 
 /// Reads an epoch's [`UNSTARTED_FILE`], and returns it as a report for the cluster. Returns `None` if the file is missing or only
