@@ -121,6 +121,9 @@ impl Children {
             (Request::Listen(port), _) => {
                 wire::send(&connection, &true, &[TcpListener::bind((Ipv4Addr::LOCALHOST, port))?.as_fd()])
             }
+            (Request::UnkeptWorktrees(tree), _) => {
+                wire::send(&connection, &super::worktrees::unkept(&tree), &[])
+            }
             (Request::Wake, _) => wakeup::wake_all(Path::new(AGENT_HOME)),
         }
     }

@@ -38,6 +38,7 @@ mod started;
 mod toolchains;
 pub(crate) mod warden;
 pub(crate) mod wire;
+mod worktrees;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

@@ -31,6 +31,7 @@ use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 use super::{Error, FileWorker, INIT, SESSION, SandboxContext, bridges, build, exec_socket, mounts, say};
 use crate::egress::{self, Egress, git};
 
+const WORKTREES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Holds the name of a run's image, for `exec` after the run's end.
 const IMAGE_FILE: &str = "image";
 
@@ -70,12 +71,16 @@ pub(crate) fn run(
                     "toolchains can be missing, because the home directory cannot be prepared: {problem}"
                 ));
             }
+            warden.lost_worktrees(&started).into_iter().for_each(|text| log.warn(text));
             print_notes(&started.ready);
             context.run.show_file("plan.json", plan(steps, log))?;
             vec![OWN_PROGRAM.into(), SESSION.into(), format!("{SHOWN}/plan.json")]
         }
     };
     let exit = warden.watch(&started, exec_listener, command, defaults);
+    if context.runner_dir.is_some() {
+        warden.lost_worktrees(&started).iter().for_each(|text| say(text));
+    }
     let runtime_message = started.finish();
     warden.close_egress();
     match exit {
@@ -326,6 +331,21 @@ impl<'a> Warden<'a> {
         }
         bridges::serve(listeners, &started.control, &self.egress, self.context, setup.access_socket)?;
         Ok(started)
+    }
+
+    /// What to say, at a run's end and at the next start, of worktrees that are not kept.
+    fn lost_worktrees(&self, started: &Started) -> Option<String> {
+        let connection = started.control.open_connection().ok()?;
+        connection.set_read_timeout(Some(WORKTREES_TIMEOUT)).ok()?;
+        wire::send(&connection, &Request::UnkeptWorktrees(workspace(&self.context.project)), &[]).ok()?;
+        let (dirs, _) = wire::receive::<Vec<String>>(&connection).ok()?;
+        (!dirs.is_empty()).then(|| {
+            format!(
+                "uncommitted work in the git worktree {:.500} is lost, because a sandbox does not keep that place; its branch is kept, \
+                 so run `git worktree prune`, and add it again inside the project's directory",
+                super::setup::some_of(&dirs)
+            )
+        })
     }
 
     fn close_egress(&self) {

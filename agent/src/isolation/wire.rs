@@ -62,6 +62,8 @@ pub(super) enum Request {
     Connect(u16),
     /// A socket that listens on this port comes back, in the same way.
     Listen(u16),
+    /// The worktrees of this tree that end with the sandbox come back.
+    UnkeptWorktrees(PathBuf),
     /// Files in the coding agent's home have changed.
     Wake,
 }

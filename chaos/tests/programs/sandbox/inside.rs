@@ -211,3 +211,17 @@ fn a_runtime_that_dies_takes_its_sandbox_along_and_says_so() {
         farm.await_gone("sandbox-init");
     }
 }
+
+#[test]
+fn a_worktree_that_is_not_kept_is_named_at_the_end_and_at_the_next_start() {
+    let Some(farm) = Farm::start(1) else { return };
+    for (level, (name, place)) in farm.levels().iter().zip([("a", "/tmp/side"), ("b", "/workspace/side")]) {
+        farm.started(name, &format!("web --from . {level}"));
+        farm.beside(name, &format!("for dir in {place} within ~/at-home; do git worktree add -q $dir; done"));
+        farm.rest(name);
+        let warning = format!("worktree {place} is lost");
+        farm.assert_prints(&format!("logs {name}"), &[&warning]);
+        farm.cli(&["resume", name, "--detach"]).ok();
+        assert!(farm.await_start(name).contains(&warning));
+    }
+}
