@@ -131,6 +131,9 @@ pub struct RunnerSpec {
     /// Whether its coding agent has its permission prompts off.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub unattended: bool,
+    /// Whether its project allowed a Docker engine at the launch, so that its host must offer one. The client cannot set it.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_docker: bool,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

@@ -58,6 +58,9 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
                 None => "update its stratavore-agent".into(),
             }
         }
+        Misfit::Isolation if need.isolation.is_offered_by(host) => {
+            "set it up for Docker, as `stratavore doctor` says, or disallow @docker and launch again".into()
+        }
         Misfit::Isolation if need.isolation.is_sandboxed() => {
             format!("set it up for --isolation {}, as `stratavore doctor` says", need.isolation.as_str())
         }

@@ -67,6 +67,12 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
                 _ => "has a stratavore-agent that is too old for sessions".into(),
             }
         }
+        Misfit::Isolation if need.isolation.is_offered_by(host) => {
+            format!(
+                "offers no Docker beside a {}, which the project's @docker asks for (see stratavore doctor)",
+                need.isolation.as_str()
+            )
+        }
         Misfit::Isolation => {
             format!("does not offer --isolation {} (see stratavore doctor)", need.isolation.as_str())
         }

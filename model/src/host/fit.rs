@@ -29,6 +29,8 @@ pub struct Need<'a> {
     pub feature: Option<&'a String>,
     /// How the runner must be isolated from other runners, for example by a separate Unix user.
     pub isolation: crate::Isolation,
+    /// See [`RunnerSpec::needs_docker`].
+    pub needs_docker: bool,
     /// Whether the host must be able to fetch a git repository, run checks, merge tasks or pass instructions on. One
     /// release brought them all.
     pub has_repository: bool,
@@ -56,6 +58,7 @@ impl<'a> Need<'a> {
             // Only a runner of a coding agent has a `session`. Its field `needs` is the name of one feature.
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
+            needs_docker: spec.needs_docker,
             has_repository: spec.session.as_ref().is_some_and(|session| {
                 session.repository.is_some()
                     || session.publishing.is_some()
@@ -102,7 +105,7 @@ pub enum Misfit {
     Condition,
     /// The coding agent's program is missing: the host does not report [`Need::feature`].
     Program,
-    /// The host does not offer the isolation that the runner asks for.
+    /// The host does not offer the isolation that the runner asks for, or no Docker engine beside it.
     Isolation,
     /// The session starts from a git repository, which the host cannot fetch.
     Repository,
@@ -203,7 +206,10 @@ impl Misfit {
             Self::OtherHost => need.pinned.is_some_and(|pinned| pinned != host.id),
             Self::Labels => need.labels.iter().any(|(key, value)| host.labels.get(key) != Some(value)),
             Self::Program => need.feature.is_some_and(|feature| !host.features.contains(feature)),
-            Self::Isolation => !need.isolation.is_offered_by(host),
+            Self::Isolation => {
+                !need.isolation.is_offered_by(host)
+                    || (need.needs_docker && !need.isolation.has_docker_on(host))
+            }
             Self::Repository => {
                 need.has_repository && !host.features.iter().any(|feature| feature == REPOSITORIES_FEATURE)
             }

@@ -6,6 +6,8 @@ use crate::host::HostRecord;
 
 /// Followed by a level's name, this is the feature of a host that offers the level.
 const FEATURE_PREFIX: &str = "isolation:";
+/// Followed by a level's name, this is the feature of a host that offers a Docker engine beside it.
+const DOCKER_FEATURE_PREFIX: &str = "docker:";
 /// A host reports this feature if it applies [`Isolation::User`] to every runner, even to one launched without isolation.
 pub const FORCED_ISOLATION_FEATURE: &str = "isolation:always";
 
@@ -52,6 +54,11 @@ impl Isolation {
     pub fn is_offered_by(self, host: &HostRecord) -> bool {
         self == Self::Process
             || host.features.iter().any(|feature| feature.strip_prefix(FEATURE_PREFIX) == Some(self.as_str()))
+    }
+
+    #[must_use]
+    pub fn has_docker_on(self, host: &HostRecord) -> bool {
+        host.features.iter().any(|feature| feature.strip_prefix(DOCKER_FEATURE_PREFIX) == Some(self.as_str()))
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) struct Preset {
     pub(super) hosts: &'static str,
 }
 
-pub(super) const PRESETS: [Preset; 12] = [
+pub(super) const PRESETS: [Preset; 13] = [
     // Corepack fetches Yarn, and node-gyp the headers of Node.
     Preset {
         name: "@npm",
@@ -79,6 +79,14 @@ pub(super) const PRESETS: [Preset; 12] = [
         since: VERSION_8,
         default_since: Some(VERSION_8),
         hosts: "repo.hex.pm builds.hex.pm",
+    },
+    // The last three deliver the layers.
+    Preset {
+        name: "@docker-hub",
+        since: VERSION_8,
+        default_since: None,
+        hosts: "registry-1.docker.io index.docker.io auth.docker.io production.cloudflare.docker.com \
+            production.cloudfront.docker.com docker-images-prod.6aa30f8b08e16409b46e0173d6de2f56.r2.cloudflarestorage.com",
     },
     Preset {
         name: "@github",

@@ -22,6 +22,8 @@ use crate::state::State;
 pub const WEB_TOOLS: &str = "@web-tools";
 /// The entry that lets a login inside for which there is no placeholder.
 pub const HOST_LOGIN: &str = "@host-login";
+/// The entry that gives each sandbox a Docker engine of its own (rule X8).
+pub const DOCKER: &str = "@docker";
 /// Begins an entry that names a git repository, which gets the session's git token.
 pub const REMOTE_PREFIX: &str = "git:";
 
@@ -57,7 +59,7 @@ impl Network {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SandboxRules {
     pub network: Network,
-    /// Hosts, presets, repositories, [`WEB_TOOLS`] and [`HOST_LOGIN`].
+    /// Hosts, presets, repositories, [`WEB_TOOLS`], [`HOST_LOGIN`] and [`DOCKER`].
     pub allowed: Vec<String>,
     /// The image of containers whose launch names none. If it is empty, the repository's `devcontainer.json` decides.
     pub image: String,
@@ -83,6 +85,12 @@ impl ProjectRecord {
     #[must_use]
     pub fn sandbox_rules(&self) -> SandboxRules {
         self.sandbox.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Whether its sessions of this level get a Docker engine.
+    #[must_use]
+    pub fn has_docker_at(&self, level: Isolation) -> bool {
+        level.is_sandboxed() && self.sandbox.as_ref().is_some_and(|rules| rules.allows(DOCKER))
     }
 }
 
@@ -162,7 +170,8 @@ fn parse_entry(typed: &str, version: u32) -> Result<String, Rejected> {
     };
     if lower.starts_with('@') {
         let known = PRESETS.iter().filter(|preset| preset.since <= version.max(VERSION_7));
-        let names: Vec<_> = known.map(|preset| preset.name).chain([WEB_TOOLS, HOST_LOGIN]).collect();
+        let permissions = [WEB_TOOLS, HOST_LOGIN].into_iter().chain((version >= VERSION_8).then_some(DOCKER));
+        let names: Vec<_> = known.map(|preset| preset.name).chain(permissions).collect();
         let is_known = names.contains(&lower.as_str());
         return is_known
             .then_some(lower)
@@ -233,6 +242,7 @@ pub(crate) fn complete(spec: &mut RunnerSpec, project: &ProjectRecord) -> Result
             "leave it out, or add --agent claude",
         ));
     }
+    spec.needs_docker = project.has_docker_at(spec.isolation);
     if !spec.isolation.is_sandboxed() {
         return Ok(());
     }
@@ -325,7 +335,9 @@ mod tests {
     #[test]
     fn nodes_of_version_7_keep_agreeing_on_presets() {
         assert_eq!(SandboxRules::default().allowed, ["@npm", "@pypi", "@cargo", "@apt"]);
-        assert!(parse_entry("@storage", VERSION_7).is_err() && parse_entry("@storage", VERSION_8).is_ok());
+        for entry in ["@storage", DOCKER] {
+            assert!(parse_entry(entry, VERSION_7).is_err() && parse_entry(entry, VERSION_8).is_ok());
+        }
     }
 
     #[test]

@@ -71,6 +71,7 @@ pub(crate) fn warm_request(state: &State, project: &ProjectRecord, level: Isolat
         variables: stored(true),
         sandbox: Some(v1::SandboxStart {
             is_container,
+            has_docker: rules.allows(stratavore_model::runner::sandbox::DOCKER),
             rules: Some(super::sandbox::egress_rules_of(&rules, &[])),
             image: if is_container { rules.image } else { String::new() },
             ..Default::default()

@@ -334,6 +334,7 @@ pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rej
         isolation: isolation::from_proto("spec.isolation", message.isolation)?.unwrap_or_default(),
         image: message.image,
         unattended: message.unattended,
+        needs_docker: false,
         max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_from_proto).transpose()?,
         slots: message.slots,

@@ -47,6 +47,8 @@ pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state:
         is_container: spec.isolation == Isolation::Container,
         image: spec.image.clone(),
         unattended: spec.unattended,
+        has_docker: spec.needs_docker
+            && state.project(&runner.project).is_some_and(|project| project.has_docker_at(spec.isolation)),
         has_files_of_runner: spec.parent.is_some() && session.origin.is_some(),
         rules: state.session(session.id).map(|row| egress_rules(state, row)),
         ..v1::SandboxStart::default()

@@ -25,12 +25,19 @@ const REQUESTS_AT_ONCE: usize = 256;
 /// A host with the number of its connection, so that an agent that has restarted is asked again at once.
 type Candidate = (HostId, u64);
 
+/// What a host must offer for a project's build.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Level {
+    isolation: Isolation,
+    needs_docker: bool,
+}
+
 /// What decides who is asked for what.
 #[derive(Default, PartialEq)]
 struct Wishes {
     /// Each project's request, with its level and its number of hosts.
-    projects: Vec<(WarmStream, Isolation, usize)>,
-    candidates: BTreeMap<Isolation, Vec<Candidate>>,
+    projects: Vec<(WarmStream, Level, usize)>,
+    candidates: BTreeMap<Level, Vec<Candidate>>,
 }
 
 /// By project and host, the request and when it is due.
@@ -44,8 +51,13 @@ impl Wishes {
             else {
                 continue;
             };
-            let level = project.isolation.max(default_level).max(Isolation::Sandbox);
-            wishes.projects.push((warm_request(state, project, level), level, repository.keep_warm as usize));
+            let isolation = project.isolation.max(default_level).max(Isolation::Sandbox);
+            let level = Level { isolation, needs_docker: project.has_docker_at(isolation) };
+            wishes.projects.push((
+                warm_request(state, project, isolation),
+                level,
+                repository.keep_warm as usize,
+            ));
             wishes.candidates.entry(level).or_insert_with(|| {
                 state
                     .hosts()
@@ -77,8 +89,10 @@ impl Wishes {
 pub(crate) fn shortages(state: &State, default_level: Isolation) -> Vec<WarmProblem> {
     let Wishes { projects, candidates } = Wishes::of(state, default_level);
     let short = projects.into_iter().filter(|(_, level, count)| candidates[level].len() < *count);
-    let describe = |(request, level, count): (WarmStream, Isolation, usize)| {
-        let (found, level) = (candidates[&level].len(), level.as_str());
+    let describe = |(request, level, count): (WarmStream, Level, usize)| {
+        let found = candidates[&level].len();
+        let level =
+            format!("{}{}", level.isolation.as_str(), if level.needs_docker { " with Docker" } else { "" });
         let hosts = format!("{found} ready hosts without a cordon or taint");
         let problem = format!("--keep-warm is {count}, but {hosts} offer --isolation {level}");
         WarmProblem { host: String::new(), project: request.project, problem }
@@ -86,12 +100,13 @@ pub(crate) fn shortages(state: &State, default_level: Isolation) -> Vec<WarmProb
     short.map(describe).collect()
 }
 
-fn is_candidate(host: &HostRecord, level: Isolation) -> bool {
+fn is_candidate(host: &HostRecord, level: Level) -> bool {
     host.state == HostState::Ready
         && !host.cordoned
         && host.taints.is_empty()
         && keeps_environments(host)
-        && level.is_offered_by(host)
+        && level.isolation.is_offered_by(host)
+        && (!level.needs_docker || level.isolation.has_docker_on(host))
 }
 
 /// Chooses by rendezvous hashing, so that a host that comes or goes changes at most one of a project's hosts.

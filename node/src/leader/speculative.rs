@@ -111,9 +111,10 @@ pub fn predict_placements(state: &State, launch: &Launch, at: Millis) -> Vec<Pla
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }
-    // The same holds for a session's repository, and for the environments that a copied tree can use.
+    // The same holds for a session's repository, for the environments that a copied tree can use, and for Docker.
     let has_origin = launch.spec.session.as_ref().is_some_and(|session| session.origin.is_some());
     if project.repository_for(&launch.spec).is_some()
+        || project.has_docker_at(launch.spec.isolation.max(project.isolation))
         || (has_origin && launch.spec.isolation.max(project.isolation).is_sandboxed())
     {
         return Vec::new();

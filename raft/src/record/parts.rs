@@ -84,7 +84,7 @@ message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms,
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, exemption: god, token_limit, file,
-    constraints, isolation | isolated, parent, image, unattended
+    constraints, isolation | isolated, parent, image, unattended, needs_docker
 });
 numbered!(model::runner::sandbox::Network as Network, "network", [None, Listed, Open]);
 message!(model::runner::sandbox::SandboxRules as SandboxRules { network, allowed, image });

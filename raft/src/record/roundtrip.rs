@@ -77,6 +77,7 @@ fn runner_spec() -> model::RunnerSpec {
         isolation: model::Isolation::Container,
         image: "node:22".into(),
         unattended: true,
+        needs_docker: true,
         max_runtime_ms: 4,
         token_limit: 5,
         parent: Some(session::parent()),
