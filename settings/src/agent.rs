@@ -61,6 +61,10 @@ pub struct AgentSection {
     pub environments_bytes: u64,
     /// Whether sessions get the large directories of an environment as overlays. Otherwise they get copies.
     pub environment_overlays: bool,
+    /// Sandboxes and containers get a rootless Docker engine of their own, if their project allows that.
+    pub sandbox_docker: bool,
+    /// A session whose files on this host grow beyond this size is stopped. 0 means no limit.
+    pub session_disk_bytes: u64,
 }
 
 impl Default for AgentSection {
@@ -88,6 +92,8 @@ impl Default for AgentSection {
             images_max: 10,
             environments_bytes: 20 * 1024 * 1024 * 1024,
             environment_overlays: true,
+            sandbox_docker: false,
+            session_disk_bytes: 0,
         }
     }
 }

@@ -25,6 +25,7 @@ pub mod remove;
 mod sections;
 mod sources;
 mod stderr;
+pub mod subordinate;
 pub mod threads;
 pub mod tilde;
 pub mod timer;

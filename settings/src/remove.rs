@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Command;
 
+use crate::subordinate::Holder;
+
 /// Removes a directory tree, even if it has write-protected directories, as Go's module cache does, or files of a container's users.
 pub fn force_remove_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
@@ -21,7 +23,13 @@ pub fn force_remove_dir(dir: &Path) -> io::Result<()> {
 }
 
 fn remove_as_container_root(dir: &Path) {
-    // Ours can hold a launch's secrets, and podman leaves a process running.
+    let removal = Holder::with_subordinate_ids()
+        .and_then(|root| root.command("rm").args(["-rf", "--"]).arg(dir).output());
+    if removal.is_ok_and(|removal| removal.status.success()) {
+        return;
+    }
+    // AppArmor can leave user namespaces to podman alone.
+    // Our variables can hold a launch's secrets, and podman leaves a process running.
     let variables =
         std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"STRATAVORE_"));
     let arguments = ["--cgroup-manager=cgroupfs", "unshare", "rm", "-rf", "--"];

@@ -21,6 +21,9 @@ const THRESHOLD_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// On a small file system, the threshold is limited to the file system's size divided by this.
 const THRESHOLD_DIVISOR: u64 = 20;
 
+/// Below this, space is *scarce*, and a session that fills the disk is stopped. It is about a second of fast writing.
+const SCARCE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
 /// A full disk *recovers* (stops counting as full) only when the free space reaches this percentage of the threshold. The margin
 /// keeps the state from flapping.
 const RECOVERY_PERCENT: u64 = 150;
@@ -40,6 +43,12 @@ pub(crate) struct Disk {
 pub(crate) struct Space {
     pub available: u64,
     pub total: u64,
+}
+
+impl Space {
+    pub(crate) fn scarce_below(self) -> u64 {
+        SCARCE_BYTES_MAX.min(self.total / THRESHOLD_DIVISOR / 2)
+    }
 }
 
 impl Disk {
@@ -98,6 +107,14 @@ impl Disk {
     #[must_use]
     pub(crate) fn bytes_to_free(&self) -> u64 {
         self.space().map_or(0, |space| shortfall(space, self.reserved_bytes()))
+    }
+
+    /// Like [`Self::bytes_to_free`], for what can be fetched or built again. That goes well before a session is stopped.
+    #[must_use]
+    pub(crate) fn bytes_to_evict(&self) -> u64 {
+        let early =
+            self.space().map_or(0, |space| (2 * space.scarce_below()).saturating_sub(space.available));
+        early.max(self.bytes_to_free())
     }
 
     fn reserved_bytes(&self) -> u64 {

@@ -11,6 +11,7 @@
 
 mod checkpoints;
 pub mod core;
+mod disk_use;
 mod egress;
 pub mod entrypoint;
 pub mod environments;
@@ -176,6 +177,7 @@ impl Sessions {
         }
         tokio::spawn(meter::run(Arc::clone(&sessions)));
         tokio::spawn(pressure::run(Arc::clone(&sessions), memory_gauge));
+        tokio::spawn(disk_use::run(Arc::clone(&sessions)));
         tokio::spawn(notes::send_queued_notes(Arc::clone(&sessions)));
         tokio::spawn(runner_calls::accept_connections(Arc::clone(&sessions)));
         tokio::spawn(questions::receive_answers(Arc::clone(&sessions)));

@@ -197,7 +197,7 @@ impl SessionRun {
         runner_state(&self.sessions, &self.plan) == Some(RunnerState::Paused)
     }
 
-    fn shim(&self) -> Option<Client> {
+    pub(super) fn shim(&self) -> Option<Client> {
         self.sessions.registry.client(&self.plan.runner.parse().ok()?)
     }
 

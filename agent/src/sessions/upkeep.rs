@@ -56,9 +56,10 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             reported_features.clone_from(&initial_features);
         }
         let dir = sessions.registry.data_dir().clone();
-        let scanned =
-            run_blocking(move || Ok((SessionDir::list_all(&dir), Disk::new(dir.root()).bytes_to_free() > 0)))
-                .await;
+        let scanned = run_blocking(move || {
+            Ok((SessionDir::list_all(&dir), Disk::new(dir.root()).bytes_to_evict() > 0))
+        })
+        .await;
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
         // `config.programs` names the coding agents to look for. `Call::Programs` reports the features to the cluster, and
         // `Words` is a protobuf list of strings.
@@ -189,7 +190,7 @@ impl Sessions {
                 continue;
             };
             let is_old = now_ms().saturating_sub(ended_ms) > u64::from(self.config.retain_days) * DAY_MS;
-            let result = if is_old || Disk::new(self.registry.data_dir().root()).bytes_to_free() > 0 {
+            let result = if is_old || Disk::new(self.registry.data_dir().root()).bytes_to_evict() > 0 {
                 Box::pin(self.evict(&session_dir)).await
             } else if !is_stored {
                 self.upload_missing_runs(&session_dir).await

@@ -41,6 +41,7 @@ pub mod wire;
 pub mod zygote;
 
 pub(crate) use fork::{die_by_signal, namespaces_of, release_terminal, terminate_namespace};
+pub(crate) use state::{DISK_FULL, DISK_LIMIT};
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

@@ -9,6 +9,10 @@ use stratavore_proto::v1;
 use super::ended::ProcessExit;
 use super::wire::EpochStatus;
 
+/// The exit reasons of a session that was stopped for its use of the disk.
+pub(crate) const DISK_LIMIT: &str = "disk_limit";
+pub(crate) const DISK_FULL: &str = "disk_full";
+
 /// The runner's current status report.
 #[derive(Debug)]
 pub struct RunnerReport {
@@ -118,7 +122,11 @@ impl RunnerReport {
             None if code.is_some() => "exited".into(),
             None => "unkillable".into(),
         };
-        let state = if reason == "oom" { v1::RunnerState::Failed } else { v1::RunnerState::Terminated };
+        let state = if ["oom", DISK_LIMIT, DISK_FULL].contains(&reason.as_str()) {
+            v1::RunnerState::Failed
+        } else {
+            v1::RunnerState::Terminated
+        };
         let process_exit = outcome.process_exit;
         let exit = v1::Exit {
             code,

@@ -87,6 +87,7 @@ fn describe_failed_exit(state: &State, event: &RecordedEvent) -> Option<String> 
         _ if event.kind != EventKind::RunnerStopped => None,
         "signaled" => Some("it was ended by a signal".into()),
         "oom" => Some("it ran out of memory".into()),
+        "disk_limit" | "disk_full" => Some("it took too much disk space".into()),
         "exited" if event.exit_code.is_some() => {
             event.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"))
         }

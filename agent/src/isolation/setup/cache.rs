@@ -186,7 +186,7 @@ impl Cache {
         let unwanted = choose_unwanted(
             self.list(),
             self.bounds.bytes,
-            Disk::new(self.dir.parent().unwrap_or(&self.dir)).bytes_to_free(),
+            Disk::new(self.dir.parent().unwrap_or(&self.dir)).bytes_to_evict(),
         );
         unwanted.iter().for_each(|about| drop(fs::remove_file(self.dir_of(&about.id).join(ABOUT_FILE))));
         let mut debris = Vec::new();

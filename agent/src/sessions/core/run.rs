@@ -502,6 +502,13 @@ fn describe_failure(exit: &Exit) -> Option<String> {
         "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
         "signaled" => exit.signal.map(|signal| format!("ended by signal {signal}")),
         "oom" => Some("ran out of memory".into()),
+        "disk_limit" => Some(
+            "its files passed the host's agent.session_disk_bytes; remove some with `exec`, then resume it"
+                .into(),
+        ),
+        "disk_full" => {
+            Some("it was filling the host's disk; remove files with `exec`, then resume it".into())
+        }
         _ => None,
     }
 }

@@ -116,7 +116,10 @@ fn low_disk_space_evicts_the_oldest_stored_tree_and_a_full_disk_stops_no_session
 
     farm.cli(&["sessions", "delete", "web-2"]).ok();
     eventually_true("the deletion", TIMEOUT, || !new.exists());
-    farm.beside("web-3", "cat /dev/urandom >everything || true");
+    farm.beside(
+        "web-3",
+        "head -c 100000 /dev/urandom >~/everything; cat /dev/zero >>~/../ballast || true; mv ~/everything .",
+    );
     farm.await_session("web-3", "short of room", |session| {
         session["problem"].to_string().contains("disk is full")
     });
