@@ -9,6 +9,7 @@
 //! - The *proxy* forwards the runners' requests to the provider of an AI model.
 //! - A *worker* reads and writes a runner's files for the host agent, if that runner is isolated.
 //! - The *init* is the first process of a sandbox. The entry point that has started it stays outside, as its *warden*.
+//! - A sandbox's Docker engine has an init too, and an *activator*, which starts dockerd.
 //! - The *builder* runs a tree's setup in a sandbox, for a session or ahead of one.
 
 use std::process::ExitCode;
@@ -48,6 +49,12 @@ fn main() -> ExitCode {
     }
     if command == isolation::REDIRECT {
         return isolation::redirection::main();
+    }
+    if command == isolation::DOCKER_INIT {
+        return isolation::docker::init::main();
+    }
+    if command == isolation::DOCKER_ACTIVATOR {
+        return isolation::docker::activator::main();
     }
     if command == isolation::EXEC_INSIDE {
         return entrypoint::exec_in_new_session();

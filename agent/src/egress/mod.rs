@@ -36,6 +36,7 @@ use stratavore_journal::Traffic;
 use tokio::sync::Notify;
 
 pub(crate) use self::http_proxy::ConnectInside;
+pub(crate) use self::redirected::Clients;
 use self::refusal::Refusal;
 use self::report::Report;
 use self::resolver::Resolver;

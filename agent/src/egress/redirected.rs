@@ -21,13 +21,27 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const QUERY_BYTES_MAX: usize = 512;
 
+/// Whose queries and connections arrive at a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Clients {
+    Sandbox,
+    /// Those of its Docker engine.
+    Containers,
+}
+
 impl Egress {
     /// Answers the sandbox's DNS queries.
-    pub(crate) async fn serve_names(self: Arc<Self>, socket: UdpSocket) {
+    pub(crate) async fn serve_names(self: Arc<Self>, socket: UdpSocket, clients: Clients) {
+        // Docker asks here for a service that is not running yet. Its client must try again, and no person be asked.
+        let exists = |name: &str| {
+            clients == Clients::Sandbox
+                || (name.contains('.') && !name.ends_with(".docker.internal"))
+                || self.rules().hosts.iter().any(|host| host.split(':').next() == Some(name))
+        };
         let mut query = [0; QUERY_BYTES_MAX];
         loop {
             let Ok((length, client)) = socket.recv_from(&mut query).await else { continue };
-            let answer = self.resolver.lock().answer(&query[..length]);
+            let answer = self.resolver.lock().answer(&query[..length], exists);
             if let Some(answer) = answer {
                 socket.send_to(&answer, client).await.ok();
             }

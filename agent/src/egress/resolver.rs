@@ -70,7 +70,7 @@ impl Resolver {
     }
 
     /// `None` for what is no query. A name has no record but its IPv4 address.
-    pub(super) fn answer(&mut self, query: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn answer(&mut self, query: &[u8], exists: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
         // One question and at most the record of EDNS, since the parser reserves room for as many as the header claims.
         let [_, _, _, _, 0, 1, 0, 0, 0, 0, 0, 0 | 1, ..] = query else { return None };
         let query = Packet::parse(query).ok()?;
@@ -85,7 +85,11 @@ impl Resolver {
         reply.set_flags(PacketFlag::RECURSION_DESIRED | PacketFlag::RECURSION_AVAILABLE);
         reply.questions.push(question.clone());
         // Tests rely on names below `invalid` not to exist (RFC 6761).
-        if !is_name(&name) || top_level == "invalid" || question.qtype == QTYPE::TYPE(TYPE::PTR) {
+        if !is_name(&name)
+            || !exists(&name)
+            || top_level == "invalid"
+            || question.qtype == QTYPE::TYPE(TYPE::PTR)
+        {
             *reply.rcode_mut() = RCODE::NameError;
         } else if question.qtype == QTYPE::TYPE(TYPE::A) {
             let address = if top_level == "localhost" { Ipv4Addr::LOCALHOST } else { self.address_of(&name) };
@@ -127,7 +131,7 @@ mod tests {
             ("a\r\nb.test", TYPE::A, RCODE::NameError, None),
             ("2.0.18.198.in-addr.arpa", TYPE::PTR, RCODE::NameError, None),
         ] {
-            let bytes = resolver.answer(&query(name, kind)).unwrap();
+            let bytes = resolver.answer(&query(name, kind), |_| true).unwrap();
             let reply = Packet::parse(&bytes).unwrap();
             let expected = address.map(|address| RData::A(Ipv4Addr::from(address).into()));
             assert_eq!(
@@ -158,7 +162,7 @@ mod tests {
             changes.into_iter().for_each(|(at, byte)| bytes[at] = byte);
             bytes.truncate(length);
             let mut resolver = Resolver::default();
-            resolver.answer(&bytes);
+            resolver.answer(&bytes, |_| true);
             prop_assert!(resolver.names.values().all(|name| is_name(name)));
         }
     }

@@ -79,7 +79,9 @@ pub(super) fn serve(
 /// Call this within that thread's runtime too.
 pub(super) fn serve_redirection(sockets: redirection::Sockets, egress: &Arc<Egress>) -> io::Result<()> {
     rustix::io::ioctl_fionbio(&sockets.queries, true)?;
-    tokio::spawn(Arc::clone(egress).serve_names(UdpSocket::from_std(sockets.queries.into())?));
+    tokio::spawn(
+        Arc::clone(egress).serve_names(UdpSocket::from_std(sockets.queries.into())?, sockets.clients),
+    );
     spawn_server(sockets.connections, egress, Egress::serve_redirected)
 }
 

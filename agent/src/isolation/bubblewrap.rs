@@ -10,6 +10,7 @@ use super::{WORKER, own_executable};
 use crate::runner::search_path;
 
 pub(super) const PROGRAM: &str = "bwrap";
+pub(super) const NEW_NETWORK: &str = "--unshare-net";
 /// The user inside a user namespace. Some programs refuse to run as root.
 const MAPPED_UID: u32 = 1000;
 const SYSTEM_DIRS: [&str; 12] = [
@@ -63,14 +64,18 @@ impl BubblewrapSettings {
         self.hidden.iter().filter(|hidden| self.shown_dirs().any(|dir| hidden.starts_with(dir)))
     }
 
-    /// bubblewrap with new namespaces, the system's directories and `mounts`. Without `--die-with-parent`: the signal that asks a
-    /// runner to stop reaches bubblewrap too, and would kill the program at once.
     fn command(&self, mounts: &[Mount]) -> Command {
+        self.command_showing(&SYSTEM_DIRS, mounts)
+    }
+
+    /// bubblewrap with new namespaces, these paths of the `system` and `mounts`. Without `--die-with-parent`: the signal that asks a
+    /// runner to stop reaches bubblewrap too, and would kill the program at once.
+    pub(super) fn command_showing(&self, system: &[&str], mounts: &[Mount]) -> Command {
         let mut command = Command::new(PROGRAM);
         command.env_clear().env("PATH", search_path()).current_dir("/").process_group(0);
         command.args([
             "--unshare-pid",
-            "--unshare-net",
+            NEW_NETWORK,
             "--unshare-ipc",
             "--unshare-uts",
             "--unshare-cgroup-try",
@@ -87,7 +92,7 @@ impl BubblewrapSettings {
             command.args(["--perms", "1777", "--tmpfs", dir]);
         }
         // A listed directory can lie below `/tmp`, so it is mounted after that.
-        let (system, listed) = (SYSTEM_DIRS.iter().map(Path::new), self.listed.iter().map(PathBuf::as_path));
+        let (system, listed) = (system.iter().map(Path::new), self.listed.iter().map(PathBuf::as_path));
         let (tmp, others): (Vec<_>, Vec<_>) = mounts
             .iter()
             .partition(|mount| ["/tmp", "/var/tmp"].map(Path::new).contains(&mount.to.as_path()));
@@ -155,7 +160,7 @@ pub(super) fn mounts_layers() -> bool {
     text.trim().split([' ', '.']).filter_map(|number| number.parse::<u32>().ok()).ge([0, 12])
 }
 
-fn add_mount(command: &mut Command, mount: &Mount) {
+pub(super) fn add_mount(command: &mut Command, mount: &Mount) {
     bind(command, if mount.is_writable { "--bind" } else { "--ro-bind" }, &mount.from, &mount.to);
 }
 

@@ -3,7 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use stratavore_checkpoint::Services;
+
+use super::docker::SESSION_DIRS;
 use super::sandbox::{EGRESS_PORT, HOME, Sandbox, workspace};
+use super::setup::compose_command;
 use super::toolchains::Toolchains;
 use crate::egress::rules::Rules;
 
@@ -20,6 +24,7 @@ pub(super) struct Description<'a> {
     pub(super) layers: Vec<PathBuf>,
     /// What `devcontainer.json` asks for and does not get.
     pub(super) left_out: &'a [String],
+    pub(super) services: Option<&'a Services>,
 }
 
 /// A stranger may have chosen some of the names, so they are short and on one line.
@@ -38,7 +43,8 @@ fn list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
 impl Description<'_> {
     pub(super) fn text(&self) -> String {
         let place = if self.sandbox.runtime.is_some() { "a container" } else { "a sandbox" };
-        let topics = [self.files(), self.network(), self.tools()].into_iter().chain(self.git());
+        let topics =
+            [self.files(), self.network(), self.tools(), self.docker()].into_iter().chain(self.git());
         format!("You work in {place} on a Stratavore host.\n- {}", Vec::from_iter(topics).join("\n- "))
     }
 
@@ -99,7 +105,25 @@ impl Description<'_> {
         if !self.left_out.is_empty() {
             text += &format!(" Of devcontainer.json, this is left out: {}.", list(self.left_out));
         }
-        text + " There is no Docker."
+        text
+    }
+
+    fn docker(&self) -> String {
+        let Some(docker) = &self.sandbox.docker else {
+            return "Docker: there is none. A person can give the project one with `stratavore projects set --allow @docker`.".into();
+        };
+        let mut text = format!(
+            "Docker: you have a rootless engine of your own, {} `docker compose`. Published ports are on localhost. Pulls and containers \
+             reach the same hosts as you. Containers can mount only {}. Their root is you, so remove the files of their other users from a \
+             container. They stop with the session, and images and volumes stay on this host.",
+            if docker.has_compose() { "with" } else { "without" },
+            list(SESSION_DIRS)
+        );
+        if let Some(services) = self.services {
+            let command = compose_command(services, "up -d").replace(char::is_control, "?");
+            text += &format!(" The project's services are started for you, as by `{command:.500}`.");
+        }
+        text
     }
 
     fn git(&self) -> Option<String> {

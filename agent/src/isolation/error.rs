@@ -11,6 +11,8 @@ pub enum Error {
     Bubblewrap { output: String },
     #[error("{name} {output}")]
     Runtime { name: &'static str, output: String },
+    #[error("the sandbox's Docker engine cannot be set up: {0}")]
+    Docker(io::Error),
     #[error("the image has no shell (/bin/sh)")]
     NoShell,
     #[error(
@@ -56,7 +58,7 @@ impl Error {
         const REFUSED_HOSTS: &str = "`stratavore sessions network` lists the hosts that were refused";
         let registry_of = |image: &str| image.split('/').next().unwrap_or_default().to_owned();
         match self {
-            Self::Io(_) | Self::Bubblewrap { .. } | Self::Commit(_) | Self::Cache(_) => "stratavore doctor".into(),
+            Self::Io(_) | Self::Docker(_) | Self::Bubblewrap { .. } | Self::Commit(_) | Self::Cache(_) => "stratavore doctor".into(),
             Self::Runtime { .. } => "check the image, and run `stratavore doctor`".into(),
             Self::NoShell => "use an image that has one, such as debian:stable".into(),
             Self::NoLibc { .. } => "use an image with a recent glibc, such as debian:stable".into(),

@@ -27,8 +27,10 @@ use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 
 /// In place of the warden's socket: only change to the user that follows, if any, and send a socket over stdin.
 pub(super) const PROBE: &str = "--probe";
+/// In the same place: only send the mount namespace over stdin.
+pub(super) const SEND_MOUNTS: &str = "--send-mounts";
 /// For an image that names none.
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// How long the remaining processes have after the program's end.
 const LEFTOVERS_GRACE: Duration = Duration::from_secs(3);
 
@@ -46,6 +48,7 @@ pub fn main() -> ExitCode {
     let argument = |at| std::env::args().nth(at).unwrap_or_default();
     let result = match argument(2).as_str() {
         PROBE => probe(argument(3).parse().ok()),
+        SEND_MOUNTS => io::stdin().as_fd().try_clone_to_owned().and_then(|stdin| send_mounts(&stdin.into())),
         socket => serve(Path::new(socket)),
     };
     ExitCode::from(u8::from(result.inspect_err(|error| eprintln!("{error}")).is_err()))
@@ -55,6 +58,10 @@ fn probe(uid: Option<u32>) -> io::Result<()> {
     change_user(uid)?;
     let channel = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     wire::send(&channel, &(), &[TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.as_fd()])
+}
+
+fn send_mounts(channel: &UnixStream) -> io::Result<()> {
+    wire::send(channel, &true, &[std::fs::File::open("/proc/self/ns/mnt")?.as_fd()])
 }
 
 fn change_user(uid: Option<u32>) -> io::Result<()> {
@@ -124,6 +131,7 @@ impl Children {
             (Request::UnkeptWorktrees(tree), _) => {
                 wire::send(&connection, &super::worktrees::unkept(&tree), &[])
             }
+            (Request::Mounts, _) => send_mounts(&connection),
             (Request::Wake, _) => wakeup::wake_all(Path::new(AGENT_HOME)),
         }
     }

@@ -19,6 +19,7 @@ mod build;
 mod context;
 mod description;
 pub(crate) mod devcontainer;
+pub mod docker;
 pub(crate) mod environment;
 mod error;
 pub(crate) mod exec_socket;
@@ -65,6 +66,10 @@ pub const EXEC_INSIDE: &str = "sandbox-exec";
 pub const INIT: &str = "sandbox-init";
 /// As the first argument, this selects the process that sets up a sandbox's network.
 pub const REDIRECT: &str = "sandbox-network";
+/// As the first argument, this selects the first process of a sandbox's Docker engine.
+pub const DOCKER_INIT: &str = "docker-init";
+/// As the first argument, this selects the process that starts dockerd.
+pub const DOCKER_ACTIVATOR: &str = "docker-activator";
 /// As the first argument, this selects the program that builds an environment, inside its sandbox.
 pub const BUILD: &str = "environment-build";
 /// As the first argument, this selects a warden that only builds an environment.
@@ -117,6 +122,11 @@ fn own_executable() -> PathBuf {
 /// Searches the runners' `PATH`, unless `name` is an absolute path.
 fn find_program(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&search_path()).map(|dir| dir.join(name)).find(|file| is_executable(file))
+}
+
+/// For a program that is not on the `PATH` of an ordinary user.
+fn find_system_program(name: &str) -> Option<PathBuf> {
+    ["/usr/sbin/", "/sbin/", ""].iter().find_map(|dir| find_program(&format!("{dir}{name}")))
 }
 
 fn is_executable(file: &Path) -> bool {

@@ -59,6 +59,11 @@ pub(super) fn prepare(
     for name in programs {
         mounts.extend(show_program(context, name)?);
     }
+    for (name, file) in sandbox.docker.iter().flat_map(|docker| &docker.clients) {
+        let place = format!("bin/{name}");
+        run.show_file(&place, "")?;
+        mounts.push(Mount::read_only(file, Path::new(SHOWN).join(place)));
+    }
     if sandbox.allows_host_login {
         show_logins(context)?;
     }

@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 use tracing::info;
 
 use super::bubblewrap::Mount;
+use super::docker::Docker;
 use super::redirection::Redirection;
 use super::runtime::Runtime;
 use super::sandbox::{BubblewrapSettings, OWN_PROGRAM};
 use super::toolchains::{Host, Toolchains};
 use super::{INIT, init, own_executable, wire};
 use crate::config::AgentSection;
+use crate::egress::Clients;
 
 /// The cluster refuses a host with a much longer feature.
 const HIDDEN_BYTES_MAX: usize = 500;
@@ -25,6 +27,7 @@ pub(crate) struct Offer {
     pub(crate) bubblewrap: Result<BubblewrapSettings, &'static str>,
     pub(crate) runtime: Result<Runtime, &'static str>,
     pub(crate) redirection: Result<Redirection, &'static str>,
+    pub(crate) docker: Result<Docker, &'static str>,
     has_overlays: bool,
     /// See [`Toolchains::hidden`].
     hidden_path: Vec<String>,
@@ -59,7 +62,15 @@ impl Offer {
         let hidden_path = toolchains.map(|toolchains| toolchains.hidden).unwrap_or_default();
         let runtime = Runtime::find(&config.container_runtime)
             .and_then(|runtime| bubblewrap.as_ref().map(|_| runtime).map_err(|_| "sandbox"));
+        let docker = match (&bubblewrap, &redirection) {
+            _ if !config.sandbox_docker => Err("off"),
+            (Ok(bubblewrap), Ok(redirection)) => {
+                Docker::probe(bubblewrap, redirection, runtime.as_ref().ok())
+            }
+            _ => Err("sandbox"),
+        };
         Self {
+            docker,
             has_overlays: bubblewrap.is_ok() && super::bubblewrap::mounts_layers(),
             hidden_path,
             redirection,
@@ -92,13 +103,32 @@ impl Offer {
         let (named, rest) = dirs.split_at(dirs.floor_char_boundary(HIDDEN_BYTES_MAX));
         let hidden = (!dirs.is_empty())
             .then(|| format!("sandbox-hides:{named}{}", if rest.is_empty() { "" } else { "…" }));
-        [sandbox].into_iter().chain(container).chain(redirection).chain(hidden).collect()
+        [sandbox]
+            .into_iter()
+            .chain(container)
+            .chain(redirection)
+            .chain(hidden)
+            .chain(self.docker_features())
+            .collect()
+    }
+
+    fn docker_features(&self) -> Vec<String> {
+        let docker = match &self.docker {
+            Ok(docker) => docker,
+            Err(cause) => return vec![format!("no-docker:{cause}")],
+        };
+        let container = self
+            .runtime
+            .iter()
+            .map(|runtime| docker.beside(runtime).map_or("no-docker:rootful", |_| "docker:container"));
+        let compose = (!docker.has_compose()).then_some("no-compose:programs");
+        ["docker:sandbox"].into_iter().chain(container).chain(compose).map(Into::into).collect()
     }
 }
 
 fn try_redirection(socket: &OwnedFd) -> Result<Redirection, &'static str> {
     let redirection = Redirection::find().ok_or("programs")?;
-    redirection.set_up(socket.as_fd(), &[]).map(|_| redirection).map_err(|error| {
+    redirection.set_up(socket.as_fd(), &[], Clients::Sandbox).map(|_| redirection).map_err(|error| {
         info!(cause = %error, "this host cannot redirect the connections of sandboxes");
         "refused"
     })

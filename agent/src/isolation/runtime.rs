@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
+use stratavore_settings::subordinate;
 
 use super::bubblewrap::Mount;
 use super::find_program;
@@ -37,11 +38,8 @@ impl Runtime {
         };
         let program = program.ok_or("runtime")?;
         let runtime = Self { is_docker: program.ends_with("docker"), program, cpu_milli: 0, memory_bytes: 0 };
-        match runtime.is_rootless() {
-            true if !has_subuids() => Err("subuids"),
-            true if rustix::thread::no_new_privs() == Ok(true) => Err("privileges"),
-            _ => Ok(runtime),
-        }
+        runtime.is_rootless().then(check_subordinate_ids).transpose()?;
+        Ok(runtime)
     }
 
     pub(crate) fn with_limits(self, cpu_milli: u32, memory_bytes: u64) -> Self {
@@ -70,18 +68,21 @@ impl Runtime {
     }
 
     /// Runs this program with `arguments` as the first process of a container. `label` marks the containers of this host agent.
+    /// Without the namespace `network`, it gets an empty one.
     pub(super) fn run_command(
         &self,
         image: &str,
         (name, label): (&str, &str),
         (mounts, layers): (&[Mount], &[Layer]),
+        network: Option<PathBuf>,
         arguments: &[&str],
     ) -> Command {
         let mut command = self.command(&[
             "run",
             "--rm",
             "--pull=never",
-            "--network=none",
+            &network
+                .map_or_else(|| "--network=none".into(), |file| format!("--network=ns:{}", file.display())),
             "--init=false",
             "--sig-proxy=false",
         ]);
@@ -143,19 +144,17 @@ fn has_docker_socket() -> bool {
     host.strip_prefix("unix://").is_some_and(|path| rustix::fs::access(path, Access::WRITE_OK).is_ok())
 }
 
-fn has_subuids() -> bool {
-    let uid = rustix::process::geteuid().as_raw().to_string();
-    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let name = users
-        .lines()
-        .find(|line| line.split(':').nth(2) == Some(&uid))
-        .and_then(|line| line.split(':').next());
-    let ranges = fs::read_to_string("/etc/subuid").unwrap_or_default();
-    find_program("newuidmap").is_some()
-        && ranges
-            .lines()
-            .filter_map(|line| line.split(':').next())
-            .any(|owner| owner == uid || Some(owner) == name)
+/// Whether this user can give containers their ids. The error is as in [`super::offer::Offer`].
+pub(super) fn check_subordinate_ids() -> Result<(), &'static str> {
+    let needs_helper = !rustix::process::geteuid().is_root();
+    if subordinate::ranges("/etc/subuid").is_empty() || (needs_helper && find_program("newuidmap").is_none())
+    {
+        Err("subuids")
+    } else if needs_helper && rustix::thread::no_new_privs() == Ok(true) {
+        Err("privileges")
+    } else {
+        Ok(())
+    }
 }
 
 /// Moves a container's first process into the cgroups of this one, so that the runner's limits, its count of OOM kills and its

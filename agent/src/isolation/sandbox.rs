@@ -7,6 +7,7 @@
 //!     agent/                    /workspace/.agent
 //!     home/                     /home/agent
 //!     vault/
+//! sandbox.docker/               the store of its Docker engine
 //! history/                      /workspace/.history, read-only
 //! layers-ID/N/                  what the session has written to a layer of its environment
 //! stays/EPOCH.run/              a [`RunDir`]
@@ -65,6 +66,8 @@ pub(crate) struct Sandbox {
     pub(crate) mounts_layers: bool,
     /// `None` on a host that cannot redirect connections.
     pub(crate) redirection: Option<super::redirection::Redirection>,
+    /// Set if it has a Docker engine.
+    pub(crate) docker: Option<super::docker::Docker>,
 }
 
 /// What bubblewrap shows of this host, and as whom.

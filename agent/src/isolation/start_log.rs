@@ -21,6 +21,7 @@ pub(crate) enum Phase {
     Environment,
     Sandbox,
     Setup,
+    Services,
 }
 
 impl Phase {
@@ -36,6 +37,7 @@ impl Phase {
             Self::Environment => ("environment", "providing the environment"),
             Self::Sandbox => ("sandbox", "starting the sandbox"),
             Self::Setup => ("setup", "running the setup"),
+            Self::Services => ("services", "starting the services"),
         }
     }
 }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::devcontainer::{self, DevContainer};
+use super::docker::{Engine, StopFor};
 use super::environment::Variables;
 use super::runtime::Runtime;
 use super::wire::{self, Order, Ready, Setup};
@@ -38,6 +39,7 @@ pub(super) struct Started {
     pub(super) pid: i32,
     /// Whether programs that know nothing of the proxy reach it.
     pub(super) is_redirected: bool,
+    pub(super) engine: Option<Engine>,
     /// Waits for bubblewrap or the container runtime, and returns what that has said.
     runtime: JoinHandle<String>,
 }
@@ -142,7 +144,10 @@ impl Started {
             .map_err(|_| failure("passes no sockets out of a container, as runc and crun do".into()))?;
         let control = Arc::new(Control { stream, sending: Mutex::default(), is_stopping: false.into() });
         control_slot.set(Arc::clone(&control)).ok();
-        Ok((Self { name: String::new(), control, ready, pid, is_redirected: false, runtime }, listeners))
+        Ok((
+            Self { name: String::new(), control, ready, pid, is_redirected: false, engine: None, runtime },
+            listeners,
+        ))
     }
 
     /// The variables of a `devcontainer.json`.
@@ -155,6 +160,7 @@ impl Started {
     pub(super) fn finish(self) -> String {
         self.control.is_stopping.store(true, Ordering::Relaxed);
         self.control.order(&Order::Finish, None).ok();
+        self.engine.map(|engine| engine.stop(StopFor::EndOfRun));
         let began = Instant::now();
         // The connection ends with the first process. A runtime that was stopped says nothing about that.
         let is_connected = || {

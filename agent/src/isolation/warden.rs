@@ -20,16 +20,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::bubblewrap::Mount;
 use super::description::Description;
 use super::devcontainer::{self, DevContainer};
+use super::docker::Engine;
 use super::environment::{self, Variables};
 use super::images::Images;
 use super::sandbox::{OWN_PROGRAM, SHOWN, workspace};
-use super::setup::{Layer, Provided, Steps};
+use super::setup::{Provided, Steps};
 use super::start_log::{Phase, StartLog};
 use super::started::{Control, SOCKET, Started};
 use super::toolchains::{self, Toolchains};
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 use super::{Error, FileWorker, INIT, SESSION, SandboxContext, bridges, build, exec_socket, mounts, say};
-use crate::egress::{self, Egress, git};
+use crate::egress::{self, Clients, Egress, git};
 
 const WORKTREES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Holds the name of a run's image, for `exec` after the run's end.
@@ -143,10 +144,12 @@ impl<'a> Warden<'a> {
             hostname: super::name_files::hostname().to_lowercase(),
             git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
         });
-        let toolchains = Arc::new(match sandbox.runtime {
+        let mut toolchains = match sandbox.runtime {
             Some(_) => Toolchains::for_container(),
             None => Toolchains::for_sandbox(&toolchains::Host::current(), &sandbox.bubblewrap),
-        });
+        };
+        sandbox.docker.iter().for_each(|docker| docker.add_to(&mut toolchains));
+        let toolchains = Arc::new(toolchains);
         Ok(Self { context, worker, toolchains, tasks: bridges::start_tasks(&egress)?, egress })
     }
 
@@ -188,11 +191,11 @@ impl<'a> Warden<'a> {
         let mut provided = self.provide_environment(&file, log)?;
         mounts.extend(provided.mount.take());
         let started = log.time(Phase::Sandbox, |log| {
-            let Provided { image, layers, .. } = &provided;
-            match self.start_sandbox(image, &mounts, layers) {
+            match self.start_sandbox(&provided, &mounts) {
                 // Whether overlays work depends on the kernel, the file system and the runtime.
-                Err(why) if !layers.is_empty() => {
-                    let started = self.start_sandbox(image, &mounts, &[])?;
+                Err(why) if !provided.layers.is_empty() => {
+                    provided.layers.clear();
+                    let started = self.start_sandbox(&provided, &mounts)?;
                     log.note(format!("the environment is copied, since overlays fail here: {why}"));
                     self.context.give_up_layers(&mut provided, log)?;
                     Ok(started)
@@ -211,26 +214,52 @@ impl<'a> Warden<'a> {
             is_redirected: started.is_redirected,
             layers: provided.layers.into_iter().map(|layer| layer.to).collect(),
             left_out: &left_out,
+            services: self.context.recipe.settings.services.as_ref(),
         };
-        Ok((started, file, Steps { description: Some(description.text()), ..provided.steps }))
+        Ok((
+            started,
+            file,
+            Steps {
+                has_docker: self.context.sandbox.docker.is_some(),
+                description: Some(description.text()),
+                ..provided.steps
+            },
+        ))
     }
 
-    pub(super) fn start_sandbox(
-        &self,
-        image: &str,
-        mounts: &[Mount],
-        layers: &[Layer],
-    ) -> Result<Started, Error> {
+    pub(super) fn start_sandbox(&self, provided: &Provided, mounts: &[Mount]) -> Result<Started, Error> {
         let (bubblewrap, name) =
             (&self.context.sandbox.bubblewrap, format!("stratavore-{}", uuid::Uuid::new_v4().simple()));
         let arguments = [INIT, &format!("{SHOWN}/{SOCKET}")];
+        let Provided { image, layers, docker_store, .. } = provided;
+        let mut engine = Engine::for_sandbox(self.context).map_err(Error::Docker)?;
+        let mounts = Vec::from_iter(
+            mounts.iter().cloned().chain(engine.iter().map(|_| Engine::socket(&self.context.run))),
+        );
         let command = match self.images() {
-            None => bubblewrap.sandbox_command(mounts, layers, &self.toolchains.links, &arguments),
+            None => {
+                let command = bubblewrap.sandbox_command(&mounts, layers, &self.toolchains.links, &arguments);
+                engine.as_ref().map(|engine| engine.join(&command)).unwrap_or(command)
+            }
             Some(images) => {
-                images.runtime.run_command(image, (&name, &images.label()), (mounts, layers), &arguments)
+                let network = engine.as_ref().map(Engine::network);
+                images.runtime.run_command(
+                    image,
+                    (&name, &images.label()),
+                    (&mounts, layers),
+                    network,
+                    &arguments,
+                )
             }
         };
         let mut started = self.start(command, bubblewrap.uid)?;
+        if let Some(engine) = &mut engine
+            && let Err(error) = engine.attach(self.context, &started.control, docker_store.as_deref())
+        {
+            started.finish();
+            return Err(Error::Docker(error));
+        }
+        started.engine = engine;
         if self.context.sandbox.runtime.is_some() && started.pid > 0 {
             super::runtime::adopt_into_own_cgroups(started.pid);
         }
@@ -319,9 +348,13 @@ impl<'a> Warden<'a> {
         let (mut started, listeners) = Started::spawn(self.context, command, &setup)?;
         let _in_runtime = self.tasks.enter();
         if let Some(redirection) = &self.context.sandbox.redirection {
-            match redirection.set_up(listeners[0].as_fd(), &self.egress.rules().listed_addresses()) {
+            let widest =
+                self.context.sandbox.docker.as_ref().map_or(Clients::Sandbox, |_| Clients::Containers);
+            match redirection.set_up(listeners[0].as_fd(), &self.egress.rules().listed_addresses(), widest) {
                 Ok(sockets) => {
-                    bridges::serve_redirection(sockets, &self.egress)?;
+                    sockets
+                        .into_iter()
+                        .try_for_each(|sockets| bridges::serve_redirection(sockets, &self.egress))?;
                     started.is_redirected = true;
                 }
                 Err(error) => say(&format!(

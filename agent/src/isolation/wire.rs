@@ -62,6 +62,8 @@ pub(super) enum Request {
     Connect(u16),
     /// A socket that listens on this port comes back, in the same way.
     Listen(u16),
+    /// The mount namespace comes back, in the same way.
+    Mounts,
     /// The worktrees of this tree that end with the sandbox come back.
     UnkeptWorktrees(PathBuf),
     /// Files in the coding agent's home have changed.
@@ -85,7 +87,7 @@ pub enum Exit {
     Signal(i32),
 }
 
-/// Makes a request whose answer is a socket. This blocks.
+/// Makes a request whose answer is a socket or a namespace. This blocks.
 pub(super) fn request_socket(connection: &UnixStream, request: &Request) -> io::Result<OwnedFd> {
     connection.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     send(connection, request, &[])?;

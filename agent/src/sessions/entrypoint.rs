@@ -105,7 +105,9 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 
 /// Sets the tree up, and then runs the coding agent.
 fn run_plan(
-    RunPlan { mut start, setup, recipe, steps, start_log, finished_with, work, public_values, .. }: RunPlan,
+    RunPlan {
+        mut start, project, setup, recipe, steps, start_log, finished_with, work, public_values, ..
+    }: RunPlan,
 ) -> Result<ExitCode, String> {
     if let Some(code) = finished_with {
         return Ok(u8::try_from(code).unwrap_or(1).into());
@@ -132,7 +134,10 @@ fn run_plan(
         };
         delivered.map_err(failed)?.into_iter().for_each(|text| log.warn(text));
     }
-    let has_setup = !steps.commands.is_empty() || setup.is_some() || recipe.settings.refresh.is_some();
+    let has_setup = !steps.commands.is_empty()
+        || setup.is_some()
+        || recipe.settings.refresh.is_some()
+        || recipe.settings.services.is_some();
     let untracked = (work.is_task && has_setup).then(|| strays::untracked(&start.tree));
     let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
     let setup = setup.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
@@ -152,6 +157,16 @@ fn run_plan(
         (start.clone(), |error| format!("the session's branch cannot be prepared: {error}"));
     let mut steward = Steward::new(&work, &launched).map_err(unready)?;
     steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
+    match &recipe.settings.services {
+        Some(services) if steps.has_docker => {
+            log.time(Phase::Services, |_| steward.start_services(services, &recipe)).into_iter().for_each(|text| log.warn(text));
+        }
+        Some(_) => log.warn(format!(
+            "`workspace.services` is not started, because this session has no Docker engine of its own; that takes --isolation \
+             sandbox or container, and `stratavore projects set {project} --allow @docker`"
+        )),
+        None => {}
+    }
     refresh.for_each(|step| set_up(&mut log, step));
     untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();

@@ -47,7 +47,18 @@ impl Sessions {
         // A container's root owns its files.
         bubblewrap.uid = bubblewrap.uid.filter(|_| runtime.is_none());
         let rules = asked.rules.clone().unwrap_or_default();
+        let docker = self.offer.docker.as_ref().ok().filter(|_| asked.has_docker);
+        let docker = docker.and_then(|docker| {
+            runtime.as_ref().map_or_else(|| Some(docker.clone()), |runtime| docker.beside(runtime))
+        });
+        if asked.has_docker && docker.is_none() {
+            return Err(Error::Failed(
+                "this host does not offer the Docker engine that the project has; next: stratavore doctor"
+                    .into(),
+            ));
+        }
         Ok(Sandbox {
+            docker,
             bubblewrap,
             environment_bounds: self.environment_bounds(),
             mounts_layers: self.config.environment_overlays && self.offer.mounts_layers(runtime.as_ref()),

@@ -62,6 +62,8 @@ pub fn inputs_hash(tree: &Path) -> Result<String> {
         ))
     })?;
     let words = setup.split(|c: char| c.is_whitespace() || "\"';&|()=<".contains(c));
+    let words =
+        words.chain(settings.services.iter().flat_map(|services| &services.files).map(String::as_str));
     // Git lists nothing inside a submodule, but a pattern can name such a file.
     let named =
         words.chain(patterns.iter().map(String::as_str)).map(|word| word.trim_start_matches("./").as_bytes());

@@ -38,6 +38,7 @@ mod pull;
 mod repository;
 mod restore;
 mod secrets;
+mod services;
 mod settings;
 mod shared;
 mod state;
@@ -64,6 +65,7 @@ pub use merge::{
 pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
 pub use pull::{BranchName, PullOptions};
 pub use secrets::Secrets;
+pub use services::Services;
 pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
 pub use test_changes::TestChanges;

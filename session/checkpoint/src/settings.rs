@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::error::{Error, Result};
+use crate::services::Services;
 
 pub(crate) const FILE_NAME: &str = ".stratavore.yaml";
 
@@ -29,6 +30,8 @@ pub struct Settings {
     pub secrets: Vec<String>,
     /// How long each command may take.
     pub timeout: Option<Duration>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub services: Option<Services>,
     /// What the person should know about the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -57,6 +60,8 @@ struct RawSection {
     secrets: Option<Vec<String>>,
     #[serde(alias = "Timeout", alias = "TIMEOUT")]
     timeout: Option<String>,
+    #[serde(alias = "Services", alias = "SERVICES")]
+    services: Option<Value>,
 }
 
 impl Settings {
@@ -184,7 +189,17 @@ fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
         [section.setup, section.refresh].map(|command| command.filter(|command| !command.trim().is_empty()));
     let (secrets, timeout) =
         (section.secrets.unwrap_or_default(), section.timeout.map(to_duration).transpose()?);
-    Ok(Settings { carry, setup, inputs: section.inputs, refresh, secrets, timeout, warnings: Vec::new() })
+    let services = section.services.as_ref().map(Services::parse).transpose()?;
+    Ok(Settings {
+        carry,
+        setup,
+        inputs: section.inputs,
+        refresh,
+        secrets,
+        timeout,
+        services,
+        warnings: Vec::new(),
+    })
 }
 
 /// Decodes UTF-8 or UTF-16. UTF-16 is recognized by its byte order mark, or by a zero among the first two bytes, which is how

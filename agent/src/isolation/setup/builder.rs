@@ -15,6 +15,7 @@ use stratavore_checkpoint::{Secrets, file_hash};
 use super::delivery::{Copier, walk};
 use super::reads::{Fingerprints, Watcher};
 use super::{SOURCE, git_settings, kill_descendants, run_command};
+use crate::isolation::docker;
 use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN};
 use crate::isolation::skeleton::Skeleton;
 
@@ -37,6 +38,8 @@ pub(super) struct Order {
     /// The names of the variables that are secrets.
     pub(super) secrets: Vec<String>,
     pub(super) is_container: bool,
+    #[serde(default)]
+    pub(super) has_docker: bool,
 }
 
 /// What an environment holds. Its paths begin with `tree/` or `home/`.
@@ -58,6 +61,16 @@ pub(super) struct Contents {
     pub(super) changes_image: bool,
     /// A file that holds a secret, or that cannot be searched for one.
     pub(super) secret_in: Option<String>,
+}
+
+impl Contents {
+    pub(super) fn add_docker_store(&mut self, usage: &docker::Usage) {
+        self.files = self.files.saturating_add(usage.files);
+        self.bytes = self.bytes.saturating_add(usage.bytes);
+        if usage.has_secret {
+            self.secret_in = Some("an image, container or volume of Docker".into());
+        }
+    }
 }
 
 /// The entry point. It starts in the empty tree.
@@ -87,6 +100,9 @@ fn build() -> io::Result<Result<Contents, String>> {
     }
     // A daemon would go on writing.
     kill_descendants(1);
+    if order.has_docker && Path::new(docker::LOG).exists() {
+        std::process::Command::new("/bin/sh").args(["-c", "docker stop $(docker ps -q)"]).output()?;
+    }
     let read = watcher.finish(&tree, Path::new(SOURCE));
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 

@@ -94,7 +94,7 @@ fn reset_index_sizes(tree: &Path, changed: &BTreeMap<String, String>) -> io::Res
 }
 
 /// Calls `visit` for `top` and all below it, and enters the directories for which it returns true. No link is followed.
-pub(super) fn walk(top: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> bool) {
+pub(crate) fn walk(top: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> bool) {
     let mut unvisited = vec![top.to_owned()];
     while let Some(path) = unvisited.pop() {
         if path.symlink_metadata().is_ok_and(|found| visit(&path, &found) && found.is_dir()) {

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::Settings;
+use stratavore_adapter::shell::quote;
+use stratavore_checkpoint::{Services, Settings};
 
 pub(crate) use self::provide::forget_environment;
 pub(super) use self::provide::{Layer, Provided};
@@ -54,6 +55,16 @@ impl Recipe {
         self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
+    /// The shell command that makes the services' images part of an environment. A failure is left to their start, which names it.
+    fn pull_command(&self) -> Option<String> {
+        Some(
+            compose_command(
+                self.settings.services.as_ref()?,
+                "pull --quiet --include-deps --ignore-buildable",
+            ) + " || true",
+        )
+    }
+
     /// Whether a build gets this variable of the launch. Its value is then part of the environment's key.
     fn passes(&self, name: &str) -> bool {
         let is_unrelated = |known: &&str| name == *known || (known.ends_with('_') && name.starts_with(known));
@@ -69,8 +80,17 @@ pub(crate) struct Steps {
     /// Copy the environment, but for these layers.
     pub(crate) delivery: Option<Vec<String>>,
     pub(crate) commands: Vec<String>,
+    /// The sandbox has a Docker engine.
+    pub(crate) has_docker: bool,
     /// Tell the model this about its sandbox.
     pub(crate) description: Option<String>,
+}
+
+/// The shell command with which Compose does `action` to the services, at the top of the tree.
+pub(crate) fn compose_command(services: &Services, action: &str) -> String {
+    let files = String::from_iter(services.files.iter().map(|file| format!(" -f {}", quote(file))));
+    let names = String::from_iter(services.only.iter().map(|name| format!(" {}", quote(name))));
+    format!("docker compose{files} {action}{names}")
 }
 
 /// Runs a shell command in the current directory. An error continues "the command …".
@@ -101,7 +121,7 @@ fn own_pid() -> Option<i32> {
 }
 
 /// A process group would be simpler, but its commands could not ask for a password at the terminal.
-fn kill_descendants(root: i32) {
+pub(super) fn kill_descendants(root: i32) {
     // Stopped first, so that none starts another or leaves an orphan.
     for signal in [Signal::STOP, Signal::STOP, Signal::KILL] {
         let others = descendants(root).into_iter().filter(|pid| Some(*pid) != own_pid());

@@ -17,6 +17,7 @@ use super::cache::{About, Cache};
 use super::{ENVIRONMENT, SOURCE, Steps};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
+use crate::isolation::docker::{StopFor, store_dir};
 use crate::isolation::environment::{self, Variables};
 use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, workspace};
 use crate::isolation::start_log::{Phase, StartLog};
@@ -56,6 +57,8 @@ pub(crate) struct Provided {
     pub(crate) image: String,
     pub(crate) mount: Option<Mount>,
     pub(crate) layers: Vec<Layer>,
+    /// That of the environment's Docker engine.
+    pub(crate) docker_store: Option<PathBuf>,
     pub(crate) steps: Steps,
 }
 
@@ -85,7 +88,8 @@ impl SandboxContext {
     }
 
     fn creation_commands(&self, file: &DevContainer) -> Vec<String> {
-        file.commands.iter().chain(&self.recipe.settings.setup).cloned().collect()
+        let pull = self.recipe.pull_command().filter(|_| self.sandbox.docker.is_some());
+        file.commands.iter().chain(&self.recipe.settings.setup).cloned().chain(pull).collect()
     }
 
     /// The variables of the launch that a build gets.
@@ -99,9 +103,23 @@ impl SandboxContext {
         names.filter_map(|name| Some((name.clone(), environment::given(name)?))).collect()
     }
 
+    /// Makes the empty files of a build in `dir`.
+    fn for_build(&self, dir: &Path) -> io::Result<Self> {
+        let context = Self {
+            sandbox: Sandbox { allows_host_login: false, ..self.sandbox.clone() },
+            subdirectory: String::new(),
+            files: dir.join("files"),
+            run: RunDir(dir.join("run")),
+            ..self.clone()
+        };
+        context.sandbox.create_files_dir(&context.files)?;
+        create_dir_with_mode(&context.files.join("tree"), 0o755)?;
+        context.sandbox.hand_over(&context.files.join("tree"))?;
+        Ok(context)
+    }
+
     /// For a host on which the overlays could not be mounted.
     pub(crate) fn give_up_layers(&self, provided: &mut Provided, log: &mut StartLog) -> io::Result<()> {
-        provided.layers.clear();
         provided.steps.delivery = Some(Vec::new());
         if self.runner_dir.is_none() {
             say("the session's environment cannot be mounted, so what its setup has installed is missing");
@@ -170,6 +188,7 @@ impl Warden<'_> {
             provided.image = about.own_image();
         }
         provided.layers = self.prepare_layers(&attachment, &files, log)?;
+        provided.docker_store = Some(store_dir(&files)).filter(|dir| dir.exists());
         provided.mount = Some(Mount::read_only(files, ENVIRONMENT));
         provided.steps.delivery = context.recipe.is_due.then_some(attachment.layers);
         Ok(provided)
@@ -179,6 +198,12 @@ impl Warden<'_> {
     fn set_up_inside(&self, attachment: &Attachment, log: &mut StartLog) -> io::Result<()> {
         if !attachment.id.is_empty() {
             log.warn("the session's environment is gone from this host, so the setup runs again".into());
+            // Its images were links into the environment.
+            let store = store_dir(&self.context.files);
+            if store.exists() {
+                force_remove_dir(&store)?;
+                log.warn("Docker starts without its images, containers and volumes".into());
+            }
         }
         forget_environment(&self.context.files);
         self.context.sandbox.runtime.as_ref().map_or(Ok(()), |_| self.context.attach(&Attachment::default()))
@@ -241,7 +266,12 @@ impl Warden<'_> {
         };
         let (commands, variables) = (self.context.creation_commands(file), self.context.build_variables());
         // A setup can have gone on without what these would have let it fetch.
-        let reach = (&sandbox.listed_remotes, &sandbox.private_addresses, sandbox.redirection.is_some());
+        let reach = (
+            &sandbox.listed_remotes,
+            &sandbox.private_addresses,
+            sandbox.redirection.is_some(),
+            sandbox.docker.is_some(),
+        );
         let all =
             (project, system, sandbox.bubblewrap.uid, commands, &recipe.inputs, &file.env, variables, reach);
         Ok(names::with_content_hash("", &serde_json::to_vec(&all)?))
@@ -288,16 +318,7 @@ impl Warden<'_> {
     fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, Error>> {
         let (began, dir, recipe) =
             (Instant::now(), self.context.cache().dir_of(&about.id), &self.context.recipe);
-        let context = SandboxContext {
-            sandbox: Sandbox { allows_host_login: false, ..self.context.sandbox.clone() },
-            subdirectory: String::new(),
-            files: dir.join("files"),
-            run: RunDir(dir.join("run")),
-            ..self.context.clone()
-        };
-        context.sandbox.create_files_dir(&context.files)?;
-        create_dir_with_mode(&context.files.join("tree"), 0o755)?;
-        context.sandbox.hand_over(&context.files.join("tree"))?;
+        let context = self.context.for_build(&dir)?;
         let warden = self.at(&context);
         let mut mounts = warden.prepare_mounts()?;
         mounts.push(Mount::read_only(self.context.files.join("tree"), SOURCE));
@@ -306,11 +327,13 @@ impl Warden<'_> {
             timeout: recipe.timeout(),
             secrets: recipe.settings.secrets.clone(),
             is_container: context.sandbox.runtime.is_some(),
+            has_docker: context.sandbox.docker.is_some(),
         };
         context.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
 
         say("building the environment, which later sessions get ready-made");
-        let started = match warden.start_sandbox(&file.image, &mounts, &[]) {
+        let bare = Provided { image: file.image.clone(), ..Provided::default() };
+        let mut started = match warden.start_sandbox(&bare, &mounts) {
             Ok(started) => started,
             Err(why) => return Ok(Err(why)),
         };
@@ -328,6 +351,15 @@ impl Warden<'_> {
             Ok(Exit::Code(0)) => read_result(&context.files).map_err(Error::Setup),
             _ => Err(Error::Setup("the setup was killed, or has filled the disk".into())),
         };
+        if let Ok(contents) = &mut result
+            && let Some(engine) = started.engine.take()
+        {
+            let secrets = order.secrets.iter().filter_map(|name| environment::given(name)).collect();
+            match engine.stop(StopFor::Environment { secrets }) {
+                Ok(usage) => contents.add_docker_store(&usage),
+                Err(error) => result = Err(Error::Docker(error)),
+            }
+        }
         about.refusal = result.as_ref().ok().and_then(|contents| refusal(contents, &context));
         if about.refusal.is_none()
             && result.as_ref().is_ok_and(|contents| contents.changes_image)
@@ -339,6 +371,7 @@ impl Warden<'_> {
         started.finish();
         force_remove_dir(&context.run.0)?;
         if about.refusal.is_some() {
+            force_remove_dir(&store_dir(&context.files))?;
             result = force_remove_dir(&context.files).map(|()| Ok(Contents::default()))?;
         }
         Ok(result.map(|contents| About {

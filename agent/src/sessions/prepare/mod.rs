@@ -32,6 +32,7 @@ use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, now
 /// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
 const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+const DOCKER_IS_NEW: &str = "Docker's containers, volumes and images have not come along, so services start without the session's data";
 
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
@@ -87,6 +88,11 @@ pub(super) async fn prepare(
         );
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
+    let has_docker = preparation.plan.sandbox.as_ref().is_some_and(|sandbox| sandbox.docker.is_some());
+    if has_docker && !is_same_tree && (journal.previous_run.is_some() || journal.turns > 0) {
+        preparation.show_and_record_note(DOCKER_IS_NEW.into());
+        progress.log.lock().warnings.push(DOCKER_IS_NEW.into());
+    }
     Box::pin(preparation.pin(&journal)).await?;
     let open = async {
         preparation.install_user_files().await?;
@@ -350,6 +356,7 @@ impl Preparation<'_> {
             return Ok(());
         }
         let sandbox = self.plan.sandbox.as_ref();
+        let has_docker = sandbox.is_some_and(|sandbox| sandbox.docker.is_some());
         let (is_sandboxed, has_container_file) = (
             sandbox.is_some(),
             sandbox.is_some_and(|sandbox| sandbox.runtime.is_some() && sandbox.image.is_empty()),
@@ -363,7 +370,9 @@ impl Preparation<'_> {
         let read = move || {
             let mut problem =
                 owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
-            let has_setup = recipe.settings.setup.is_some() || has_container_file;
+            let has_setup = recipe.settings.setup.is_some()
+                || has_container_file
+                || (has_docker && recipe.settings.services.is_some());
             if has_setup && is_sandboxed {
                 // Without the hash, the environment fits no other tree.
                 recipe.inputs = uuid::Uuid::new_v4().simple().to_string();
@@ -419,7 +428,13 @@ impl Preparation<'_> {
         } else {
             self.session_dir.owner.clone()
         };
-        self.sessions.run_tree_job(move || owner.remove_tree(session_tree)).await
+        let docker_store =
+            self.session_dir.owner.sandbox_dir().map(|files| crate::isolation::docker::store_dir(files));
+        let remove = move || {
+            docker_store.map_or(Ok(()), |store| owner.remove(store))?;
+            owner.remove_tree(session_tree)
+        };
+        self.sessions.run_tree_job(remove).await
     }
 
     /// Fetches a checkpoint and writes it into the session's tree. `branch` names a git branch to create there.

@@ -49,7 +49,7 @@ pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> 
 }
 
 /// Returns `None` if the time has run out.
-fn wait_for(
+pub(super) fn wait_for(
     command: &str,
     dir: &Path,
     timeout: Duration,

@@ -9,6 +9,7 @@ mod git;
 mod guard;
 mod leftovers;
 mod round;
+mod services;
 pub(super) mod strays;
 mod worktree;
 
@@ -188,6 +189,8 @@ pub struct Steward<'a> {
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
     strays: Strays,
+    /// `None` if the session has no services.
+    compose: Option<services::Compose<'a>>,
     /// What the model is told with the next failure.
     notes: Vec<String>,
 }
@@ -210,6 +213,7 @@ impl<'a> Steward<'a> {
             left_running: BTreeSet::new(),
             rewritten: Vec::new(),
             notes: Vec::new(),
+            compose: None,
             strays: work.strays.clone(),
         })
     }

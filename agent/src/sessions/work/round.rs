@@ -51,6 +51,9 @@ impl Steward<'_> {
 
     /// Those of the project come first.
     fn run_checks(&self, top: &Path) -> Vec<Finding> {
+        if let Err(finding) = self.ensure_services() {
+            return vec![finding];
+        }
         let working_dir = self.start.working_dir();
         let below_top =
             top.join(working_dir.strip_prefix(&self.start.tree).unwrap_or_else(|_| Path::new("")));
@@ -86,6 +89,10 @@ impl Steward<'_> {
             // The earlier ones run too, since one may build what the next tests.
             let commands = self.work.checks_of_project().take(last + 1);
             let trial = || {
+                // A service can be built from the session's files.
+                if self.ensure_services().is_err() {
+                    return Vec::new();
+                }
                 commands
                     .map(|command| checks::run(command, git.0, self.timeout(), &[]).is_conclusive)
                     .collect()
@@ -95,6 +102,9 @@ impl Steward<'_> {
                 Err(error) => say(&format!("the checks cannot be tried on the base: {error}")),
             }
             base_trial::recover(git)?;
+            if let Err(finding) = self.ensure_services() {
+                self.notes.push(format!("{} {}", finding.result.command, finding.result.failure));
+            }
         }
         for (found, fails) in findings.iter_mut().zip(self.fails_on_base.get(&base).into_iter().flatten()) {
             found.result.fails_on_base = found.is_conclusive && *fails;

@@ -1,0 +1,81 @@
+//! Reads `workspace.services` of the settings file.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+const EXAMPLE: &str = "write `services: compose.yaml`, or `services: {file: compose.yaml, only: [db]}`";
+
+/// The containers that run beside a session, as Compose files describe them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Services {
+    /// Relative to the top of the work tree. A later one overrides an earlier one.
+    pub files: Vec<String>,
+    /// The services to start. Without any, those start that `docker compose up` would.
+    pub only: Vec<String>,
+}
+
+impl Services {
+    pub(crate) fn parse(value: &Value) -> Result<Self, String> {
+        let mut services = Self::default();
+        if !value.is_object() {
+            services.files = texts(value)?;
+        }
+        for (key, value) in value.as_object().into_iter().flatten() {
+            match key.to_lowercase().as_str() {
+                "file" | "files" => services.files.extend(texts(value)?),
+                "only" => {
+                    let names = texts(value)?.join(" ").replace(',', " ");
+                    services.only.extend(names.split_whitespace().map(String::from));
+                }
+                _ => return Err(format!("services has no key {key:.60}; {EXAMPLE}")),
+            }
+        }
+        for file in &mut services.files {
+            *file = file.trim().replace('\\', "/").trim_start_matches("./").into();
+            if file.is_empty() || file.starts_with('/') || file.split('/').any(|part| part == "..") {
+                return Err(format!("{file:?} under services is not a relative path inside the tree"));
+            }
+        }
+        if services.files.is_empty() {
+            return Err(format!("services names no Compose file; {EXAMPLE}"));
+        }
+        Ok(services)
+    }
+}
+
+fn texts(value: &Value) -> Result<Vec<String>, String> {
+    let text_of = |item: &Value| {
+        let text = item.as_str().filter(|text| !text.contains('\0')).map(String::from);
+        text.ok_or_else(|| format!("{:.60} under services is no name; {EXAMPLE}", item.to_string()))
+    };
+    value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice).iter().map(text_of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Settings;
+
+    #[test]
+    fn services_are_read_as_people_write_them_or_the_mistake_is_named() {
+        for (typed, outcome) in [
+            ("services: compose.yaml", "compose.yaml / "),
+            ("Services: [./a.yml, dev\\b.yml]\r\n", "a.yml dev/b.yml / "),
+            ("services: {File: a.yml, only: [db, cache]}", "a.yml / db cache"),
+            ("services:\n    files: a.yml\n    only: db, cache", "a.yml / db cache"),
+            ("services: {db: {image: postgres}}", "has no key db; write"),
+            ("services: {only: db}", "names no Compose file"),
+            ("services: true", "true under services is no name"),
+            ("services: ../a.yml", "inside the tree"),
+            ("services: /a.yml", "inside the tree"),
+        ] {
+            let found = match Settings::parse(format!("workspace:\n  {typed}").as_bytes()) {
+                Ok(settings) => settings
+                    .services
+                    .map(|all| [all.files.join(" "), all.only.join(" ")].join(" / "))
+                    .unwrap(),
+                Err(error) => error.to_string(),
+            };
+            assert!(found.contains(outcome), "{typed}: {found}");
+        }
+    }
+}
