@@ -1,6 +1,7 @@
 #!/bin/sh
-# stratavore-setup-host [--undo] [--root DIR]  -- prepares a host for --isolation sandbox and container. It can be run again at any time.
+# stratavore-setup-host [--docker | --undo] [--root DIR]  -- prepares a host for --isolation sandbox and container. It can be run again at any time.
 #
+# --docker also offers sandboxes a rootless Docker engine. That lasts until --undo.
 # It installs no package and restarts nothing. --root takes DIR for /, to try it out.
 # `stratavore hosts add` sends this one file to a machine, and reads the first word of each line that it prints.
 set -eu
@@ -9,16 +10,17 @@ LC_ALL=C
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 export LC_ALL PATH
 
-usage='usage: stratavore-setup-host [--undo] [--root DIR]'
-action=set_up root='' changed='' code=0
+usage='usage: stratavore-setup-host [--docker | --undo] [--root DIR]'
+action=set_up docker='' root='' changed='' code=0
 while [ $# -gt 0 ]; do
   case $1 in
     --undo) action=undo ;;
+    --docker) docker=yes ;;
     --root)
       if [ ! -d "${2-}" ]; then echo "error: --root takes a directory" >&2 && exit 2; fi
       root=$(CDPATH='' cd -- "$2" && pwd)
       shift ;;
-    -h | --help) printf 'Prepares this host for sandboxes and containers, or undoes that.\n%s\n' "$usage" && exit ;;
+    -h | --help) printf 'Prepares this host for sandboxes and containers, or undoes that. --docker offers them a rootless Docker engine.\n%s\n' "$usage" && exit ;;
     *) echo "$usage" >&2 && exit 2 ;;
   esac
   shift
@@ -31,6 +33,7 @@ fi
 user=stratavore-agent
 profile=$root/etc/apparmor.d/stratavore-bwrap
 drop_in=$root/etc/systemd/system/stratavore-agent.service.d/podman.conf
+docker_drop_in=${drop_in%/*}/docker.conf
 # Above the ids of useradd, systemd and sssd, and below agent.uid_min. So --undo knows its own range, and a later installation gets
 # the same one again, which owns the files of podman's images.
 ids_min=2010000000 ids_end=2100000000 ids=65536
@@ -74,6 +77,15 @@ ProtectClock=no
 ProtectKernelModules=no
 RestrictRealtime=no
 SystemCallArchitectures=
+TEXT
+}
+
+# shellcheck disable=SC2317
+docker_drop_in_text() {
+  cat <<'TEXT'
+# Written by stratavore-setup-host --docker. To withdraw the offer, remove this file and run stratavore-setup-host.
+[Service]
+Environment=STRATAVORE_AGENT__SANDBOX_DOCKER=true
 TEXT
 }
 
@@ -184,30 +196,46 @@ remove_range() {
   fi
 }
 
+# remove_drop_in FILE
 remove_drop_in() {
-  if [ -L "$drop_in" ] || ! grep -qs '^# Written by stratavore-setup-host' "$drop_in"; then return; fi
-  rm -f "$drop_in"
-  rmdir "${drop_in%/*}" 2>/dev/null || :
-  did "removed: $drop_in"
+  if [ -L "$1" ] || ! grep -qs '^# Written by stratavore-setup-host' "$1"; then return; fi
+  rm -f "$1"
+  rmdir "${1%/*}" 2>/dev/null || :
+  did "removed: $1"
   reload_units
 }
 
-set_up_podman() {
-  if ! is_installed podman; then
-    remove_drop_in
+set_up_docker() {
+  [ -n "$docker" ] || return 0
+  for program in docker dockerd containerd runc iptables; do
+    is_installed $program || echo "missing: $program, which Docker beside a sandbox needs"
+  done
+  if has_text "$docker_drop_in" docker_drop_in_text; then return; fi
+  write "$docker_drop_in" docker_drop_in_text || return 0
+  did "installed: $docker_drop_in, which offers sandboxes a rootless Docker engine"
+  reload_units
+}
+
+set_up_ids() {
+  if is_installed podman; then
+    engine=podman
+  elif [ -e "$docker_drop_in" ]; then
+    engine=Docker
+  else
+    remove_drop_in "$drop_in"
     return
   fi
-  is_installed newuidmap || echo "missing: newuidmap, which rootless podman needs; install uidmap or shadow-utils"
+  is_installed newuidmap || echo "missing: newuidmap, which rootless $engine needs; install uidmap or shadow-utils"
   uid=$(sed -n "s/^$user:[^:]*:\([0-9]*\):.*/\1/p" "$root/etc/passwd" 2>/dev/null | head -n 1)
   if [ -z "$uid" ]; then
-    echo "skipped: podman, since there is no user $user"
+    echo "skipped: $engine, since there is no user $user"
     return
   fi
   add_range uid
   add_range gid
   if [ -L "$drop_in" ] || has_text "$drop_in" drop_in_text; then return; fi
   write "$drop_in" drop_in_text || return 0
-  did "installed: $drop_in, which lets the host agent run set-uid programs, as rootless podman must"
+  did "installed: $drop_in, which lets the host agent run set-uid programs, as rootless $engine must"
   reload_units
 }
 
@@ -215,14 +243,16 @@ if [ "$action" = undo ]; then
   remove_profile
   remove_range uid
   remove_range gid
-  remove_drop_in
+  remove_drop_in "$drop_in"
+  remove_drop_in "$docker_drop_in"
   exit "$code"
 fi
 
 is_installed bwrap || echo "missing: bubblewrap, which sandboxes and containers need"
 is_installed nft || echo "missing: nftables, without which sandboxed programs that ignore proxies have no network"
 set_up_apparmor
-set_up_podman
+set_up_docker
+set_up_ids
 if [ -z "$changed" ]; then
   [ "$code" != 0 ] || echo "unchanged: this host's set-up for sandboxes and containers"
 elif has_systemd && systemctl is-active --quiet stratavore-agent; then

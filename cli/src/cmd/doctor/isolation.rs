@@ -21,10 +21,11 @@ struct Cause {
     remedy: &'static str,
 }
 
-/// Many hosts are not meant to run containers, so this is no warning.
+/// Many hosts are not meant to run containers, so these are no warnings.
 const NO_RUNTIME: &str = "no-container:runtime";
+const DOCKER_OFF: &str = "no-docker:off";
 
-static CAUSES: [Cause; 10] = [
+static CAUSES: [Cause; 18] = [
     Cause {
         feature: "no-sandbox:bubblewrap",
         reason: "bubblewrap is not installed",
@@ -78,6 +79,47 @@ static CAUSES: [Cause; 10] = [
         reason: "the system refuses the rules, so in sandboxes only programs that follow proxy variables reach listed hosts",
         remedy: "load the kernel modules nft_chain_nat and nft_redir there, or find the reason in the host agent's log",
     },
+    Cause {
+        feature: DOCKER_OFF,
+        reason: "agent.sandbox_docker is off, so sandboxes of a project with @docker do not run there",
+        remedy: "to offer it, run `sudo stratavore-setup-host --docker` there, or set agent.sandbox_docker to true",
+    },
+    Cause {
+        feature: "no-docker:programs",
+        reason: "one of docker, dockerd, docker-proxy, containerd, runc, iptables and util-linux is not installed",
+        remedy: "install Docker there, such as the package docker.io; its own service can stay off",
+    },
+    Cause {
+        feature: "no-docker:subuids",
+        reason: "rootless Docker needs newuidmap, and a range for the host agent's user in /etc/subuid and /etc/subgid",
+        remedy: "install the package uidmap or shadow-utils there, and run `sudo stratavore-setup-host --docker`; for another user \
+                 than stratavore-agent, such as root, add the ranges with usermod",
+    },
+    Cause {
+        feature: "no-docker:privileges",
+        reason: "the host agent may not gain privileges (no_new_privs), so it cannot run newuidmap",
+        remedy: "run `sudo stratavore-setup-host --docker` there, which allows that in the host agent's unit",
+    },
+    Cause {
+        feature: "no-docker:sandbox",
+        reason: "an engine needs a working sandbox whose connections are redirected",
+        remedy: "do what the checks `sandbox` and `redirection` say for these hosts",
+    },
+    Cause {
+        feature: "no-docker:namespaces",
+        reason: "the system refuses an engine's namespaces",
+        remedy: "find the reason in the host agent's log; where AppArmor restricts user namespaces, install podman, which may make them",
+    },
+    Cause {
+        feature: "no-docker:rootful",
+        reason: "sandboxes get an engine, but containers do not, because their runtime has root's rights",
+        remedy: "for containers, run the host agent as an ordinary user with podman",
+    },
+    Cause {
+        feature: "no-compose:programs",
+        reason: "Compose 2 or later is not installed, so `docker compose` and `workspace.services` fail",
+        remedy: "install the package docker-compose-plugin or docker-compose-v2 there, or put its program on the host agent's PATH",
+    },
 ];
 
 /// Stands for `no-sandbox:other`, and for the causes that only a newer host agent knows.
@@ -96,10 +138,15 @@ fn has(host: &Host, feature: &str) -> bool {
 pub(super) fn offered_levels(host: &Host) -> String {
     let runtime = match (has(host, "container:docker"), has(host, "container:rootless")) {
         (true, _) => "Docker",
+        (false, true) if has(host, "docker:container") => "rootless podman, with Docker",
         (false, true) => "rootless podman",
         (false, false) => "podman",
     };
-    let sandbox = if has(host, "isolation:sandbox") { ", sandbox" } else { "" };
+    let sandbox = match (has(host, "isolation:sandbox"), has(host, "docker:sandbox")) {
+        (true, true) => ", sandbox (with Docker)",
+        (true, false) => ", sandbox",
+        (false, _) => "",
+    };
     let container =
         if has(host, "isolation:container") { format!(", container ({runtime})") } else { String::new() };
     let others = format!("{sandbox}{container}");
@@ -118,6 +165,8 @@ pub(super) fn checks(hosts: &[Host]) -> Vec<Check> {
     checks.extend(check_level(&ready, "sandbox"));
     checks.extend(check_level(&ready, "container"));
     checks.extend(check_level(&ready, "redirection"));
+    checks.extend(check_level(&ready, "docker"));
+    checks.extend(check_level(&ready, "compose"));
     checks.extend(check_hidden_path(&ready));
     checks.extend(check_rootless_limits(&ready));
     checks.extend(check_older_agents(&ready));
@@ -151,7 +200,7 @@ fn check_level(hosts: &[&Host], level: &str) -> Vec<Check> {
         let cause = CAUSES.iter().find(|cause| cause.feature == feature).unwrap_or(&OTHER_CAUSE);
         let detail = format!("not offered by {names}: {}", cause.reason);
         let next = format!("{}; {RESTART}", cause.remedy);
-        if feature == NO_RUNTIME {
+        if [NO_RUNTIME, DOCKER_OFF].contains(&feature) {
             Check { next: Some(next), ..Check::ok(level, detail) }
         } else {
             Check::warn(level, detail, next)
