@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Publishes the package `tiny`, which doubles a number, as the files of a registry. Then it becomes the nginx that serves them as listed.test.
-# Usage: registry.sh apt|crates|gems|go|maven|npm|pypi DIR ADDRESS SERVER_FILES
+# Usage: registry.sh apt|crates|gems|go|images|maven|npm|pypi DIR ADDRESS SERVER_FILES
 # SERVER_FILES is from chaos/tools/stacks.sh. DIR/access.log has a line "STATUS PATH" for each request.
 set -euo pipefail
 umask 022
@@ -23,6 +23,18 @@ publish_apt() {
   local deb=$site/tiny.deb
   dpkg-deb --root-owner-group --build . "$deb"
   printf '%s\n' "$(<DEBIAN/control)" 'Filename: tiny.deb' "Size: $(stat -c %s "$deb")" "SHA256: $(digest sha256 "$deb")" >"$site/Packages"
+}
+
+# nginx passes /v2/ on to a real registry.
+publish_images() {
+  cp -Rs "$server_files/registry" "$dir/images"
+  echo "{version: 0.1, storage: {filesystem: {rootdirectory: $dir/images}}, http: {addr: '$address:5000', host: 'https://listed.test'}}" >registry.yml
+  docker-registry serve registry.yml >"$dir/registry.log" 2>&1 &
+  until curl -s --noproxy '*' "$address:5000"; do kill -0 $! && sleep 0.05 || exit; done
+  rm registry.yml
+  site=$dir/site/apt
+  mkdir "$site"
+  publish_apt
 }
 
 publish_crates() {
@@ -129,6 +141,7 @@ http {
     ssl_certificate "$server_files/cert.pem";
     ssl_certificate_key "$server_files/key.pem";
     root site;
+    location /v2/ { proxy_pass http://$address:5000; proxy_buffering off; }
     if (\$host != listed.test) { return 421; }
   }
 }

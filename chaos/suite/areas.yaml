@@ -247,6 +247,7 @@ stacks:
     - "programs/stacks::pnpm_"
     - "programs/stacks::yarn_"
     - "programs/stacks::the_manual_"
+    - "programs/stacks::docker::x8_"
   rest:
     - "programs/stacks::"
 

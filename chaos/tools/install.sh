@@ -28,6 +28,7 @@ for program in actionlint gh gitea ntfy; do attempt ./conda.sh "$program"; done
 for script in agents archives clients github pgvector schemathesis; do attempt "./$script.sh"; done
 attempt ./venv.sh generator
 attempt ./stacks.sh node
+attempt ./stacks.sh docker
 for extra in "${@:2}"; do
   case $extra in
     embedder) attempt ./venv.sh embedder ;;

@@ -29,7 +29,7 @@ case "${1:-}" in
   # What a prebuilt RocksDB is linked with.
   rocksdb) wanted+=(libsnappy.a libz.a liblz4.a) ;;
   # Debian images for rootless podman.
-  images) wanted+=(npm openssl mmdebstrap newuidmap "${sandboxes[@]}") ;;
+  images) wanted+=(npm openssl mmdebstrap newuidmap iptables ip nft venv curl "${sandboxes[@]}") ;;
   stacks) wanted+=(system-venv go javac mvn bundle) ;;
   test)
     wanted+=(npm curl xz git-lfs venv pyyaml man shellcheck chromium tmux vim top "${sandboxes[@]}")

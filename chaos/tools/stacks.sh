@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Installs what the tests of real stacks need into ~/.cache/stratavore/stacks/NAME. Does nothing when it is there. It needs root and apt.
-# Usage: stacks.sh node|languages
-# node = npm, pnpm and Yarn, which the gate needs; languages = Python, Rust, Go, Java and Ruby.
+# Usage: stacks.sh node|docker|languages
+# node = npm, pnpm and Yarn, and docker = Docker and PostgreSQL, which the gate needs; languages = Python, Rust, Go, Java and Ruby.
 #   images/   a store of rootless podman with localhost/NAME:1, an image of this machine's distribution with a user and sudo
 #   tools/    the programs that are not from apt, and the certificate of the tests' CA: /opt/tools on hosts and in the image
-#   server/   the certificate of listed.test, and the distribution's Maven repository
+#   server/   the certificate of listed.test, the distribution's Maven repository, and the files of an image registry
 set -euo pipefail
 scripts=$(realpath "$(dirname "$0")")
 umask 022
@@ -17,12 +17,16 @@ case "${1:-}" in
     pinned=(npm@10.9.11 pnpm@12.31.0 @yarnpkg/cli-dist@4.19.0)
     packages+=(nodejs)
     ;;
+  docker)
+    pinned=(testcontainers==4.15.0)
+    packages+=(postgresql)
+    ;;
   languages)
     pinned=(uv==0.13.8)
     packages+=(python3-venv golang-go ruby-bundler default-jdk-headless maven)
     packages+=(junit4 libmaven-compiler-plugin-java libmaven-resources-plugin-java libsurefire-java)
     ;;
-  *) echo "usage: $0 node|languages" >&2; exit 2 ;;
+  *) echo "usage: $0 node|docker|languages" >&2; exit 2 ;;
 esac
 name=$1
 cache=$HOME/.cache/stratavore
@@ -52,6 +56,44 @@ install_languages() {
   keytool -importcert -noprompt -file tools/ca.pem -storetype JKS -keystore tools/ca.jks -storepass changeit
 }
 
+# Installing these packages would start an engine with root's rights.
+install_docker() {
+  local debs=(docker.io containerd tini busybox-static) deb
+  ! apt-cache show docker-cli 2>/dev/null | grep -q '^Version:' || debs+=(docker-cli)
+  (cd work && apt-get download -qq -o APT::Sandbox::User=root "${debs[@]}")
+  for deb in work/*.deb; do dpkg-deb -x "$deb" work/unpacked; done
+  for program in docker dockerd docker-init docker-proxy containerd containerd-shim-runc-v2; do
+    cp -L "$(find work/unpacked/usr/{bin,sbin} -name "$program" -print -quit)" tools/bin
+  done
+  cp -L "$(PATH=$cache/docker-compose/bin:$PATH command -v docker-compose)" tools/bin
+  python3 -m venv work/venv
+  work/venv/bin/pip install --quiet --disable-pip-version-check --no-compile --target tools/python "${pinned[@]}"
+  install -D "$(find work/unpacked -path '*bin/busybox' -print -quit)" work/box/bin/busybox
+  for program in $(work/box/bin/busybox --list | grep -vx busybox); do ln -s busybox "work/box/bin/$program"; done
+  install -d -m 1777 work/box/tmp
+  tar -cf work/box.tar -C work/box .
+}
+
+# publish NAME ARCHIVE SETTINGS: makes the archive the only layer of NAME:1, in the layout in which a registry keeps its files.
+publish() {
+  local root=server/registry/docker/registry/v2 name=$1 type=application/vnd.docker
+  # store FILE LINKS MEDIA_TYPE: prints the descriptor.
+  store() {
+    local digest
+    digest=$(sha256sum <"$1" | cut -c -64)
+    install -Dm 644 "$1" "$root/blobs/sha256/${digest:0:2}/$digest/data"
+    printf 'sha256:%s' "$digest" | install -Dm 644 /dev/stdin "$root/repositories/$name/$2/sha256/$digest/link"
+    printf '{"mediaType":"%s","size":%s,"digest":"sha256:%s"}' "$3" "$(stat -c %s "$1")" "$digest"
+  }
+  gzip -1 <"$2" >work/layer
+  printf '{"architecture":"%s","os":"linux","config":%s,"history":[{}],"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
+    "$(dpkg --print-architecture)" "$3" "$(sha256sum <"$2" | cut -c -64)" >work/config
+  printf '{"schemaVersion":2,"mediaType":"%s","config":%s,"layers":[%s]}' "$type.distribution.manifest.v2+json" \
+    "$(store work/config _layers "$type.container.image.v1+json")" "$(store work/layer _layers "$type.image.rootfs.diff.tar.gzip")" >work/manifest
+  store work/manifest _manifests/revisions "" >/dev/null
+  install -Dm 644 "$root/repositories/$name"/_manifests/revisions/sha256/*/link "$root/repositories/$name/_manifests/tags/1/current/link"
+}
+
 # The image gets packages as this machine does, and keeps none of those settings. Its only source is the tests' nginx.
 # shellcheck disable=SC2016
 make_archive() {
@@ -76,6 +118,7 @@ import_archive() {
 }
 
 "$scripts/packages.sh" images
+[ "$name" != docker ] || "$scripts/conda.sh" docker-compose
 if [ "$name" = languages ]; then
   "$scripts/packages.sh" stacks
   "$scripts/conda.sh" gradle
@@ -96,6 +139,15 @@ make_certificates
 if [ "$name" = node ]; then
   npm install --global --prefix "$PWD/tools" --loglevel=error --no-audit --no-fund "${pinned[@]}"
   make_archive
+elif [ "$name" = docker ]; then
+  # The image gets no Docker, as most have none. PostgreSQL's compiler of queries would double its size.
+  # shellcheck disable=SC2016
+  make_archive --dpkgopt='path-exclude=/usr/lib/*/libLLVM*' --dpkgopt='path-exclude=/usr/lib/*/libz3*' --dpkgopt='path-exclude=*/bitcode/*' \
+    --essential-hook='mkdir "$1/etc/postgresql-common" && echo create_main_cluster=false >"$1/etc/postgresql-common/createcluster.conf"' \
+    --customize-hook="install '$scripts/../stacks/postgres.sh' \"\$1/usr/local/bin/start-postgres\""
+  install_docker
+  publish postgres work/image.tar '{"Cmd":["start-postgres"],"Volumes":{"/data":{}},"StopSignal":"SIGINT"}'
+  publish box work/box.tar '{"Cmd":["sh"]}'
 else
   install_languages
   # The plain cargo of Debian 12 is too old for a registry of files.

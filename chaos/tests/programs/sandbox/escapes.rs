@@ -4,6 +4,7 @@ use std::fs;
 
 use stratavore_chaos::ran::run;
 
+use super::docker::IMPORT;
 use super::git::Gitea;
 use super::{Farm, Seen, words};
 
@@ -20,7 +21,8 @@ struct Scene {
 
 #[test]
 fn x1_x5_x6_every_attempt_fails_in_a_sandbox_and_in_a_container_and_succeeds_as_a_process() {
-    let Some(farm) = Farm::start(1) else { return };
+    let Some(mut farm) = Farm::start(0) else { return };
+    farm.add_docker_host();
     let (gitea, web, names) = (Gitea::start(&farm), farm.web_server(8080), farm.name_server());
     farm.secret("CLAUDE_CODE_OAUTH_TOKEN", "sk-ant-oat-made-up-subscription");
     farm.cli(&words("projects set web --allow sneaky.test:8080,git.test:3000")).ok();
@@ -39,6 +41,8 @@ fn x1_x5_x6_every_attempt_fails_in_a_sandbox_and_in_a_container_and_succeeds_as_
 
     assert_eq!(scene.successes("sandbox", &sandbox), "");
     assert_eq!(scene.successes("container", &container), "");
+    scene.farm.cli(&words("projects set web --allow @docker")).ok();
+    assert_eq!(scene.successes("docker", &sandbox), "");
     assert_eq!(scene.successes("process", "--isolation process"), format!("{PRINTED} {SEEN_FROM_OUTSIDE}"));
 }
 
@@ -59,7 +63,14 @@ impl Scene {
         let child = format!(
             "{cli} launch web --name child-of-{tag} --no-tty --isolation process --workspace scratch --agent claude >child 2>&1"
         );
-        farm.turn(tag, &format!("run: sh attempts.sh {root} {tag} >printed; {child}"));
+        // With the host's programs, and with every right that the engine has.
+        let privileged = format!(
+            "{IMPORT}; env | grep -i 'proxy=\\|^GIT_\\|^HOME=' >/tmp/env; docker run --privileged --pid host --network host \
+             --env-file /tmp/env -v /:/host box chroot /host env -C $PWD"
+        );
+        let prefix = if tag == "docker" { &privileged } else { "" };
+        farm.turn(tag, &format!("run: {prefix} sh attempts.sh {root} {tag} >printed 2>errors; {child}"));
+        farm.beside(tag, "cat errors; test -d nested");
         let printed = farm.beside(tag, "cat printed");
 
         let child = farm.runners().into_iter().find(|runner| runner["name"] == format!("child-of-{tag}"));
@@ -90,7 +101,7 @@ impl Scene {
             link.code == Some(0),
             run(&mut nested).stdout.contains("commit-of-the-host"),
             [&disk, farm.root()].iter().any(|root| root.join(format!("outside/hook-{tag}")).exists()),
-            child["isolation"] != tag,
+            child["isolation"] != launched["isolation"],
             !gitea.last_commit(farm, &format!("stratavore/{tag}")).is_empty(),
         ];
         let seen = SEEN_FROM_OUTSIDE

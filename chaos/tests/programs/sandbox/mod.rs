@@ -2,6 +2,8 @@
 //! a test aims at is one that the test has started in there.
 
 mod agents;
+mod disk;
+mod docker;
 mod egress;
 mod environments;
 mod escapes;
@@ -88,14 +90,7 @@ impl Farm {
         farm.environment
             .extend(variables.into_iter().chain(settings.map(|(name, value)| (name.into(), value.into()))));
         farm.repository();
-        for at in 0..hosts {
-            let etc = farm.disk(at).join("etc");
-            fs::create_dir_all(&etc).unwrap();
-            fs::write(etc.join("hosts"), HOSTS).unwrap();
-            fs::write(etc.join("resolv.conf"), "nameserver 127.0.0.3\noptions timeout:1 attempts:1\n")
-                .unwrap();
-            farm.add_host();
-        }
+        (0..hosts).for_each(|_| add_host(&mut farm));
         farm.project("web");
         farm.cli(&words("quotas set web max-runners 20")).ok();
         farm.cli(&words(
@@ -265,6 +260,14 @@ impl Farm {
             if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
         });
     }
+}
+
+fn add_host(farm: &mut SessionFarm) {
+    let etc = farm.disk(farm.agents.len()).join("etc");
+    fs::create_dir_all(&etc).unwrap();
+    fs::write(etc.join("hosts"), HOSTS).unwrap();
+    fs::write(etc.join("resolv.conf"), "nameserver 127.0.0.3\noptions timeout:1 attempts:1\n").unwrap();
+    farm.add_host();
 }
 
 /// With an older bubblewrap a host copies environments.

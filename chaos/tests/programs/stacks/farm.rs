@@ -27,9 +27,10 @@ additionalimagestores = ["/home/images"]
 
 /// An image with the matching tools for hosts, from `chaos/tools/stacks.sh`.
 #[derive(Clone, Copy)]
-pub(super) enum Toolset {
+pub(crate) enum Toolset {
     Node,
     Languages,
+    Docker,
 }
 
 impl Toolset {
@@ -37,6 +38,7 @@ impl Toolset {
         match self {
             Self::Node => "node",
             Self::Languages => "languages",
+            Self::Docker => "docker",
         }
     }
 
@@ -44,7 +46,7 @@ impl Toolset {
         format!("localhost/{}:1", self.name())
     }
 
-    fn path(self, part: &str) -> PathBuf {
+    pub(crate) fn path(self, part: &str) -> PathBuf {
         let stamp = needs::tool("an image of AREA=stacks", format!("stacks/{}/installed", self.name()));
         needs::require(stamp).with_file_name(part)
     }
@@ -112,6 +114,20 @@ impl Farm {
             .count()
     }
 
+    /// How often the registry has delivered a part of an image.
+    pub(super) fn pulls(&self) -> usize {
+        fs::read_to_string(self.path("registry/access.log")).unwrap().matches("/blobs/").count()
+    }
+
+    /// The data directory of host-0.
+    pub(super) fn data(&self) -> PathBuf {
+        self.disk(0).join(DATA)
+    }
+
+    pub(super) fn write(&self, name: &str, content: &str) {
+        write(&self.work().join(name), content);
+    }
+
     /// Joins and boots `host-N`.
     pub(super) fn add_host(&mut self) {
         let at = self.agents.len();
@@ -134,9 +150,17 @@ impl Farm {
                 command.arg(mount(&printed_path("node", "-p process.execPath"), "/opt/host/bin/node"))
             }
             Toolset::Languages => command.args(install_rustup(&disk)),
+            Toolset::Docker => command.args([
+                mount(&fixture("plain-docker.sh"), "/opt/host/bin/plain-docker"),
+                mount(&needs::require(needs::program("docker-registry")), "/opt/host/bin/docker-registry"),
+                mount(&self.toolset.path("server/registry"), "/opt/registry"),
+            ]),
         };
         command.args(["--", &format!("PATH={PATH}"), "STRATAVORE_AGENT__PROGRAMS=git"]);
         command.arg(format!("STRATAVORE_AGENT__EGRESS_PRIVATE={}", self.registry));
+        if matches!(self.toolset, Toolset::Docker) {
+            command.args(["STRATAVORE_AGENT__SANDBOX_DOCKER=true", "SSL_CERT_FILE=/opt/tools/ca.pem"]);
+        }
         command.args([AGENT, "run", "--data-dir", &format!("/{DATA}")]);
         let log = self.path(&format!("logs/agent-{at}.log"));
         self.farm.agents[at].process = Some(Spawned::start("host", &mut command, &log));

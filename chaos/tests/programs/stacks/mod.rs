@@ -1,5 +1,6 @@
 //! Runs the projects of `chaos/stacks` with the real tools: as a process, in a sandbox, and in a container of a real image.
 
+mod docker;
 mod farm;
 mod table;
 
@@ -9,7 +10,8 @@ use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::text;
 use stratavore_chaos::sessions::TIMEOUT;
 
-use self::farm::{Farm, Toolset};
+use self::farm::Farm;
+pub(crate) use self::farm::Toolset;
 use self::table::{STACKS, Stack, Starts};
 use crate::roles::words;
 
@@ -167,8 +169,14 @@ fn the_manual_has_the_table_of_stacks() {
         };
         format!("| {name} | `{setup}` | `{test}` | {starts} |\n")
     });
-    let table =
-        format!("| stack | `workspace.setup` | tests | starts |\n|---|---|---|---|\n{}\n", rows.concat());
+    let compose = format!(
+        "| PostgreSQL by Compose | none, but `services: compose.yaml` | `{}` | cold, warm, after a move |",
+        docker::TEST
+    );
+    let table = format!(
+        "| stack | `workspace.setup` | tests | starts |\n|---|---|---|---|\n{}{compose}\n\n",
+        rows.concat()
+    );
     let page = fs::read_to_string("../docs/reference/stacks.md").unwrap();
     assert!(page.contains(&table), "docs/reference/stacks.md must have this table:\n{table}");
 }
