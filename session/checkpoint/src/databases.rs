@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use crate::FILE_BYTES_MAX;
+use crate::beside::on_disk;
 use crate::error::{Result, WithPath};
 use crate::git::bytes_to_path;
 use crate::hash::{Hasher, open_content};
@@ -36,7 +37,7 @@ fn fingerprint(listing: &Listing, path: &[u8]) -> Fingerprint {
     {
         log.take(LOG_HEADER_BYTES).read_to_end(&mut header).ok();
     }
-    let main = listing.root.join(bytes_to_path(path)).symlink_metadata().ok();
+    let main = on_disk(&listing.root, path).symlink_metadata().ok();
     (main.map(|main| (main.mtime(), main.mtime_nsec(), main.len())), header)
 }
 
@@ -56,8 +57,7 @@ pub(crate) fn store_files(hasher: &mut Hasher<'_>, listing: &mut Listing, scratc
     paths.dedup();
     let before: Vec<_> = paths.iter().map(|path| fingerprint(listing, path)).collect();
     let is_recent = |path: &[u8]| {
-        let modified =
-            listing.root.join(bytes_to_path(path)).symlink_metadata().and_then(|main| main.modified());
+        let modified = on_disk(&listing.root, path).symlink_metadata().and_then(|main| main.modified());
         modified.is_ok_and(|at| at + RECENT > SystemTime::now())
     };
     for file in listing

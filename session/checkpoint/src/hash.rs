@@ -10,6 +10,7 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 
+use crate::beside::on_disk;
 use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, join_terminated, lossy_string, path_to_bytes, quote_for_git, split_once};
 use crate::manifest::{DIRECTORY, LINK};
@@ -147,9 +148,8 @@ impl<'a> Hasher<'a> {
         let (mut done, mut batch_size) = (0, files.len());
         while done < files.len() {
             let (start, end) = (done, files.len().min(done + batch_size));
-            let names = files[start..end]
-                .iter()
-                .map(|file| quote_for_git(path_to_bytes(&root.join(bytes_to_path(&file.path)))));
+            let names =
+                files[start..end].iter().map(|file| quote_for_git(path_to_bytes(&on_disk(root, &file.path))));
             let input = join_terminated(names, b'\n');
             // Git exits with code 128 when it cannot read a file. That case is handled below.
             self.store.git("hash-object --no-filters --stdin-paths").accept_exit_code(128).run_streaming(
@@ -300,7 +300,7 @@ impl<'a> Hasher<'a> {
 /// Opens a file and returns its size and content. A symlink's content is its target. The call follows no symlink and never
 /// blocks, since the file might have been replaced by a symlink or a pipe after it was listed.
 pub(crate) fn open_content(root: &Path, file: &DiskEntry) -> io::Result<(u64, Box<dyn Read>)> {
-    let full_path = root.join(bytes_to_path(&file.path));
+    let full_path = on_disk(root, &file.path);
     if file.kind == LINK {
         let target = path_to_bytes(&fs::read_link(full_path)?).to_vec();
         return Ok((target.len() as u64, Box::new(io::Cursor::new(target))));

@@ -17,6 +17,7 @@
 //! files) and `manifest` (all metadata). For the Nth repository it also contains `lfs/N/` (git-lfs objects) and, if that
 //! repository uses a different hash function than the checkpoint, `foreign/N` (a pack of the repository's objects).
 
+mod beside;
 mod changed_texts;
 mod config;
 mod databases;
@@ -55,6 +56,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside};
 pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};

@@ -87,7 +87,7 @@ pub(crate) fn locate_in(repository: &Repository, baseline: &Baseline) -> Result<
     changed
         .sort_by_cached_key(|checkout| (std::cmp::Reverse(checkout.files_changed()), checkout.name.clone()));
     let is_top_changed = top.has_changed(baseline)?;
-    // A checkpoint lacks the files of a worktree outside the tree.
+    // Only a worktree in the tree can be checked and handed on.
     let chosen = changed.iter().find(|checkout| !is_top_changed && !checkout.name.starts_with('/'));
     let work = chosen.unwrap_or(&top);
     let mut elsewhere = Vec::new();
@@ -97,7 +97,10 @@ pub(crate) fn locate_in(repository: &Repository, baseline: &Baseline) -> Result<
         }
         elsewhere.push(match other.name.trim_end_matches('/') {
             "" => "the work that was at the top of the tree before the session began".into(),
-            name => format!("the work in the worktree {name}"),
+            name => match Path::new(name).strip_prefix(repository.top.with_file_name("")) {
+                Ok(sibling) => format!("the work in the worktree ../{}", sibling.display()),
+                Err(_) => format!("the work in the worktree {name}"),
+            },
         });
     }
     Ok(Some(WorkLocation { worktree: chosen.map(|checkout| checkout.name.clone()), elsewhere }))

@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use crate::beside::on_disk;
 use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, is_object_id, lossy_string};
 use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
@@ -115,6 +116,7 @@ impl Vault {
     /// alone, and so is any existing file that `current` does not contain.
     pub fn rewind(&self, target: &Checkpoint, current: &Checkpoint, tree: &Path) -> Result<()> {
         let _lock = self.lock()?;
+        let tree = &tree.canonicalize().with_path(tree)?;
         let current_manifest = self.load(current, Need::Files)?.1;
         let (store, mut target_manifest) = self.load(target, Need::Files)?;
         let (current_files, target_files) =
@@ -125,7 +127,7 @@ impl Vault {
         );
         let files = current_files.iter().chain(&target_files).map(|entry| &entry.path);
         files.chain(&current_dirs).chain(&target_dirs).try_for_each(|name| check_path_allowed(name))?;
-        let metadata_on_disk = |name: &[u8]| tree.join(bytes_to_path(name)).symlink_metadata().ok();
+        let metadata_on_disk = |name: &[u8]| on_disk(tree, name).symlink_metadata().ok();
         let is_dir_or_absent = |name: &[u8]| metadata_on_disk(name).is_none_or(|found| found.is_dir());
         let is_changeable = |name: &[u8]| {
             // A path is withheld if its content was left out when the checkpoint was taken. Such a path is left alone, and so
@@ -139,9 +141,7 @@ impl Vault {
         // Pair each target file with its current version, if any. This leaves in `to_delete` only the files that `target` lacks.
         let target_and_current_entries: Vec<_> =
             target_files.iter().map(|entry| (entry, to_delete.remove(&entry.path))).collect();
-        for full_path in
-            to_delete.keys().filter(|name| is_changeable(name)).map(|name| tree.join(bytes_to_path(name)))
-        {
+        for full_path in to_delete.keys().filter(|name| is_changeable(name)).map(|name| on_disk(tree, name)) {
             match fs::remove_file(&full_path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 other => other.with_path(&full_path)?,
@@ -151,7 +151,7 @@ impl Vault {
             current_dirs.iter().rev().filter(|name| !target_dirs.contains(*name) && is_changeable(name))
         {
             // This fails, as it should, if the directory still contains ignored files or a repository.
-            fs::remove_dir(tree.join(bytes_to_path(name))).ok();
+            fs::remove_dir(on_disk(tree, name)).ok();
         }
         let same_mode = |name: &[u8], kind| {
             current_manifest.tree.permissions_of(name, kind)
@@ -172,7 +172,7 @@ impl Vault {
         for name in
             dirs_with_new_mode.into_iter().rev().filter(|name| is_changeable(name) && is_dir_or_absent(name))
         {
-            let full_path = tree.join(bytes_to_path(name));
+            let full_path = on_disk(tree, name);
             fs::set_permissions(
                 &full_path,
                 Permissions::from_mode(target_manifest.tree.permissions_of(name, DIRECTORY)),

@@ -32,6 +32,9 @@ pub struct Settings {
     pub timeout: Option<Duration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Services>,
+    /// The path of the `devcontainer.json` to use, where the tree has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub devcontainer: Option<String>,
     /// What the person should know about the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -62,6 +65,8 @@ struct RawSection {
     timeout: Option<String>,
     #[serde(alias = "Services", alias = "SERVICES")]
     services: Option<Value>,
+    #[serde(alias = "Devcontainer", alias = "DEVCONTAINER")]
+    devcontainer: Option<String>,
 }
 
 impl Settings {
@@ -198,6 +203,7 @@ fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
         secrets,
         timeout,
         services,
+        devcontainer: section.devcontainer,
         warnings: Vec::new(),
     })
 }

@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::beside::{self, on_disk};
 use crate::error::{Error, Result, WithPath};
 use crate::git::{Git, bytes_to_path, join_terminated, join_thread, path_to_bytes, split_at_nul};
 use crate::index::{Index, TrackedPaths};
@@ -173,7 +174,7 @@ impl Listing {
             return listing.files;
         }
         let mut children = Vec::new();
-        let result = fs::read_dir(self.root.join(bytes_to_path(prefix))).and_then(|entries| {
+        let result = fs::read_dir(on_disk(&self.root, prefix)).and_then(|entries| {
             for entry in entries {
                 let entry = entry?;
                 match entry.metadata() {
@@ -243,6 +244,8 @@ pub(crate) struct Survey {
     carry_patterns: Vec<String>,
     /// A session's linked worktrees hold its work, so they are included even where they are ignored. A person's are not.
     is_session: bool,
+    /// The worktrees beside the tree that are included.
+    beside: Vec<PathBuf>,
 }
 
 /// The part of the tree that belongs to one repository, or to none.
@@ -330,6 +333,7 @@ impl Survey {
             within: None,
             carry_patterns,
             is_session,
+            beside: Vec::new(),
         };
         let write_rules = || store.create_temporary_file(&join_terminated(outer_rules, b'\n'));
         let rules = (!outer_rules.is_empty()).then(write_rules).transpose()?;
@@ -342,9 +346,7 @@ impl Survey {
         };
         match enclosing {
             Some(bare) if bare.git_dir == tree => return Err(Error::BareRepository { path: tree.into() }),
-            Some(repository) if repository.top == tree => {
-                survey.walk_repository(repository, Vec::new(), store)?
-            }
+            Some(repository) if repository.top == tree => survey.walk_top(repository, store)?,
             Some(outer_repository) => {
                 let (prefix, head) =
                     (outer_repository.relative_prefix(tree), outer_repository.resolve("HEAD")?);
@@ -401,6 +403,24 @@ impl Survey {
         directories.retain(|directory| !hollow.contains(&directory.path[..]));
     }
 
+    fn walk_top(&mut self, repository: Repository, store: &Store) -> Result<()> {
+        let worktrees = linked::worktrees_of(&repository);
+        let mut outermost = Vec::new();
+        for dir in BTreeSet::from_iter(worktrees) {
+            if self.is_session
+                && !self.beside.iter().any(|other| dir.starts_with(other))
+                && let Some(name) = beside::name_of(&repository.top, &dir)
+                && is_path_allowed(path_to_bytes(&name))
+                && let Ok(Some(worktree)) = Repository::open_work_tree(&dir)
+            {
+                outermost.push((worktree, [path_to_bytes(&name), b"/"].concat()));
+                self.beside.push(dir);
+            }
+        }
+        self.walk_repository(repository, Vec::new(), store)?;
+        outermost.into_iter().try_for_each(|(worktree, prefix)| self.walk_repository(worktree, prefix, store))
+    }
+
     fn walk_repository(&mut self, repository: Repository, prefix: Vec<u8>, store: &Store) -> Result<()> {
         let (state, tracked) = RepositoryState::read(&repository, &prefix, store)?;
         self.repositories.push((repository.clone(), state));
@@ -434,7 +454,9 @@ impl Survey {
         for worktree in top.map(linked::worktrees_of).unwrap_or_default() {
             if let Ok(name) = worktree.strip_prefix(&region.dir).map(path_to_bytes) {
                 tracked_dirs.extend(ancestors(name).chain([name]).map(<[u8]>::to_vec));
-            } else if !worktree.starts_with(&self.listing.root) {
+            } else if !worktree.starts_with(&self.listing.root)
+                && !self.beside.iter().any(|dir| worktree.starts_with(dir))
+            {
                 self.listing
                     .left_out
                     .insert((LeftOutReason::WorktreeOutside, path_to_bytes(&worktree).into()));
@@ -500,7 +522,7 @@ impl Survey {
             };
             self.listing.left_out.insert((reason, entry.prefix()));
         } else if entry.kind == DIRECTORY {
-            let dir = self.listing.root.join(bytes_to_path(&entry.path));
+            let dir = on_disk(&self.listing.root, &entry.path);
             // Skip the directory in which the checkpoints themselves are stored.
             if store.dir.parent() == Some(&dir) {
                 return Ok(());

@@ -10,6 +10,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::Progress;
+use crate::beside::on_disk;
 use crate::error::{Error, Result, WithPath, damaged_error};
 use crate::git::{bytes_to_path, lossy_string, printable_tail};
 use crate::hash::report_progress;
@@ -78,7 +79,7 @@ impl TreeWriter {
             if self.checked_directories.contains(directory) {
                 continue;
             }
-            let full_path = self.root.join(bytes_to_path(directory));
+            let full_path = on_disk(&self.root, directory);
             match fs::create_dir(&full_path) {
                 Ok(()) => self.created_directories.push(directory.into()),
                 Err(_) if full_path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) => {}
@@ -99,7 +100,7 @@ impl TreeWriter {
         if !prefix.is_empty() {
             self.create_directory(prefix.strip_suffix(b"/").unwrap_or(prefix))?;
         }
-        Ok(self.root.join(bytes_to_path(prefix)))
+        Ok(on_disk(&self.root, prefix))
     }
 
     /// Writes a file or symlink. `git_mode` says which of the two, and `permissions` applies only to a file. For a symlink,
@@ -115,7 +116,7 @@ impl TreeWriter {
         if let Some(parent) = ancestors(name).next() {
             self.create_directory(parent)?;
         }
-        let full_path = self.root.join(bytes_to_path(name));
+        let full_path = on_disk(&self.root, name);
         let mut target = Vec::new();
         if git_mode == LINK {
             content.take(1 << 16).read_to_end(&mut target).with_path(&full_path)?;
@@ -164,7 +165,7 @@ impl TreeWriter {
     /// Sets the permissions of the created directories. This comes last, since the permissions might forbid writing.
     pub(crate) fn finish(self, metadata: &TreeMetadata) -> Result<()> {
         self.created_directories.iter().rev().try_for_each(|name| {
-            let full_path = self.root.join(bytes_to_path(name));
+            let full_path = on_disk(&self.root, name);
             fs::set_permissions(&full_path, Permissions::from_mode(metadata.permissions_of(name, DIRECTORY)))
                 .with_path(&full_path)
         })
