@@ -62,6 +62,9 @@ fn main() -> ExitCode {
     if command == isolation::BUILD {
         return isolation::setup::builder::main();
     }
+    if command == isolation::DELIVER {
+        return isolation::setup::delivery::main();
+    }
     if command == isolation::WARM {
         return stratavore_agent::sessions::environments::warm_main();
     }

@@ -25,13 +25,33 @@ publish_apt() {
   printf '%s\n' "$(<DEBIAN/control)" 'Filename: tiny.deb' "Size: $(stat -c %s "$deb")" "SHA256: $(digest sha256 "$deb")" >"$site/Packages"
 }
 
+# The devcontainer feature listed.test/features/tiny:1.
+# shellcheck disable=SC2016
+publish_feature() {
+  local api=http://$address:5000/v2/features/tiny
+  upload() {
+    local place
+    place=$(curl -fsi --noproxy '*' -X POST "$api/blobs/uploads/" | tr -d '\r' | sed -n 's|^Location: .*/tiny||p')
+    curl -fs --noproxy '*' -T "$1" "$api$place&digest=sha256:$(digest sha256 "$1")"
+    echo "{\"mediaType\": \"application/vnd.devcontainers$2\", \"size\": $(stat -c %s "$1"), \"digest\": \"sha256:$(digest sha256 "$1")\"}"
+  }
+  echo '{"id": "tiny", "version": "1.0.0", "options": {"word": {"type": "string", "default": "none"}}, "containerEnv": {"TINY": "set"},
+    "entrypoint": "touch /run/entered", "postCreateCommand": "echo feature >>~/order", "privileged": true}' >devcontainer-feature.json
+  printf '#!/bin/sh\napt-get update && apt-get install -y tiny && echo $WORD for $_REMOTE_USER >/etc/tiny\n' >install.sh
+  tar -cf layer ./devcontainer-feature.json ./install.sh
+  echo '{}' >config
+  echo "{\"schemaVersion\": 2, \"config\": $(upload config ''), \"layers\": [$(upload layer .layer.v1+tar)]}" >manifest
+  curl -fs --noproxy '*' -T manifest -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' "$api/manifests/{1,latest}"
+}
+
 # nginx passes /v2/ on to a real registry.
 publish_images() {
   cp -Rs "$server_files/registry" "$dir/images"
   echo "{version: 0.1, storage: {filesystem: {rootdirectory: $dir/images}}, http: {addr: '$address:5000', host: 'https://listed.test'}}" >registry.yml
   docker-registry serve registry.yml >"$dir/registry.log" 2>&1 &
   until curl -s --noproxy '*' "$address:5000"; do kill -0 $! && sleep 0.05 || exit; done
-  rm registry.yml
+  publish_feature
+  rm ./*
   site=$dir/site/apt
   mkdir "$site"
   publish_apt

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the tests of real stacks need into ~/.cache/stratavore/stacks/NAME. Does nothing when it is there. It needs root and apt.
 # Usage: stacks.sh node|docker|languages
-# node = npm, pnpm and Yarn, and docker = Docker and PostgreSQL, which the gate needs; languages = Python, Rust, Go, Java and Ruby.
+# node = npm, pnpm and Yarn, and docker = Docker, devcontainers and PostgreSQL, which the gate needs; languages = Python, Rust, Go, Java and Ruby.
 #   images/   a store of rootless podman with localhost/NAME:1, an image of this machine's distribution with a user and sudo
 #   tools/    the programs that are not from apt, and the certificate of the tests' CA: /opt/tools on hosts and in the image
 #   server/   the certificate of listed.test, the distribution's Maven repository, and the files of an image registry
@@ -18,7 +18,7 @@ case "${1:-}" in
     packages+=(nodejs)
     ;;
   docker)
-    pinned=(testcontainers==4.15.0)
+    pinned=(testcontainers==4.15.0 @devcontainers/cli@0.91.0)
     packages+=(postgresql)
     ;;
   languages)
@@ -67,7 +67,8 @@ install_docker() {
   done
   cp -L "$(PATH=$cache/docker-compose/bin:$PATH command -v docker-compose)" tools/bin
   python3 -m venv work/venv
-  work/venv/bin/pip install --quiet --disable-pip-version-check --no-compile --target tools/python "${pinned[@]}"
+  work/venv/bin/pip install --quiet --disable-pip-version-check --no-compile --target tools/python "${pinned[0]}"
+  npm install --global --prefix "$PWD/tools" --loglevel=error --no-audit --no-fund "${pinned[1]}"
   install -D "$(find work/unpacked -path '*bin/busybox' -print -quit)" work/box/bin/busybox
   for program in $(work/box/bin/busybox --list | grep -vx busybox); do ln -s busybox "work/box/bin/$program"; done
   install -d -m 1777 work/box/tmp

@@ -140,7 +140,7 @@ agent:
   container_runtime: ""     # podman, docker or a path; empty: podman, or Docker where only that exists
   images_max: 10            # how many unused images that were pulled or built for sessions are kept
   environments_bytes: 21474836480 # how much of what setups have built is kept for later sandboxes
-  environment_overlays: true # false gives each session a copy of its environment
+  environment_overlays: false # true saves disk space, but sessions cannot remove or rename directories like node_modules
   sandbox_docker: false     # true offers sandboxes a rootless Docker engine of their own; see SECURITY.md
   session_disk_bytes: 0     # a session whose files grow beyond this is stopped; 0: no limit
 

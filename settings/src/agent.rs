@@ -91,7 +91,7 @@ impl Default for AgentSection {
             container_runtime: String::new(),
             images_max: 10,
             environments_bytes: 20 * 1024 * 1024 * 1024,
-            environment_overlays: true,
+            environment_overlays: false,
             sandbox_docker: false,
             session_disk_bytes: 0,
         }

@@ -4,7 +4,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::sandbox::{AGENT_HOME, BubblewrapSettings, HISTORY, OWN_PROGRAM, history_dir, workspace};
+use super::sandbox::{
+    AGENT_HOME, BubblewrapSettings, HISTORY, HOME, OWN_PROGRAM, REAL_HOME, WORKSPACE, history_dir, workspace,
+};
 use super::setup::Layer;
 use super::{WORKER, own_executable};
 use crate::runner::search_path;
@@ -124,6 +126,7 @@ impl BubblewrapSettings {
         arguments: &[&str],
     ) -> Command {
         let mut command = self.command(mounts);
+        command.args(["--dir", "/home", "--symlink", REAL_HOME, HOME]);
         for (link, target) in links {
             command.arg("--dir").arg(link.parent().unwrap_or(link)).arg("--symlink").args([target, link]);
         }
@@ -143,8 +146,12 @@ impl BubblewrapSettings {
             Mount::writable(files, files),
             Mount::read_only(&history, &history),
         ]);
+        if let Some(program) = &self.compose {
+            bind(&mut command, "--ro-bind-try", program, Path::new(super::devcontainer::COMPOSE_PROGRAM));
+        }
         // Files such as git's name each other by the paths that the session sees.
-        command.args(["--dir", "/workspace"]);
+        command.args(["--perms", "0777", "--dir", WORKSPACE, "--dir", "/home", "--chdir"]).arg(files);
+        command.arg("--symlink").arg(files.join("home")).arg(HOME);
         command.arg("--symlink").arg(files.join("tree")).arg(workspace(project));
         command.arg("--symlink").arg(files.join("agent")).arg(AGENT_HOME);
         command.arg("--symlink").arg(history).arg(HISTORY);
@@ -180,7 +187,7 @@ mod tests {
             uid: None,
             listed: vec!["/home/ci/.rustup".into()],
             hidden,
-            shows_toolchains: false,
+            ..BubblewrapSettings::default()
         };
         let shows = |path: &str| bubblewrap.shows(Path::new(path));
         assert!(shows("/usr/bin/git") && shows("/opt/tool") && shows("/home/ci/.rustup/settings.toml"));

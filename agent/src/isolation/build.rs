@@ -13,11 +13,11 @@ use super::devcontainer::{Build, DevContainer};
 use super::environment::{proxy_variables, remove_given};
 use super::images::{Images, run_with_progress};
 use super::started::SOCKET;
-use super::{Error, INIT, SandboxContext, find_program, own_executable, refused_builds, say};
+use super::{Error, INIT, SandboxContext, find_program, own_executable, refused_builds, say, workspace_dir};
 use crate::egress::rules::Rules;
 
 /// The official command line, which installs features.
-const FEATURES_PROGRAM: &str = "devcontainer";
+pub(super) const FEATURES_PROGRAM: &str = "devcontainer";
 
 pub(super) fn lacks_features(file: &DevContainer) -> bool {
     !file.features.is_empty() && find_program(FEATURES_PROGRAM).is_none()
@@ -25,13 +25,7 @@ pub(super) fn lacks_features(file: &DevContainer) -> bool {
 
 /// Whether the image has to be built, and not only pulled.
 pub(super) fn is_needed(file: &DevContainer) -> bool {
-    if lacks_features(file) {
-        say(
-            "the features of devcontainer.json are left out; next: run `npm install -g @devcontainers/cli` on the host",
-        );
-        return file.build.is_some();
-    }
-    file.build.is_some() || !file.features.is_empty()
+    file.build.is_some() || (!file.features.is_empty() && !lacks_features(file))
 }
 
 /// A process that only holds a network namespace for the build. It must belong to the user namespace in which podman works.
@@ -83,6 +77,12 @@ pub(super) fn build(
         Some(program) => {
             let mut config = file.features.clone();
             config.insert("image".into(), base.into());
+            for (name, text) in &file.feature_files {
+                let path = context.run.0.join("features").join(name);
+                fs::create_dir_all(path.with_file_name(""))?;
+                fs::write(&path, text)
+                    .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o755)))?;
+            }
             add_features(
                 context,
                 images,
@@ -115,12 +115,13 @@ fn build_dockerfile(
     network: &[String],
     name: String,
 ) -> Result<String, Error> {
-    let tree = context.files.join("tree").canonicalize()?;
+    let tree = workspace_dir::path(&context.files.canonicalize()?).join(&context.project);
     let build_dir =
         tree.join(&build.context).canonicalize().ok().filter(|dir| dir.starts_with(&tree) && dir.is_dir());
     let build_dir = build_dir.ok_or_else(|| Error::BuildContext(build.context.clone()))?;
-    let (dockerfile, text) =
-        (context.run.0.join("Dockerfile"), context.sandbox.pinned.container_files.get(&build.dockerfile));
+    let dockerfile = context.run.0.join("Dockerfile");
+    let text =
+        build.inline.as_ref().or_else(|| context.sandbox.pinned.container_files.get(&build.dockerfile));
     fs::write(&dockerfile, text.map_or("", String::as_str))?;
     say(&format!("building the image of {}", build.dockerfile));
     let mut command = images.runtime.command(&["build", "--force-rm", "--tag", &name, "--file"]);
@@ -129,7 +130,7 @@ fn build_dockerfile(
     run_with_progress(command).map(|()| name).map_err(Error::ImageBuild)
 }
 
-/// The command line gets a file that has only the image and the features, and a runtime that adds our network to each build.
+/// The command line gets a file that has only the image, its users and the features, and a runtime that adds our network to each build.
 fn add_features(
     context: &SandboxContext,
     images: &Images,

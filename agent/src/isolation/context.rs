@@ -17,7 +17,7 @@ pub(crate) struct SandboxContext {
     pub(crate) session: String,
     /// Where in the tree programs start.
     pub(crate) subdirectory: String,
-    /// The directory with `tree/`, `agent/` and `home/`.
+    /// The directory with `workspace/` and `agent/`.
     pub(crate) files: PathBuf,
     pub(crate) history: PathBuf,
     pub(crate) recipe: Recipe,

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use stratavore_checkpoint::Services;
 
+use super::container::root::Account;
+use super::devcontainer::DevContainer;
 use super::docker::SESSION_DIRS;
-use super::sandbox::{EGRESS_PORT, HOME, Sandbox, workspace};
+use super::sandbox::{EGRESS_PORT, Sandbox, workspace};
 use super::setup::compose_command;
 use super::toolchains::Toolchains;
 use crate::egress::rules::Rules;
@@ -22,8 +24,9 @@ pub(super) struct Description<'a> {
     pub(super) is_redirected: bool,
     /// The mount points of the environment.
     pub(super) layers: Vec<PathBuf>,
-    /// What `devcontainer.json` asks for and does not get.
-    pub(super) left_out: &'a [String],
+    pub(super) file: &'a DevContainer,
+    /// Set for a container.
+    pub(super) account: Option<&'a Account>,
     pub(super) services: Option<&'a Services>,
 }
 
@@ -51,8 +54,8 @@ impl Description<'_> {
     fn files(&self) -> String {
         let tree = workspace(self.project);
         let mut text = format!(
-            "Files: {} is saved, and moves with the session, apart from what git ignores. Ignored files and {HOME} stay on this host. \
-             All else, such as /tmp, is lost when the session stops, so keep work and git worktrees inside the project's directory.",
+            "Files: {} and its git worktrees below /workspace are saved, and move with the session, apart from what git ignores. Ignored \
+             files, the rest of /workspace and your home stay on this host. /tmp is lost when the session stops.",
             tree.display()
         );
         if !self.layers.is_empty() {
@@ -87,7 +90,10 @@ impl Description<'_> {
             Some(runtime) if runtime.is_docker && !rustix::process::geteuid().is_root() => {
                 "Tools: you have those of the image, and are not root. Install others into your home."
             }
-            Some(_) => "Tools: you are root, and can install system packages, which last until the session stops.",
+            Some(_) if self.account.is_some_and(|account| account.ids.uid != 0) => {
+                "Tools: you are the image's user. If it has sudo, you can install system packages, which stay on this host."
+            }
+            Some(_) => "Tools: you are root, and can install system packages, which stay on this host.",
             None => {
                 "Tools: the host's are read-only, and there is no sudo. `npm install -g`, `pip install --user`, `cargo install` and \
                  `go install` go to your home and PATH. For system packages, a person must use --isolation container."
@@ -102,8 +108,8 @@ impl Description<'_> {
         if !hidden.is_empty() {
             text += &format!(" The host's programs in {} are hidden.", list(hidden));
         }
-        if !self.left_out.is_empty() {
-            text += &format!(" Of devcontainer.json, this is left out: {}.", list(self.left_out));
+        if !self.file.left_out.is_empty() {
+            text += &format!(" Of devcontainer.json, this is left out: {}.", list(&self.file.left_out));
         }
         text
     }
@@ -119,6 +125,12 @@ impl Description<'_> {
             if docker.has_compose() { "with" } else { "without" },
             list(SESSION_DIRS)
         );
+        if let Some(sidecars) = &self.file.sidecars {
+            text += &format!(
+                " The devcontainer's services run under these host names: {}.",
+                list(sidecars.names())
+            );
+        }
         if let Some(services) = self.services {
             let command = compose_command(services, "up -d").replace(char::is_control, "?");
             text += &format!(" The project's services are started for you, as by `{command:.500}`.");

@@ -13,7 +13,8 @@ use crate::config::AgentSection;
 const PREFIX: &str = "STRATAVORE_INSIDE_";
 const GIT_TOKEN_PLACEHOLDER: &str = "stratavore-placeholder";
 /// What the host agent's environment says about the container runtime and the way to the internet.
-const HOST_VARIABLES: [&str; 9] = [
+const HOST_VARIABLES: [&str; 10] = [
+    "NODE_EXTRA_CA_CERTS",
     "CONTAINERS_",
     "DOCKER_",
     "REGISTRY_AUTH_FILE",
@@ -33,6 +34,9 @@ const QUIET_VARIABLES: [&str; 3] = [
     "OPENCODE_DISABLE_MODELS_FETCH",
     "OPENCODE_DISABLE_LSP_DOWNLOAD",
 ];
+
+/// Holds the names of a devcontainer's services, separated by commas. Requests to them do not go to the proxy.
+pub(super) const DIRECT_NAMES: &str = "SANDBOX_SERVICES";
 
 pub(super) type Variables = BTreeMap<String, String>;
 
@@ -127,6 +131,11 @@ pub(super) fn for_inside(outside: &Variables, defaults: Variables, sandbox: &San
     env.extend(given);
     env.retain(|name, _| !name.eq_ignore_ascii_case("all_proxy"));
     env.extend(proxy_variables());
+    if let Some(names) = env.remove(DIRECT_NAMES) {
+        for name in ["no_proxy", "NO_PROXY"] {
+            env.entry(name.into()).and_modify(|list| *list += &format!(",{names}"));
+        }
+    }
     env.entry(GIT_TOKEN.into()).and_modify(|token| *token = GIT_TOKEN_PLACEHOLDER.into());
     for (_, url) in env.iter_mut().filter(|(name, _)| name.ends_with("_BASE_URL")) {
         let route = url.strip_prefix("http://127.0.0.1:").and_then(|rest| rest.split_once("/r/"));

@@ -32,6 +32,8 @@ pub enum Error {
     ImageMissing(String),
     #[error("the image {image} cannot be pulled: {output}")]
     ImagePull { image: String, output: String },
+    #[error("the container cannot run as the user {user:.60}: {output:.300}")]
+    User { user: String, output: String },
     #[error("the build's context {0:?} is not a directory of the repository")]
     BuildContext(String),
     #[error("the image cannot be built: {0}")]
@@ -48,6 +50,8 @@ pub enum Error {
     Commit(io::Error),
     #[error("the environment cannot be kept on this host ({0})")]
     Cache(io::Error),
+    #[error("the environment cannot be copied: {0}")]
+    Delivery(String),
     #[error("the environment is not kept, because {0}")]
     NotKept(String),
 }
@@ -60,6 +64,8 @@ impl Error {
         match self {
             Self::Io(_) | Self::Docker(_) | Self::Bubblewrap { .. } | Self::Commit(_) | Self::Cache(_) => "stratavore doctor".into(),
             Self::Runtime { .. } => "check the image, and run `stratavore doctor`".into(),
+            Self::Delivery(_) => "make room on the host, and resume the session".into(),
+            Self::User { .. } => "name a user of the image as `remoteUser` in devcontainer.json".into(),
             Self::NoShell => "use an image that has one, such as debian:stable".into(),
             Self::NoLibc { .. } => "use an image with a recent glibc, such as debian:stable".into(),
             Self::NoImage | Self::BuildContext(_) => "add --image REF".into(),

@@ -61,11 +61,11 @@ pub(super) fn start_program(
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .collect();
     let tree = workspace(&context.project);
-    let (env, dirs) = (
-        environment::for_inside(&outside, defaults, &context.sandbox),
-        vec![tree.join(&context.subdirectory), tree],
-    );
-    wire::send(connection, &Request::Run(Run { command, env, dirs }), &stdio)
+    // That of a devcontainer.
+    let folder = defaults.get("PWD").filter(|_| context.subdirectory.is_empty()).map(Into::into);
+    let dirs = folder.into_iter().chain([tree.join(&context.subdirectory), tree]).collect();
+    let env = environment::for_inside(&outside, defaults, &context.sandbox);
+    wire::send(connection, &Request::Run(Run { command, env, dirs, is_root: false }), &stdio)
 }
 
 /// Runs a command of `stratavore exec`. A resting session gets a sandbox for the time of the command.

@@ -83,6 +83,7 @@ impl Images {
     /// Removes what killed runners have left, and the images beyond the bounds. The runtime refuses those in use. This blocks.
     pub(crate) fn clean_up(&self, kept_max: usize, age_max: Duration) {
         let Ok(markers) = fs::read_dir(self.data_dir.join("images")) else { return };
+        super::container::kept::Kept::clean_up(self);
         let filter = format!("--filter=label={}", self.label());
         self.runtime.command(&["container", "prune", "--force", &filter]).output().ok();
         let aged = markers.flatten().filter_map(|marker| {

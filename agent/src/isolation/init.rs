@@ -4,7 +4,7 @@
 //! a runner ends its container too, even one that a daemon has started. Nothing inside can stop or trace this process.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::Mode;
@@ -21,6 +21,7 @@ use rustix::process::{DumpableBehavior, Pid, Signal, WaitId, WaitIdOptions, Wait
 use stratavore_adapter::questions::wakeup;
 
 use super::EXEC_INSIDE;
+use super::container::root::{self, Account};
 use super::sandbox::{AGENT_HOME, BIN, EGRESS_PORT, HOME, MODEL_PORT, OWN_PROGRAM};
 use super::skeleton::Skeleton;
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
@@ -29,13 +30,18 @@ use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
 pub(super) const PROBE: &str = "--probe";
 /// In the same place: only send the mount namespace over stdin.
 pub(super) const SEND_MOUNTS: &str = "--send-mounts";
+/// In the same place: only print the variables, as a line of JSON after the mark.
+pub(super) const PRINT_ENVIRONMENT: &str = "--print-environment";
+pub(super) const ENVIRONMENT_MARK: &str = "\0environment:";
 /// For an image that names none.
 pub(super) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// How long the remaining processes have after the program's end.
 const LEFTOVERS_GRACE: Duration = Duration::from_secs(3);
 
-#[derive(Default)]
 struct Children {
+    /// Set in a container, where this process stays root.
+    account: Option<Account>,
+    began: SystemTime,
     /// By pid, the connection that waits for the exit. Whoever starts or collects a child holds this lock.
     waiting: Mutex<BTreeMap<i32, Arc<UnixStream>>>,
     /// Notified when a child is started, and when the last one is gone.
@@ -49,6 +55,7 @@ pub fn main() -> ExitCode {
     let result = match argument(2).as_str() {
         PROBE => probe(argument(3).parse().ok()),
         SEND_MOUNTS => io::stdin().as_fd().try_clone_to_owned().and_then(|stdin| send_mounts(&stdin.into())),
+        PRINT_ENVIRONMENT => writeln!(io::stdout(), "{ENVIRONMENT_MARK}{}", serde_json::json!(variables())),
         socket => serve(Path::new(socket)),
     };
     ExitCode::from(u8::from(result.inspect_err(|error| eprintln!("{error}")).is_err()))
@@ -58,6 +65,22 @@ fn probe(uid: Option<u32>) -> io::Result<()> {
     change_user(uid)?;
     let channel = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     wire::send(&channel, &(), &[TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.as_fd()])
+}
+
+fn variables() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect()
+}
+
+fn create_skeleton(account: Option<Account>) -> io::Result<()> {
+    let create = move || {
+        account
+            .as_ref()
+            .map_or(Ok(()), Account::enter)
+            .and_then(|()| Skeleton::load().create(Path::new(HOME)))
+    };
+    thread::Builder::new().spawn(create)?.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
 }
 
 fn send_mounts(channel: &UnixStream) -> io::Result<()> {
@@ -72,21 +95,36 @@ fn change_user(uid: Option<u32>) -> io::Result<()> {
 
 fn serve(socket: &Path) -> io::Result<()> {
     let warden = Arc::new(UnixStream::connect(socket)?);
-    let (Setup { uid, access_socket }, _) = wire::receive(&warden)?;
+    let (Setup { uid, access_socket, layout }, _) = wire::receive(&warden)?;
     change_user(uid)?;
     let [egress, model] =
         [EGRESS_PORT, MODEL_PORT].map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)));
     let access = UnixListener::bind_addr(&net::SocketAddr::from_abstract_name(access_socket)?)?;
-    let mut env: BTreeMap<_, _> = std::env::vars().collect();
+    let mut env = variables();
     let has_git = std::env::split_paths(env.entry("PATH".into()).or_insert_with(|| DEFAULT_PATH.into()))
         .any(|dir| dir.join("git").exists());
-    let home_problem = Skeleton::load().create(Path::new(HOME)).err().map(|error| error.to_string());
-    let ready = Ready { has_shell: Path::new("/bin/sh").exists(), has_git, home_problem, env };
+    let account = layout.as_ref().map(Account::of);
+    let arranged = account.as_ref().zip(layout).map_or(Ok(()), |(account, layout)| account.arrange(&layout));
+    let home_problem = arranged.and(create_skeleton(account.clone())).err().map(|error| error.to_string());
+    let upper_dir = account.as_ref().and_then(|_| root::upper_dir());
+    let ready = Ready {
+        has_shell: Path::new("/bin/sh").exists(),
+        has_git,
+        home_problem,
+        account: account.clone(),
+        upper_dir,
+        env,
+    };
     let wakeups = wakeup::bind_host_agent_socket(Path::new(AGENT_HOME));
     wire::send(&warden, &ready, &[egress?.as_fd(), model?.as_fd(), access.as_fd()])?;
     drop(access);
 
-    let children = Arc::new(Children::default());
+    let children = Arc::new(Children {
+        account,
+        began: SystemTime::now(),
+        waiting: Mutex::default(),
+        changed: Condvar::new(),
+    });
     let (shared_children, shared_warden) = (Arc::clone(&children), Arc::clone(&warden));
     thread::Builder::new().spawn(move || shared_children.collect())?;
     thread::Builder::new().spawn(move || wakeups.map(|socket| pass_on_wakeups(&socket, &shared_warden)))?;
@@ -132,6 +170,9 @@ impl Children {
                 wire::send(&connection, &super::worktrees::unkept(&tree), &[])
             }
             (Request::Mounts, _) => send_mounts(&connection),
+            (Request::ImageChanges(secrets), _) => {
+                wire::send(&connection, &root::changes_since(self.began, &secrets), &[])
+            }
             (Request::Wake, _) => wakeup::wake_all(Path::new(AGENT_HOME)),
         }
     }
@@ -139,6 +180,7 @@ impl Children {
     fn run(&self, run: Run, stdio: Vec<OwnedFd>, connection: Arc<UnixStream>) -> io::Result<()> {
         let [stdin, stdout, stderr] =
             <[OwnedFd; 3]>::try_from(stdio).map_err(|_| io::ErrorKind::InvalidInput)?;
+        self.account.as_ref().filter(|_| !run.is_root).map_or(Ok(()), Account::enter)?;
         let path = run.env.get("PATH").cloned().or_else(|| std::env::var("PATH").ok());
         let mut command = Command::new(OWN_PROGRAM);
         command.arg(EXEC_INSIDE).args(run.command).envs(run.env).stdin(stdin).stdout(stdout).stderr(stderr);

@@ -16,6 +16,7 @@ pub(crate) mod account;
 mod bridges;
 pub(crate) mod bubblewrap;
 mod build;
+pub(crate) mod container;
 mod context;
 mod description;
 pub(crate) mod devcontainer;
@@ -39,6 +40,7 @@ mod started;
 mod toolchains;
 pub(crate) mod warden;
 pub(crate) mod wire;
+pub(crate) mod workspace_dir;
 mod worktrees;
 
 use std::os::unix::process::CommandExt;
@@ -72,6 +74,8 @@ pub const DOCKER_INIT: &str = "docker-init";
 pub const DOCKER_ACTIVATOR: &str = "docker-activator";
 /// As the first argument, this selects the program that builds an environment, inside its sandbox.
 pub const BUILD: &str = "environment-build";
+/// As the first argument, this selects the program that gives a new tree its environment, inside its sandbox.
+pub const DELIVER: &str = "environment-deliver";
 /// As the first argument, this selects a warden that only builds an environment.
 pub const WARM: &str = "environment-warm";
 /// As the first argument, this selects the program that commits beside a session's own.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::SandboxContext;
 use super::bubblewrap::Mount;
-use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, create_dir_with_mode, workspace};
+use super::sandbox::{AGENT_HOME, HISTORY, HOME, OWN_PROGRAM, SHOWN, WORKSPACE, create_dir_with_mode};
 use super::toolchains::Toolchains;
-use super::{find_program, own_executable};
+use super::{find_program, own_executable, workspace_dir};
 use crate::egress::git::Git;
 
 /// The files in which coding agents keep a login, relative to a home directory.
@@ -32,17 +32,16 @@ pub(super) fn prepare(
         Mount::read_only(run.shown(), SHOWN),
         Mount::read_only(own_executable(), OWN_PROGRAM),
         Mount::writable(run.tmp(), "/tmp"),
-        Mount::read_only(&context.history, HISTORY),
     ];
-    for (name, inside) in
-        [("tree", workspace(&context.project)), ("agent", AGENT_HOME.into()), ("home", HOME.into())]
-    {
+    workspace_dir::gather(&context.files, &context.project, sandbox.bubblewrap.uid)?;
+    for (name, inside) in [(workspace_dir::NAME, WORKSPACE), ("agent", AGENT_HOME)] {
         let dir = context.files.join(name);
         if !dir.symlink_metadata()?.is_dir() {
             return Err(io::Error::other(format!("{} is not a directory", dir.display())));
         }
         mounts.push(Mount::writable(dir, inside));
     }
+    mounts.push(Mount::read_only(&context.history, HISTORY));
     if sandbox.runtime.is_none() {
         create_dir_with_mode(&run.var_tmp(), 0o1777)?;
         mounts.push(Mount::writable(run.var_tmp(), "/var/tmp"));
@@ -75,7 +74,10 @@ fn show_program(context: &SandboxContext, name: &str) -> io::Result<Option<Mount
     let beside_agent =
         || Some(own_executable().with_file_name(name)).filter(|path| name == "stratavore" && path.exists());
     let Some(found) = find_program(name).or_else(beside_agent) else { return Ok(None) };
-    let file = found.canonicalize()?;
+    let mut file = found.canonicalize()?;
+    if context.sandbox.runtime.is_some() {
+        file = native_program(&file, name).unwrap_or(file);
+    }
     if context.sandbox.runtime.is_none()
         && context.sandbox.bubblewrap.shows(&found)
         && context.sandbox.bubblewrap.shows(&file)
@@ -93,6 +95,25 @@ fn show_program(context: &SandboxContext, name: &str) -> io::Result<Option<Mount
         inside.iter().chain(file.strip_prefix(root).unwrap_or_else(|_| Path::new(""))).collect();
     symlink(target, context.run.shown().join("bin").join(name))?;
     Ok(Some(Mount::read_only(root, inside)))
+}
+
+/// The program that a launcher from npm would start, since an image need not have Node. Its package can lie beside the launcher's.
+fn native_program(launcher: &Path, name: &str) -> Option<PathBuf> {
+    let root = Some(package_root(launcher))
+        .filter(|root| *root != launcher && launcher.extension() == Some("js".as_ref()))?;
+    let is_related =
+        |dir: &PathBuf| dir.as_os_str().as_encoded_bytes().starts_with(root.as_os_str().as_encoded_bytes());
+    let platform = format!("/vendor/{}-unknown-linux", std::env::consts::ARCH);
+    let mut found = None;
+    for package in root.parent()?.read_dir().ok()?.flatten().map(|entry| entry.path()).filter(is_related) {
+        super::setup::delivery::walk(&package, &mut |path, kind| {
+            if kind.is_file() && path.ends_with(name) && path.to_string_lossy().contains(&platform) {
+                found = Some(path.to_owned());
+            }
+            true
+        });
+    }
+    found
 }
 
 /// A program from npm needs the rest of its package, and Codex the programs beside it. Any other is a single file.
@@ -125,6 +146,23 @@ fn show_logins(context: &SandboxContext) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn codex_needs_no_node_wherever_npm_has_put_its_program() {
+        for package in ["codex", "codex/node_modules/@openai/codex-linux-x64", "codex-linux-x64"] {
+            let dir = tempfile::tempdir().unwrap();
+            let scope = dir.path().join("node_modules/@openai");
+            let program = |platform: &str| {
+                scope.join(format!("{package}/vendor/{}-{platform}/bin/codex", std::env::consts::ARCH))
+            };
+            let files =
+                [scope.join("codex/bin/codex.js"), program("unknown-linux-musl"), program("apple-darwin")];
+            for file in &files {
+                fs::create_dir_all(file.with_file_name("")).and_then(|()| fs::write(file, "")).unwrap();
+            }
+            assert_eq!(native_program(&files[0], "codex").as_ref(), Some(&files[1]));
+        }
+    }
 
     #[test]
     fn a_program_brings_its_package_and_nothing_around_it() {

@@ -47,6 +47,9 @@ impl Offer {
                 .filter(|dir| dir.starts_with('/'))
                 .map(PathBuf::from)
                 .collect(),
+            compose: Runtime::find(&config.container_runtime)
+                .ok()
+                .and_then(|_| super::docker::find_compose()),
             shows_toolchains: config.sandbox_toolchains,
             hidden: private
                 .into_iter()
@@ -94,7 +97,15 @@ impl Offer {
             Ok(runtime) => {
                 let kind = if runtime.is_docker { "container:docker" } else { "container:podman" };
                 let rootless = runtime.is_rootless().then_some("container:rootless");
-                ["isolation:container", kind].into_iter().chain(rootless).map(Into::into).collect()
+                let features = super::find_program(super::build::FEATURES_PROGRAM)
+                    .is_none()
+                    .then_some("no-features:programs");
+                ["isolation:container", kind]
+                    .into_iter()
+                    .chain(rootless)
+                    .chain(features)
+                    .map(Into::into)
+                    .collect()
             }
         };
         let redirection = self.redirection.as_ref().err().filter(|_| self.bubblewrap.is_ok());

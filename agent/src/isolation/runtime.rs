@@ -10,12 +10,14 @@ use serde::{Deserialize, Serialize};
 use stratavore_settings::subordinate;
 
 use super::bubblewrap::Mount;
+use super::container::Ids;
 use super::find_program;
 use super::sandbox::OWN_PROGRAM;
 use super::setup::Layer;
 
 /// Enough for root in a container to install packages.
-const CAPABILITIES: [&str; 7] = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID"];
+const CAPABILITIES: [&str; 8] =
+    ["NET_BIND_SERVICE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Runtime {
@@ -26,6 +28,19 @@ pub(crate) struct Runtime {
     cpu_milli: u32,
     #[serde(default)]
     memory_bytes: u64,
+}
+
+pub(super) struct Container<'a> {
+    pub(super) image: &'a str,
+    pub(super) name: &'a str,
+    /// Marks a container of this host agent that is removed at its end. One without it stays.
+    pub(super) label: Option<String>,
+    /// Of its programs. Its first process is root.
+    pub(super) ids: Ids,
+    pub(super) mounts: &'a [Mount],
+    pub(super) layers: &'a [Layer],
+    /// The namespace to join, in place of an empty one.
+    pub(super) network: Option<PathBuf>,
 }
 
 impl Runtime {
@@ -67,41 +82,50 @@ impl Runtime {
         command
     }
 
-    /// Runs this program with `arguments` as the first process of a container. `label` marks the containers of this host agent.
-    /// Without the namespace `network`, it gets an empty one.
-    pub(super) fn run_command(
-        &self,
-        image: &str,
-        (name, label): (&str, &str),
-        (mounts, layers): (&[Mount], &[Layer]),
-        network: Option<PathBuf>,
-        arguments: &[&str],
-    ) -> Command {
-        let mut command = self.command(&[
-            "run",
-            "--rm",
-            "--pull=never",
-            &network
-                .map_or_else(|| "--network=none".into(), |file| format!("--network=ns:{}", file.display())),
-            "--init=false",
-            "--sig-proxy=false",
-        ]);
+    /// Returns stdout. The error is what the runtime has said.
+    pub(super) fn output(&self, arguments: &[&str]) -> std::io::Result<String> {
+        let output = self.command(arguments).output()?;
+        if !output.status.success() {
+            return Err(std::io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into())
+    }
+
+    /// The subcommand `run`. To join a network itself, podman would change settings of it, which a container with other ids may not.
+    fn run_in(&self, network: Option<PathBuf>) -> Command {
+        const CPUS: &str = "/sys/devices/system/cpu";
+        let Some(network) = network else { return self.command(&["run", "--network=none"]) };
+        let mut command = self.command(&["unshare", "nsenter", &format!("--net={}", network.display())]);
+        command.arg(&self.program).args(self.global_options()).args(["run", "--network=host"]);
+        // It would have all of the host's.
+        command.args(["--tmpfs=/sys:notmpcopyup", &format!("--volume={CPUS}:{CPUS}:ro")]);
+        command
+    }
+
+    /// Runs this program with `arguments` as the first process of a container.
+    pub(super) fn run_command(&self, container: Container<'_>, arguments: &[&str]) -> Command {
+        let Container { image, name, label, ids, mounts, layers, network } = container;
+        let mut command = self.run_in(network);
+        command.args(["--pull=never", "--init=false", "--sig-proxy=false"]);
         command.args([
             "--no-healthcheck",
             "--workdir=/",
             "--shm-size=1g",
             "--name",
             name,
-            "--label",
-            label,
+            "--user=0:0",
             "--cap-drop=ALL",
         ]);
-        command.args(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
+        command
+            .args(label.iter().flat_map(|label| ["--rm", "--label", label]))
+            .arg("--security-opt=label=disable");
+        if self.is_docker || ids == Ids::default() {
+            command.arg("--security-opt=no-new-privileges");
+        } else {
+            command.args(map_to_own_user("uidmap", ids.uid)).args(map_to_own_user("gidmap", ids.gid));
+        }
         command.arg(format!("--hostname={}", super::name_files::hostname()));
         command.args(CAPABILITIES.map(|name| format!("--cap-add={name}")));
-        // Docker's root is the host's, whose files a host agent of another user could not save.
-        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        command.arg(if self.is_docker { format!("--user={uid}:{gid}") } else { "--user=0:0".into() });
         if !self.is_docker {
             command.args(["--http-proxy=false", "--image-volume=ignore", "--systemd=false"]);
         }
@@ -137,6 +161,15 @@ impl Runtime {
         super::images::run_with_progress(self.command(&["commit", "--pause=false", container, image]))
             .map_err(super::Error::Commit)
     }
+}
+
+/// The options that give `id` the place which the container's root has otherwise, where it is the host agent's user.
+fn map_to_own_user(option: &str, id: u32) -> impl Iterator<Item = String> {
+    let ranges = [(0, 1, id), (id, 0, 1), (id + 1, id + 1, u32::from(u16::MAX).saturating_sub(id))];
+    ranges
+        .into_iter()
+        .filter(|(.., count)| *count > 0)
+        .map(move |(inner, outer, count)| format!("--{option}={inner}:{outer}:{count}"))
 }
 
 fn has_docker_socket() -> bool {

@@ -3,9 +3,9 @@
 //! ```text
 //! OUTSIDE, in sessions/ID/      INSIDE
 //! sandbox/ (or container/)
-//!     tree/                     /workspace/PROJECT
+//!     workspace/                /workspace, with the tree as PROJECT and the home as .home
+//!     tree, home                links to those two; see `workspace_dir`
 //!     agent/                    /workspace/.agent
-//!     home/                     /home/agent
 //!     vault/
 //! sandbox.docker/               the store of its Docker engine
 //! history/                      /workspace/.history, read-only
@@ -33,7 +33,10 @@ use crate::egress::git;
 
 pub(crate) const AGENT_HOME: &str = "/workspace/.agent";
 pub(crate) const HISTORY: &str = "/workspace/.history";
+pub(super) const WORKSPACE: &str = "/workspace";
+/// A link to [`REAL_HOME`].
 pub(super) const HOME: &str = "/home/agent";
+pub(super) const REAL_HOME: &str = "/workspace/.home";
 pub(super) const SHOWN: &str = "/run/stratavore";
 /// Has this program, the command line and the host's coding agents.
 pub(super) const BIN: &str = "/run/stratavore/bin";
@@ -83,6 +86,8 @@ pub(crate) struct BubblewrapSettings {
     pub(crate) hidden: Vec<PathBuf>,
     /// The host's setting `sandbox_toolchains`.
     pub(crate) shows_toolchains: bool,
+    /// The program with which a worker reads the Compose files of a devcontainer.
+    pub(crate) compose: Option<PathBuf>,
 }
 
 impl Sandbox {
@@ -97,7 +102,7 @@ impl Sandbox {
 
     /// Creates that directory, for the user inside.
     pub(crate) fn create_files_dir(&self, dir: &Path) -> io::Result<()> {
-        [dir.into(), dir.join("agent"), dir.join("home")].iter().try_for_each(|dir| {
+        [dir.into(), dir.join("agent")].iter().try_for_each(|dir| {
             fs::create_dir_all(dir)?;
             lchown(dir, self.bubblewrap.uid, self.bubblewrap.uid)
         })
@@ -123,7 +128,7 @@ pub(crate) fn history_dir(files: &Path) -> PathBuf {
 
 /// The tree's path inside, which is the same on every host.
 pub(crate) fn workspace(project: &str) -> PathBuf {
-    Path::new("/workspace").join(project)
+    Path::new(WORKSPACE).join(project)
 }
 
 /// The files of one life of a sandbox. The host agent and the warden talk through them, so each outlives the other's restart.

@@ -13,9 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::devcontainer::{self, DevContainer};
 use super::docker::{Engine, StopFor};
-use super::environment::Variables;
 use super::runtime::Runtime;
 use super::wire::{self, Order, Ready, Setup};
 use super::{Error, SandboxContext};
@@ -148,12 +146,6 @@ impl Started {
             Self { name: String::new(), control, ready, pid, is_redirected: false, engine: None, runtime },
             listeners,
         ))
-    }
-
-    /// The variables of a `devcontainer.json`.
-    pub(super) fn defaults(&self, file: &DevContainer) -> Variables {
-        let complete = |value| devcontainer::with_image_variables(value, &self.ready.env);
-        file.env.iter().map(|(name, value)| (name.clone(), complete(value))).collect()
     }
 
     /// Ends the sandbox, and returns what the runtime has said.

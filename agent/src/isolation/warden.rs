@@ -3,7 +3,8 @@
 //!
 //! The program inside gets the runner's own terminal or pipes. No byte of them passes through the warden.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Command, ExitCode};
@@ -18,23 +19,25 @@ use stratavore_proto::access::{self, Access};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::bubblewrap::Mount;
+use super::container::Layout;
+use super::container::kept::{Kept, UPPER_DIR_FILE};
 use super::description::Description;
-use super::devcontainer::{self, DevContainer};
+use super::devcontainer::DevContainer;
 use super::docker::Engine;
 use super::environment::{self, Variables};
 use super::images::Images;
+use super::runtime::Container;
 use super::sandbox::{OWN_PROGRAM, SHOWN, workspace};
 use super::setup::{Provided, Steps};
 use super::start_log::{Phase, StartLog};
 use super::started::{Control, SOCKET, Started};
 use super::toolchains::{self, Toolchains};
 use super::wire::{self, Exit, Order, Ready, Request, Run, Setup};
-use super::{Error, FileWorker, INIT, SESSION, SandboxContext, bridges, build, exec_socket, mounts, say};
+use super::{Error, FileWorker, INIT, SESSION, SandboxContext, bridges, exec_socket, mounts, say};
 use crate::egress::{self, Clients, Egress, git};
 
+const OUTPUT_BYTES_MAX: u64 = 4 << 20;
 const WORKTREES_TIMEOUT: Duration = Duration::from_secs(2);
-/// Holds the name of a run's image, for `exec` after the run's end.
-const IMAGE_FILE: &str = "image";
 
 /// What runs in a sandbox.
 pub(crate) enum Program<'a> {
@@ -57,8 +60,10 @@ pub(crate) fn run(
         Program::Session(log, _) => log.clone().kept_in(&context.run.0),
         Program::Command(_) => StartLog::default(),
     };
-    let (started, file, mut steps) = warden.open(mounts, &mut log).inspect_err(|_| warden.close_egress())?;
-    let defaults = warden.defaults(&started, &file);
+    let mut kept = warden.images().map(|images| Kept::open(images, &context.session)).transpose()?;
+    let (started, file, mut steps) =
+        warden.open(mounts, kept.as_mut(), &mut log).inspect_err(|_| warden.close_egress())?;
+    let defaults = log.time(Phase::Sandbox, |log| warden.begin(&started, &file, log));
     let command = match program {
         Program::Command(command) => command,
         Program::Session(..) if !started.ready.has_shell => {
@@ -67,9 +72,11 @@ pub(crate) fn run(
         }
         Program::Session(_, plan) => {
             steps.commands.extend(file.start_commands);
+            steps.sidecars = file.sidecars.map(|sidecars| sidecars.services());
+            steps.subdirectory = file.folder.and_then(|folder| folder.subdirectory);
             if let Some(problem) = &started.ready.home_problem {
                 log.warn(format!(
-                    "toolchains can be missing, because the home directory cannot be prepared: {problem}"
+                    "tools can be missing, because the session's directories cannot be prepared: {problem}"
                 ));
             }
             warden.lost_worktrees(&started).into_iter().for_each(|text| log.warn(text));
@@ -83,6 +90,8 @@ pub(crate) fn run(
         warden.lost_worktrees(&started).iter().for_each(|text| say(text));
     }
     let runtime_message = started.finish();
+    // After a run, the host agent does it. After a failure, the next start tries again and says so.
+    kept.filter(|_| context.runner_dir.is_none()).map(|mut kept| kept.settle());
     warden.close_egress();
     match exit {
         Ok(exit) => Ok(exec_socket::end_like(exit)),
@@ -145,7 +154,7 @@ impl<'a> Warden<'a> {
             git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
         });
         let mut toolchains = match sandbox.runtime {
-            Some(_) => Toolchains::for_container(),
+            Some(_) => Toolchains::default(),
             None => Toolchains::for_sandbox(&toolchains::Host::current(), &sandbox.bubblewrap),
         };
         sandbox.docker.iter().for_each(|docker| docker.add_to(&mut toolchains));
@@ -168,11 +177,6 @@ impl<'a> Warden<'a> {
         mounts::prepare(self.context, self.egress.git(), &self.toolchains)
     }
 
-    /// The variables that a launch can override.
-    fn defaults(&self, started: &Started, file: &DevContainer) -> Variables {
-        self.toolchains.variables.clone().into_iter().chain(started.defaults(file)).collect()
-    }
-
     pub(super) fn images(&self) -> Option<Images> {
         Some(Images {
             runtime: self.context.sandbox.runtime.clone()?,
@@ -184,18 +188,22 @@ impl<'a> Warden<'a> {
     fn open(
         &self,
         mut mounts: Vec<Mount>,
+        mut kept: Option<&mut Kept>,
         log: &mut StartLog,
     ) -> Result<(Started, DevContainer, Steps), Error> {
         let file = self.images().map(|images| log.time(Phase::Image, |log| self.provide_image(&images, log)));
         let file = file.transpose()?.unwrap_or_default();
         let mut provided = self.provide_environment(&file, log)?;
         mounts.extend(provided.mount.take());
+        if let Some(kept) = &mut kept {
+            provided.image = log.time(Phase::Image, |log| kept.image_for(&provided.image, log));
+        }
         let started = log.time(Phase::Sandbox, |log| {
-            match self.start_sandbox(&provided, &mounts) {
+            match self.start_sandbox(&provided, &file, &mounts, kept.as_deref_mut()) {
                 // Whether overlays work depends on the kernel, the file system and the runtime.
                 Err(why) if !provided.layers.is_empty() => {
                     provided.layers.clear();
-                    let started = self.start_sandbox(&provided, &mounts)?;
+                    let started = self.start_sandbox(&provided, &file, &mounts, kept)?;
                     log.note(format!("the environment is copied, since overlays fail here: {why}"));
                     self.context.give_up_layers(&mut provided, log)?;
                     Ok(started)
@@ -203,9 +211,9 @@ impl<'a> Warden<'a> {
                 other => other,
             }
         })?;
-        let left_out = Vec::from_iter(
-            file.left_out.iter().cloned().chain(build::lacks_features(&file).then(|| "features".into())),
-        );
+        if let Some(mounted) = provided.delivery.take() {
+            log.time(Phase::Environment, |log| self.deliver(&started, mounted, log))?;
+        }
         let description = Description {
             project: &self.context.project,
             sandbox: &self.context.sandbox,
@@ -213,138 +221,127 @@ impl<'a> Warden<'a> {
             toolchains: &self.toolchains,
             is_redirected: started.is_redirected,
             layers: provided.layers.into_iter().map(|layer| layer.to).collect(),
-            left_out: &left_out,
+            file: &file,
+            account: started.ready.account.as_ref(),
             services: self.context.recipe.settings.services.as_ref(),
         };
+        let description = description.text();
         Ok((
             started,
             file,
             Steps {
                 has_docker: self.context.sandbox.docker.is_some(),
-                description: Some(description.text()),
+                description: Some(description),
                 ..provided.steps
             },
         ))
     }
 
-    pub(super) fn start_sandbox(&self, provided: &Provided, mounts: &[Mount]) -> Result<Started, Error> {
-        let (bubblewrap, name) =
-            (&self.context.sandbox.bubblewrap, format!("stratavore-{}", uuid::Uuid::new_v4().simple()));
-        let arguments = [INIT, &format!("{SHOWN}/{SOCKET}")];
+    /// Without `kept`, a container's changes end with it.
+    pub(super) fn start_sandbox(
+        &self,
+        provided: &Provided,
+        file: &DevContainer,
+        mounts: &[Mount],
+        mut kept: Option<&mut Kept>,
+    ) -> Result<Started, Error> {
+        let SandboxContext { sandbox, run, .. } = self.context;
         let Provided { image, layers, docker_store, .. } = provided;
+        let name = &format!("stratavore-{}", uuid::Uuid::new_v4().simple());
+        let arguments = [INIT, &format!("{SHOWN}/{SOCKET}")];
         let mut engine = Engine::for_sandbox(self.context).map_err(Error::Docker)?;
-        let mounts = Vec::from_iter(
-            mounts.iter().cloned().chain(engine.iter().map(|_| Engine::socket(&self.context.run))),
-        );
-        let command = match self.images() {
+        let mounts =
+            &Vec::from_iter(mounts.iter().cloned().chain(engine.iter().map(|_| Engine::socket(run))));
+        let mut started = match self.images() {
             None => {
-                let command = bubblewrap.sandbox_command(&mounts, layers, &self.toolchains.links, &arguments);
-                engine.as_ref().map(|engine| engine.join(&command)).unwrap_or(command)
+                let command =
+                    sandbox.bubblewrap.sandbox_command(mounts, layers, &self.toolchains.links, &arguments);
+                self.start(engine.as_ref().map(|engine| engine.join(&command)).unwrap_or(command), None)?
             }
             Some(images) => {
+                file.sidecars.iter().try_for_each(|sidecars| sidecars.show(run))?;
+                let stays = kept.as_mut().map_or(Ok(false), |kept| kept.note(name, Vec::new()))?;
+                let label = (!stays).then(|| images.label());
                 let network = engine.as_ref().map(Engine::network);
-                images.runtime.run_command(
-                    image,
-                    (&name, &images.label()),
-                    (&mounts, layers),
-                    network,
-                    &arguments,
-                )
+                let container =
+                    Container { image, name, label, ids: file.layout.ids, mounts, layers, network };
+                let layout = Layout { awaits_home: provided.delivery.is_some(), ..file.layout.clone() };
+                let started = self.start(images.runtime.run_command(container, &arguments), Some(layout))?;
+                if started.pid > 0 {
+                    super::runtime::adopt_into_own_cgroups(started.pid);
+                }
+                std::fs::write(
+                    run.0.join(UPPER_DIR_FILE),
+                    serde_json::json!(started.ready.upper_dir).to_string(),
+                )?;
+                started
             }
         };
-        let mut started = self.start(command, bubblewrap.uid)?;
+        let links = Vec::from_iter(
+            started
+                .ready
+                .account
+                .iter()
+                .map(|account| account.home_link())
+                .chain(file.layout.tree_link.clone()),
+        );
+        kept.map(|kept| kept.note(name, links.iter().map(|link| link.path.clone()).collect())).transpose()?;
         if let Some(engine) = &mut engine
-            && let Err(error) = engine.attach(self.context, &started.control, docker_store.as_deref())
+            && let Err(error) = engine.attach(self.context, &started.control, docker_store.as_deref(), &links)
         {
             started.finish();
             return Err(Error::Docker(error));
         }
         started.engine = engine;
-        if self.context.sandbox.runtime.is_some() && started.pid > 0 {
-            super::runtime::adopt_into_own_cgroups(started.pid);
-        }
-        started.name = name;
+        started.name.clone_from(name);
         Ok(started)
     }
 
-    /// Runs a program that gets no input and no visitors. Of the launch's variables it has only `given`.
+    /// A program at the top of the tree.
+    pub(super) fn job(&self, command: Vec<String>, env: Variables) -> Run {
+        Run { command, env, dirs: vec![workspace(&self.context.project)], is_root: false }
+    }
+
+    /// Runs a program that gets no input and no visitors. Returns its stdout too.
     pub(super) fn run_alone(
         &self,
         started: &Started,
-        command: Vec<String>,
-        (file, given): (&DevContainer, Variables),
+        run: Run,
         timeout: Duration,
-    ) -> io::Result<Exit> {
-        let (job, sandbox) = (started.control.open_connection()?, &self.context.sandbox);
+    ) -> io::Result<(Exit, Vec<u8>)> {
+        let job = started.control.open_connection()?;
         // Through the terminal itself, a person could type into a build that serves everybody.
-        let ((mut output, writer), nothing) = (io::pipe()?, std::fs::File::open("/dev/null")?);
-        sandbox
-            .bubblewrap
-            .uid
-            .map_or(Ok(()), |uid| crate::machine::user::chown_stdio(&[writer.as_fd()], uid))?;
-        let env = environment::for_build(given, self.defaults(started, file), sandbox);
-        let run = Run { command, env, dirs: vec![workspace(&self.context.project)] };
-        wire::send(&job, &Request::Run(run), &[nothing.as_fd(), writer.as_fd(), writer.as_fd()])?;
+        let nothing = File::open("/dev/null")?;
+        let (mut messages, writer) = io::pipe()?;
+        // No pipe, which a daemon could keep open.
+        let mut output = File::from(rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?);
+        if let Some(uid) = self.context.sandbox.bubblewrap.uid {
+            crate::machine::user::chown_stdio(&[writer.as_fd()], uid)?;
+        }
+        wire::send(&job, &Request::Run(run), &[nothing.as_fd(), output.as_fd(), writer.as_fd()])?;
         thread::Builder::new().spawn(move || {
             // `io::copy` would hold the lock of stderr while it waits.
             let mut buffer = [0; 4096];
-            while let Ok(count @ 1..) = output.read(&mut buffer) {
+            while let Ok(count @ 1..) = messages.read(&mut buffer) {
                 io::stderr().write_all(&buffer[..count]).ok();
             }
         })?;
         job.set_read_timeout(Some(timeout))?;
-        Ok(wire::receive(&job)?.0)
-    }
-
-    /// Pulls or builds the image, and puts its name into the result.
-    fn provide_image(&self, images: &Images, log: &mut StartLog) -> Result<DevContainer, Error> {
-        let (context, sandbox) = (self.context, &self.context.sandbox);
-        let file = match sandbox.image.as_str() {
-            "" => devcontainer::parse(&sandbox.pinned.container_files, &workspace(&context.project))?,
-            image => DevContainer { image: image.into(), ..DevContainer::default() },
-        };
-        let remembered = context.sessions_run.0.join(IMAGE_FILE);
-        if let Some(image) =
-            std::fs::read_to_string(&remembered).ok().filter(|image| images.id_of(image).is_some())
-        {
-            return Ok(DevContainer { image, ..file });
-        }
-        if !file.left_out.is_empty() {
-            say(&format!(
-                "devcontainer.json gets nothing of the host, so this is left out: {}",
-                file.left_out.join(", ")
-            ));
-        }
-        let image = if !build::is_needed(&file) {
-            images.ensure(&file.image)?
-        } else if images.runtime.is_docker {
-            build::build(context, images, &file, None, &self.egress.rules())?
-        } else {
-            let holder = self.start(build::network_holder(context, images), None)?;
-            let watched = super::refused_builds::watch(&context.data_dir, &self.egress, || {
-                build::build(context, images, &file, Some(holder.pid), &self.egress.rules())
-            });
-            holder.finish();
-            let (built, refused) = watched?;
-            if !refused.is_empty() {
-                log.warn(format!(
-                    "the image's build was refused {}, so what it fetches from there is missing",
-                    super::setup::some_of(&refused)
-                ));
-            }
-            built?
-        };
-        std::fs::create_dir_all(context.data_dir.join("images"))
-            .and_then(|()| std::fs::write(remembered, &image))
-            .ok();
-        Ok(DevContainer { image, ..file })
+        let (exit, _) = wire::receive(&job)?;
+        let mut bytes = Vec::new();
+        output.rewind()?;
+        output.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok((exit, bytes))
     }
 
     /// Starts `command`, and serves the sockets of its first process.
-    fn start(&self, command: Command, uid: Option<u32>) -> Result<Started, Error> {
+    pub(super) fn start(&self, command: Command, layout: Option<Layout>) -> Result<Started, Error> {
         let access = environment::given(access::VARIABLE).and_then(|text| Access::parse(&text));
-        let setup =
-            Setup { uid, access_socket: access.map_or_else(|| "stratavore".into(), |access| access.socket) };
+        let setup = Setup {
+            uid: self.context.sandbox.bubblewrap.uid,
+            layout,
+            access_socket: access.map_or_else(|| "stratavore".into(), |access| access.socket),
+        };
         let (mut started, listeners) = Started::spawn(self.context, command, &setup)?;
         let _in_runtime = self.tasks.enter();
         if let Some(redirection) = &self.context.sandbox.redirection {
@@ -375,7 +372,7 @@ impl<'a> Warden<'a> {
         (!dirs.is_empty()).then(|| {
             format!(
                 "uncommitted work in the git worktree {:.500} is lost, because a sandbox does not keep that place; its branch is kept, \
-                 so run `git worktree prune`, and add it again inside the project's directory",
+                 so run `git worktree prune`, and add it again below /workspace",
                 super::setup::some_of(&dirs)
             )
         })

@@ -16,6 +16,9 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::container::Layout;
+use super::container::root::Account;
+
 /// More than the kernel accepts as the arguments and environment of a program.
 const MESSAGE_BYTES_MAX: u32 = 16 << 20;
 const DESCRIPTORS_MAX: usize = 3;
@@ -29,6 +32,8 @@ pub(super) struct Setup {
     pub(super) uid: Option<u32>,
     /// The name of the abstract socket at which runners call the cluster.
     pub(super) access_socket: String,
+    /// Set for a container.
+    pub(super) layout: Option<Layout>,
 }
 
 /// The answer to [`Setup`]. It carries the listening sockets of the egress proxy, of the model proxy, and for calls to the cluster.
@@ -37,8 +42,11 @@ pub(super) struct Setup {
 pub struct Ready {
     pub(super) has_shell: bool,
     pub(super) has_git: bool,
-    /// Why the skeleton of the home is not complete.
+    /// Why the home, or a container's layout, is not complete.
     pub(super) home_problem: Option<String>,
+    /// Set for a container, like the next.
+    pub(super) account: Option<Account>,
+    pub(super) upper_dir: Option<PathBuf>,
     /// The variables of the image.
     pub(super) env: BTreeMap<String, String>,
 }
@@ -64,6 +72,8 @@ pub(super) enum Request {
     Listen(u16),
     /// The mount namespace comes back, in the same way.
     Mounts,
+    /// A `Usage` of a container's own files comes back, which were searched for these secrets.
+    ImageChanges(Vec<String>),
     /// The worktrees of this tree that end with the sandbox come back.
     UnkeptWorktrees(PathBuf),
     /// Files in the coding agent's home have changed.
@@ -79,6 +89,8 @@ pub(super) struct Run {
     pub(super) env: BTreeMap<String, String>,
     /// The program starts in the first of these that exists.
     pub(super) dirs: Vec<PathBuf>,
+    /// In a container, it runs as root instead of as the image's user.
+    pub(super) is_root: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::sandbox::{AGENT_HOME, HOME};
+use super::sandbox::{HOME, WORKSPACE};
 
 /// The linked worktrees of `tree` that lie outside of all that is kept, whether they still exist or not.
 pub(super) fn unkept(tree: &Path) -> Vec<PathBuf> {
@@ -10,6 +10,6 @@ pub(super) fn unkept(tree: &Path) -> Vec<PathBuf> {
     let files = entries.map(|entry| entry.path().join("gitdir")).filter(|file| file.is_file());
     let texts = files.filter_map(|file| stratavore_settings::file::read(&file).ok()?);
     let dirs = texts.filter_map(|text| Some(Path::new(text.trim_end()).parent()?.to_owned()));
-    let kept = [tree, Path::new(HOME), Path::new(AGENT_HOME)];
+    let kept = [WORKSPACE, HOME];
     dirs.filter(|dir| dir.is_absolute() && !kept.iter().any(|kept| dir.starts_with(kept))).collect()
 }

@@ -13,6 +13,7 @@ use stratavore_settings::subordinate::Holder;
 use tracing::warn;
 
 use super::{SessionRun, Sessions, now_ms, run_blocking};
+use crate::isolation::container::kept::UPPER_DIR_FILE;
 use crate::machine::disk::{Disk, Space};
 use crate::shim::{DISK_FULL, DISK_LIMIT};
 
@@ -95,12 +96,16 @@ fn choose(usages: &[Usage], limit: Option<u64>, space: Space) -> Vec<(usize, &'s
 
 async fn usage_of(run: &SessionRun, since_ms: u64) -> Usage {
     let session_dir = run.session_dir.clone();
+    let run_dir = run.run_dir();
     let measure = move || {
+        let of_container = run_dir
+            .and_then(|dir| dir.read_json::<PathBuf>(UPPER_DIR_FILE))
+            .filter(|dir| dir.is_absolute() && (dir.ends_with("diff") || dir.ends_with("fs")));
         let shared = session_dir.shared_history().packs.0;
         let entries =
             session_dir.root.read_dir()?.flatten().map(|entry| entry.path()).filter(|path| *path != shared);
         let of_account = session_dir.owner.account().map(|_| session_dir.writable_dir());
-        Ok(measure(&Vec::from_iter(entries.chain(of_account)), since_ms)?)
+        Ok(measure(&Vec::from_iter(entries.chain(of_account).chain(of_container)), since_ms)?)
     };
     let measured = run_blocking(measure).await;
     measured

@@ -25,9 +25,9 @@ use stratavore_settings::dirs::CURRENT_EXE;
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
 use super::start_log::{Phase, StartLog};
-use super::work::{Steward, strays};
+use super::work::{Compose, Steward, strays};
 use crate::isolation::SESSION;
-use crate::isolation::setup::{delivery, run_command};
+use crate::isolation::setup::run_command;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -117,23 +117,8 @@ fn run_plan(
         stratavore_proto::is_hidden_in_files(name)
             && !std::env::var(name).is_ok_and(|value| public_values.contains(&value))
     });
-    for (name, _) in std::env::vars_os().filter(|(_, value)| value == "[hidden]") {
-        print_to_stderr(&format!(
-            "stratavore: a restore has lost the value of {0}; next: stop the session, and resume it with -e {0}=VALUE\n",
-            name.display()
-        ));
-    }
+    name_lost_variables();
     let (mut log, marker) = (start_log.kept_in(&start.dir), SessionDir::setup_marker(&start.dir));
-    if let Some(layers) = steps.delivery {
-        let made_at = marker.metadata().and_then(|found| found.modified()).ok();
-        let delivered = log.time(Phase::Environment, |_| delivery::deliver(&start.tree, layers, made_at));
-        let failed = |error| {
-            format!(
-                "the environment cannot be copied: {error}; next: make room on the host, and resume the session"
-            )
-        };
-        delivered.map_err(failed)?.into_iter().for_each(|text| log.warn(text));
-    }
     let has_setup = !steps.commands.is_empty()
         || setup.is_some()
         || recipe.settings.refresh.is_some()
@@ -151,6 +136,20 @@ fn run_plan(
             log.warn(format!("{source} {what}; the session starts anyway, with what it has done so far"));
         }
     };
+    let tree = start.tree.clone();
+    let secrets = super::work::secret_values(&start);
+    let start_services = |log: &mut StartLog, services| {
+        let compose = Compose { services, recipe: &recipe, tree: &tree, secrets: &secrets };
+        log.time(Phase::Services, |_| compose.start()).into_iter().for_each(|text| log.warn(text));
+        compose
+    };
+    let mut running =
+        Vec::from_iter(steps.sidecars.iter().map(|sidecars| start_services(&mut log, sidecars)));
+    if let Some(dir) =
+        steps.subdirectory.filter(|dir| start.subdirectory.is_empty() && tree.join(dir).is_dir())
+    {
+        start.subdirectory = dir;
+    }
     commands.chain(setup).for_each(|step| set_up(&mut log, step));
     // A merge needs the filters that the setup configures, and can bring what the refresh has to install.
     let (launched, unready) =
@@ -158,15 +157,14 @@ fn run_plan(
     let mut steward = Steward::new(&work, &launched).map_err(unready)?;
     steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
     match &recipe.settings.services {
-        Some(services) if steps.has_docker => {
-            log.time(Phase::Services, |_| steward.start_services(services, &recipe)).into_iter().for_each(|text| log.warn(text));
-        }
+        Some(services) if steps.has_docker => running.push(start_services(&mut log, services)),
         Some(_) => log.warn(format!(
             "`workspace.services` is not started, because this session has no Docker engine of its own; that takes --isolation \
              sandbox or container, and `stratavore projects set {project} --allow @docker`"
         )),
         None => {}
     }
+    steward.services = running;
     refresh.for_each(|step| set_up(&mut log, step));
     untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
@@ -183,6 +181,15 @@ fn run_plan(
     // A session of `Kind::Command` runs a plain command instead of a coding agent, so it needs no hook.
     start.hook = (start.kind != Kind::Command).then(hook_program_path).flatten();
     steward.run(start).map(ExitCode::from).map_err(|error| error.to_string())
+}
+
+fn name_lost_variables() {
+    for (name, _) in std::env::vars_os().filter(|(_, value)| value == "[hidden]") {
+        print_to_stderr(&format!(
+            "stratavore: a restore has lost the value of {0}; next: stop the session, and resume it with -e {0}=VALUE\n",
+            name.display()
+        ));
+    }
 }
 
 /// A path by which the coding agent can run this binary as a hook, to report the questions that it asks the user. If the runner

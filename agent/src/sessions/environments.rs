@@ -58,6 +58,22 @@ impl Sessions {
         Cache::new(self.registry.data_dir().root(), self.environment_bounds())
     }
 
+    /// Runs until the host agent exits.
+    pub(super) async fn keep_spares(self: Arc<Self>) {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        let disk = crate::machine::disk::Disk::new(self.registry.data_dir().root());
+        while !self.config.environment_overlays {
+            tokio::time::sleep(INTERVAL).await;
+            let cache = self.environments();
+            let free_bytes =
+                disk.space().map_or(0, |space| space.available.saturating_sub(4 * space.scarce_below()));
+            if let Err(error) = run_blocking(move || Ok(cache.keep_spares(free_bytes)?)).await {
+                tracing::warn!(%error, "an environment has no spare copy, so its sessions start more slowly");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
     async fn usable_environments(&self) -> impl Iterator<Item = Entry> {
         let cache = self.environments();
         run_blocking(move || Ok(cache.list()))

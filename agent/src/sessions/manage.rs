@@ -90,6 +90,7 @@ async fn prepare_and_run(
         let serve_egress = Box::pin(super::egress::serve(&run, &ended));
         (plan.stored, (), ()) =
             tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions, serve_egress);
+        sessions.keep_container(&session_dir.session, &plan).await;
         if let Some(run_dir) = run.run_dir() {
             sessions.run_tree_job(move || Ok(run_dir.clear()?)).await.ok();
         }

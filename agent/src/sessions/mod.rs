@@ -10,6 +10,7 @@
 //! the cluster.
 
 mod checkpoints;
+mod container_files;
 pub mod core;
 mod disk_use;
 mod egress;
@@ -178,6 +179,7 @@ impl Sessions {
         tokio::spawn(meter::run(Arc::clone(&sessions)));
         tokio::spawn(pressure::run(Arc::clone(&sessions), memory_gauge));
         tokio::spawn(disk_use::run(Arc::clone(&sessions)));
+        tokio::spawn(Arc::clone(&sessions).keep_spares());
         tokio::spawn(notes::send_queued_notes(Arc::clone(&sessions)));
         tokio::spawn(runner_calls::accept_connections(Arc::clone(&sessions)));
         tokio::spawn(questions::receive_answers(Arc::clone(&sessions)));

@@ -32,11 +32,11 @@ use stratavore_journal::Terms;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::Error;
+use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::task_files::{end_base_trial, test_changes};
 use super::terms::{read_terms, receive, settings};
-use super::work::Git;
 use super::worker::{Confinement, Outcome, Workers};
 use crate::isolation::account::Account;
 use crate::isolation::devcontainer;
@@ -103,6 +103,7 @@ jobs! {
     LONG_TIMEOUT receive(tree: PathBuf, shared: SharedHistory, tips: BTreeMap<String, String>) -> ();
     SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
     SHORT_TIMEOUT container_files(tree: PathBuf, trusted: Option<String>) -> devcontainer::Files;
+    SHORT_TIMEOUT place_worktrees(tree: PathBuf, seen_at: PathBuf) -> ();
     SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
     SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();
     SHORT_TIMEOUT pack_path(vault: PathBuf, pack: Pack) -> PathBuf;
@@ -287,18 +288,8 @@ fn remote_urls(tree: PathBuf) -> Result<Vec<String>, Error> {
     Ok(stratavore_checkpoint::remote_urls(&tree)?)
 }
 
-/// Reads them from the `trusted` commit, or without one from the tree.
-fn container_files(tree: PathBuf, trusted: Option<String>) -> Result<devcontainer::Files, Error> {
-    let files = match trusted {
-        Some(commit) => devcontainer::read_files_with(|path| {
-            let content = Git(&tree).file(&commit, path)?.ok_or(io::ErrorKind::NotFound)?;
-            Ok(Some(String::from_utf8_lossy(&content).trim_start_matches('\u{feff}').into()))
-        }),
-        None => devcontainer::read_files(&tree),
-    };
-    files.map_err(|error| {
-        Error::Failed(format!("{error}; next: correct that and launch again, or add --image REF"))
-    })
+fn place_worktrees(tree: PathBuf, seen_at: PathBuf) -> Result<(), Error> {
+    Ok(stratavore_checkpoint::place_worktrees(&tree, &seen_at)?)
 }
 
 fn create_dir(dir: PathBuf) -> Result<(), Error> {

@@ -8,6 +8,8 @@ use stratavore_proto::v1;
 
 use super::session_dir::{self, RunPlan};
 use super::{Error, Owner, Sessions};
+use crate::isolation::container::kept::Kept;
+use crate::isolation::images::Images;
 use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
 use crate::isolation::setup::reads::Fingerprints;
 use crate::isolation::warden::{self, Program};
@@ -92,13 +94,29 @@ impl Sessions {
         Ok(())
     }
 
+    /// Keeps what the run, which has ended, has changed of its image. After a failure the next start tries again, and says so.
+    pub(super) async fn keep_container(&self, session: &str, plan: &RunPlan) {
+        if let Some(runtime) = plan.sandbox.as_ref().and_then(|sandbox| sandbox.runtime.clone()) {
+            let images = Images { runtime, data_dir: self.registry.data_dir().root().into() };
+            let session = session.to_owned();
+            if let Err(error) = super::run_blocking(move || Ok(Kept::open(images, &session)?.settle()?)).await
+            {
+                tracing::warn!(runner = plan.runner, %error, "the changes of a container are not kept yet");
+            }
+        }
+    }
+
+    /// Removes the kept containers of deleted sessions. This blocks.
+    pub(super) fn forget_containers(&self) {
+        if let Ok(runtime) = self.offer.runtime.clone() {
+            Kept::clean_up(&Images { runtime, data_dir: self.registry.data_dir().root().into() });
+        }
+    }
+
     /// Removes unused images and the containers of killed runners. This blocks.
     pub(super) fn clean_up_containers(&self) {
         if let Ok(runtime) = self.offer.runtime.clone() {
-            let images = crate::isolation::images::Images {
-                runtime,
-                data_dir: self.registry.data_dir().root().into(),
-            };
+            let images = Images { runtime, data_dir: self.registry.data_dir().root().into() };
             images.clean_up(self.config.images_max as usize, self.retention());
         }
     }

@@ -226,7 +226,11 @@ impl RunPlan {
 
     /// Whether the run was prepared and its work tree still exists.
     pub(super) fn has_tree(&self) -> bool {
-        self.ready && self.start.tree.is_dir()
+        // A sandbox can have put a link of its own where ours leads.
+        let target = self.start.tree.read_link().ok().filter(|_| self.sandbox.is_some());
+        self.ready
+            && self.start.tree.is_dir()
+            && !target.is_some_and(|target| self.start.tree.with_file_name(target).is_symlink())
     }
 }
 
@@ -347,7 +351,7 @@ impl SessionDir {
 
     /// A file that exists from the creation of a tree until its setup command has ended.
     pub(super) fn setup_marker(coding_agent_home: &Path) -> PathBuf {
-        coding_agent_home.join("setup-unfinished")
+        coding_agent_home.join(crate::isolation::setup::delivery::SETUP_MARKER)
     }
 
     pub(super) fn plan_path(&self, epoch: u64) -> PathBuf {

@@ -87,6 +87,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
                 if let Err(error) = sessions.delete(&deleted).await {
                     warn!(session = deleted, %error, "a deleted session cannot be removed");
                 }
+                let shared_sessions = Arc::clone(&sessions);
+                tokio::task::spawn_blocking(move || shared_sessions.forget_containers());
             }
         }
         // The cluster might have been restored from a backup while the host was disconnected, and the store might then lack data.

@@ -185,6 +185,9 @@ fn serve() -> io::Result<()> {
     })?;
     for request in BufReader::new(&socket).split(b'\n') {
         let (job, arguments): (String, Value) = serde_json::from_slice(&request?)?;
+        if std::env::current_dir().is_ok_and(|dir| dir.parent().is_some()) {
+            crate::isolation::workspace_dir::link_entries();
+        }
         // The module `owner` implements the jobs.
         let (outcome, file) = match owner::perform(&job, arguments) {
             Ok((value, file)) => (Ok(value), file),

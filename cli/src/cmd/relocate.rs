@@ -105,6 +105,12 @@ pub(super) async fn move_session(
     if !report.left_out.is_empty() && moved.host != session.host {
         notify(&format!("{}: left behind on {}: {}", moved.name, session.host, report.left_out.join(", ")));
     }
+    if report.tree.starts_with("/workspace/") && moved.host != session.host {
+        notify(&format!(
+            "{}: its home directory, and what it has installed or stored outside the tree and its worktrees, stay on {}",
+            moved.name, session.host
+        ));
+    }
     Ok(moved)
 }
 

@@ -16,11 +16,12 @@ use serde::de::DeserializeOwned;
 use stratavore_settings::subordinate::Holder;
 
 use super::init::{Create, Stop};
-use super::store::Usage;
 use super::{Docker, OuterNamespace, SOCKET, view};
 use crate::isolation::bubblewrap::{Mount, NEW_NETWORK};
+use crate::isolation::container::Link;
 use crate::isolation::redirection::Redirection;
 use crate::isolation::sandbox::RunDir;
+use crate::isolation::setup::Usage;
 use crate::isolation::started::Control;
 use crate::isolation::{DOCKER_INIT, SandboxContext, environment, own_executable, say, wire};
 use crate::runner::search_path;
@@ -114,16 +115,18 @@ impl Engine {
     }
 
     /// Gives the engine the directories of `sandbox`, in which nothing may have run yet. `environment` is the store of the session's
-    /// environment.
+    /// environment, and `links` are those of a container.
     pub(in crate::isolation) fn attach(
         &mut self,
         context: &SandboxContext,
         sandbox: &Control,
         environment: Option<&Path>,
+        links: &[Link],
     ) -> io::Result<()> {
         let listener = self.listener.take().ok_or(io::ErrorKind::InvalidInput)?;
         let mounts = wire::request_socket(&sandbox.open_connection()?, &wire::Request::Mounts)?;
-        let command = view::prepare(context, &self.docker, Self::socket(&context.run).from, environment)?;
+        let command =
+            view::prepare(context, &self.docker, Self::socket(&context.run).from, environment, links)?;
         let view = view::create(self.join(&command))?;
         self.call::<()>(&(), &[mounts.as_fd(), view.as_fd(), listener.as_fd()])?;
         if let Some(messages) = self.process.stderr.take() {

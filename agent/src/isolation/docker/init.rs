@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::CWD;
 use rustix::io::Errno;
-use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
+use rustix::mount::{
+    self, FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags,
+};
 use rustix::process::WaitOptions;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::{Deserialize, Serialize};
@@ -36,7 +38,7 @@ pub(super) struct Create {
     pub(super) ip: PathBuf,
 }
 
-/// The last message. A [`store::Usage`] comes back, which is empty without `search_for`.
+/// The last message. A `Usage` comes back, which is empty without `search_for`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stop {
     pub(super) grace: Duration,
@@ -69,6 +71,9 @@ fn serve() -> io::Result<()> {
         mount::move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
             .map_err(failed_at(path))?;
     }
+    // bubblewrap has added `nosuid` and `nodev`. Once those are locked, BuildKit cannot bind a directory read-only. The host's own stay.
+    mount::mount_remount(store::OWN, MountFlags::BIND, "").ok();
+    mount::mount_remount(store::OF_ENVIRONMENT, MountFlags::BIND | MountFlags::RDONLY, "").ok();
     start_activator(users, listener)?;
     wire::send(&warden, &(), &[])?;
 

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 pub(super) use self::engine::{Engine, StopFor};
-pub(crate) use self::store::{Usage, store_dir};
+pub(crate) use self::store::store_dir;
 pub(crate) use self::view::SESSION_DIRS;
 use super::redirection::Redirection;
 use super::runtime::{Runtime, check_subordinate_ids};
@@ -119,6 +119,10 @@ impl Docker {
         // In a container, Testcontainers would look for published ports at a gateway.
         toolchains.variables.insert("TESTCONTAINERS_HOST_OVERRIDE".into(), "localhost".into());
     }
+}
+
+pub(super) fn find_compose() -> Option<PathBuf> {
+    find_plugin(COMPOSE).map(|(_, file)| file)
 }
 
 fn candidates(name: &str) -> impl Iterator<Item = PathBuf> {

@@ -3,15 +3,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::Secrets;
-
 use crate::isolation::init::DEFAULT_PATH;
-use crate::isolation::setup::delivery::walk;
+use crate::isolation::setup::Usage;
 
 /// Where the engine has the two stores.
 pub(super) const OWN: &str = "/var/lib/store";
@@ -25,25 +22,10 @@ pub(crate) fn store_dir(files: &Path) -> PathBuf {
     files.with_extension("docker")
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Usage {
-    pub(crate) files: u64,
-    pub(crate) bytes: u64,
-    /// A file holds a secret, or cannot be searched for one.
-    pub(crate) has_secret: bool,
-}
-
 /// No container may be running.
 pub(super) fn measure(secrets: &[String]) -> Usage {
-    let secrets = Secrets::of(secrets);
-    let mut usage = Usage::default();
-    walk(Path::new(OWN), &mut |path, found| {
-        usage.files += u64::from(!found.is_dir());
-        usage.bytes += found.blocks() * 512;
-        usage.has_secret = usage.has_secret || (found.is_file() && secrets.are_in(path).unwrap_or(true));
-        true
-    });
-    usage
+    let usage = Usage::of(Path::new(OWN), secrets, |_, _| Some(true));
+    Usage { secret_in: usage.secret_in.map(|_| "an image, container or volume of Docker".into()), ..usage }
 }
 
 /// Makes [`ROOT`] ready, and returns its lock.

@@ -11,6 +11,7 @@ use std::process::Command;
 use super::{Docker, store, store_dir};
 use crate::egress::resolver::OWN_ADDRESS;
 use crate::isolation::bubblewrap::{Mount, add_mount};
+use crate::isolation::container::Link;
 use crate::isolation::init::SEND_MOUNTS;
 use crate::isolation::sandbox::{BIN, HOME, OWN_PROGRAM, create_dir_with_mode};
 use crate::isolation::{INIT, SandboxContext, own_executable, wire};
@@ -29,6 +30,7 @@ pub(super) fn prepare(
     docker: &Docker,
     socket: PathBuf,
     environment: Option<&Path>,
+    links: &[Link],
 ) -> io::Result<Command> {
     let mut settings = context.sandbox.bubblewrap.clone();
     if context.sandbox.runtime.is_some() {
@@ -68,6 +70,15 @@ pub(super) fn prepare(
     mounts.iter().for_each(|mount| add_mount(&mut command, mount));
     for dir in SESSION_DIRS.into_iter().chain(["/sys", "/etc/docker", "/run/docker", "/run/containerd"]) {
         command.args(["--dir", dir]);
+    }
+    // Compose names the sources of mounts by the paths that the session uses.
+    let is_free = |path: &Path| {
+        let mut taken = SYSTEM_PATHS.split(' ').chain(SESSION_DIRS).chain(["/etc", "/var/lib", "/var/run"]);
+        !taken.any(|dir| path.starts_with(dir) || Path::new(dir).starts_with(path))
+            && !links.iter().any(|other| path != other.path && path.starts_with(&other.path))
+    };
+    for Link { path, target } in links.iter().filter(|link| is_free(&link.path)) {
+        command.arg("--symlink").args([target, path]);
     }
     command.args(["--proc", "/proc", "--remount-ro", "/", OWN_PROGRAM, INIT, SEND_MOUNTS]);
     Ok(command)

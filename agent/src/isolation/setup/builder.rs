@@ -12,12 +12,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Secrets, file_hash};
 
+use super::Usage;
 use super::delivery::{Copier, walk};
 use super::reads::{Fingerprints, Watcher};
 use super::{SOURCE, git_settings, kill_descendants, run_command};
-use crate::isolation::docker;
-use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN};
+use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN, WORKSPACE};
 use crate::isolation::skeleton::Skeleton;
+use crate::isolation::{docker, workspace_dir};
 
 pub(super) const ORDER_FILE: &str = "build.json";
 /// In the directory that is the coding agent's home in a session. It holds a `Result<Contents, String>`.
@@ -28,8 +29,6 @@ const LAYER_BYTES_MIN: u64 = 8 << 20;
 pub(super) const LAYERS_MAX: usize = 32;
 /// What a setup may pass on from a `.git`. The rest is the state of one session's repository.
 const KEPT_OF_GIT: [&str; 5] = ["config", "hooks", "info", "lfs", "modules"];
-/// They are mounted into a container, and not part of its image.
-const MOUNTED_DIRS: [&str; 7] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/workspace", HOME];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Order {
@@ -37,7 +36,6 @@ pub(super) struct Order {
     pub(super) timeout: Duration,
     /// The names of the variables that are secrets.
     pub(super) secrets: Vec<String>,
-    pub(super) is_container: bool,
     #[serde(default)]
     pub(super) has_docker: bool,
 }
@@ -57,19 +55,17 @@ pub(super) struct Contents {
     /// By the path of a repository's configuration.
     #[serde(default)]
     pub(super) git_settings: BTreeMap<String, git_settings::Settings>,
-    /// The commands have written to the container's own files, as `apt-get install` does.
-    pub(super) changes_image: bool,
     /// A file that holds a secret, or that cannot be searched for one.
     pub(super) secret_in: Option<String>,
+    /// What another user of a container owns, so that no session could copy it.
+    pub(super) unreadable: Option<String>,
 }
 
 impl Contents {
-    pub(super) fn add_docker_store(&mut self, usage: &docker::Usage) {
+    pub(super) fn add(&mut self, usage: Usage) {
         self.files = self.files.saturating_add(usage.files);
         self.bytes = self.bytes.saturating_add(usage.bytes);
-        if usage.has_secret {
-            self.secret_in = Some("an image, container or volume of Docker".into());
-        }
+        self.secret_in = self.secret_in.take().or(usage.secret_in);
     }
 }
 
@@ -86,9 +82,8 @@ pub fn main() -> ExitCode {
 fn build() -> io::Result<Result<Contents, String>> {
     let order: Order = serde_json::from_slice(&fs::read(Path::new(SHOWN).join(ORDER_FILE))?)?;
     let tree = std::env::current_dir()?;
-    Copier::default().merge(Path::new(SOURCE), &tree, "tree")?;
-    let result_file = Path::new(AGENT_HOME).join(RESULT_FILE);
-    let began = changed_at(&fs::File::create(&result_file)?.metadata()?);
+    let source = Path::new(SOURCE).join(tree.file_name().unwrap_or_default());
+    Copier::default().merge(&source, &tree, "tree")?;
     // The copy has other inodes, so the first `git status` of the setup would read every file.
     std::process::Command::new("git").args(["update-index", "-q", "--refresh"]).output().ok();
     let watcher = Watcher::start(&tree);
@@ -103,31 +98,22 @@ fn build() -> io::Result<Result<Contents, String>> {
     if order.has_docker && Path::new(docker::LOG).exists() {
         std::process::Command::new("/bin/sh").args(["-c", "docker stop $(docker ps -q)"]).output()?;
     }
-    let read = watcher.finish(&tree, Path::new(SOURCE));
+    let read = watcher.finish(&tree, &source);
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
     let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
     let mut harvest =
         Harvest { contents: Contents { read, ..Contents::default() }, secrets: Secrets::of(&values) };
-    harvest.keep_changes(&tree, Some(Path::new(SOURCE)), "tree")?;
+    harvest.keep_changes(&tree, Some(&source), "tree")?;
     harvest.keep_changes(Path::new(HOME), None, "home")?;
-    Path::new(AGENT_HOME).read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
-    if order.is_container {
-        walk(Path::new("/"), &mut |path, found| {
-            let is_own = !MOUNTED_DIRS.iter().any(|dir| path == Path::new(dir));
-            if is_own && changed_at(found) >= began {
-                harvest.contents.changes_image = true;
-                harvest.count(path, found);
-            }
-            is_own
-        });
+    for path in Path::new(WORKSPACE).read_dir()?.flatten().map(|entry| entry.path()) {
+        if path != tree && !workspace_dir::is_own(&path) {
+            harvest.keep_new(&path, path.display().to_string());
+        }
     }
+    Path::new(AGENT_HOME).read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
     harvest.contents.layers.sort_by(|one, other| other.cmp(one));
     Ok(Ok(harvest.contents))
-}
-
-fn changed_at(file: &Metadata) -> (i64, i64) {
-    (file.ctime(), file.ctime_nsec())
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -144,7 +130,10 @@ impl Harvest {
         let contents = &mut self.contents;
         contents.files += u64::from(!found.is_dir());
         contents.bytes += found.blocks() * 512;
-        if contents.secret_in.is_none() && found.is_file() && self.secrets.are_in(path).unwrap_or(true) {
+        if !found.is_symlink() && rustix::fs::access(path, rustix::fs::Access::READ_OK).is_err() {
+            contents.unreadable = Some(path.display().to_string());
+        } else if contents.secret_in.is_none() && found.is_file() && self.secrets.are_in(path).unwrap_or(true)
+        {
             contents.secret_in = Some(path.display().to_string());
         }
     }

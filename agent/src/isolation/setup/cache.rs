@@ -2,7 +2,9 @@
 //!
 //! ```text
 //! environments/ID/
-//!     files/        `tree/` and `home/`, which never change after the build
+//!     files/        `tree/`, `home/` and `workspace/`, which never change after the build
+//!     files.docker/ the store of its Docker engine
+//!     spare/        see `spare`
 //!     about.json    written last; each session that has the environment has a hard link to it
 //!     cleared       no further session gets it
 //! environments/KEY.lock
@@ -74,7 +76,7 @@ pub(crate) struct Entry {
 #[derive(Debug, Clone)]
 pub(crate) struct Cache {
     dir: PathBuf,
-    bounds: Bounds,
+    pub(super) bounds: Bounds,
 }
 
 impl Cache {

@@ -8,26 +8,52 @@ use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::SystemTime;
 
 use stratavore_checkpoint::{LAYER_MARKER, file_hash};
 
 use super::builder::{Contents, RESULT_FILE};
-use super::{ENVIRONMENT, some_of};
-use crate::isolation::sandbox::HOME;
+use super::{ENVIRONMENT, some_of, spare};
+use crate::isolation::sandbox::{AGENT_HOME, HOME, WORKSPACE};
 use crate::isolation::skeleton::Skeleton;
+use crate::isolation::workspace_dir;
+
+/// In the coding agent's home, from the creation of a tree until its setup has ended.
+pub(crate) const SETUP_MARKER: &str = "setup-unfinished";
+
+/// The entry point. It starts in the tree, its arguments are the mounted layers, and it prints a `Result<Option<String>, String>`.
+#[must_use]
+pub fn main() -> ExitCode {
+    let made_at = Path::new(AGENT_HOME).join(SETUP_MARKER).metadata().and_then(|found| found.modified()).ok();
+    let result =
+        std::env::current_dir().and_then(|tree| deliver(&tree, std::env::args().skip(2).collect(), made_at));
+    let printed = serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()));
+    ExitCode::from(u8::from(printed.is_err()))
+}
+
+/// Moves the spare's layers to their places, where those are free. Returns the names of those that it has moved.
+fn take_spare(tree: &Path, layers: &[(u64, String)]) -> Vec<String> {
+    let spare = Path::new(WORKSPACE).join(spare::CLAIMED);
+    let is_moved = |name: &&String| {
+        let to = name
+            .strip_prefix("home/")
+            .map(|rest| Path::new(HOME).join(rest))
+            .or_else(|| Some(tree.join(name.strip_prefix("tree/")?)));
+        to.is_some_and(|to| fs::rename(spare.join(name), to).is_ok())
+    };
+    let moved = layers.iter().map(|(_, name)| name).filter(is_moved).cloned().collect();
+    stratavore_settings::remove::force_remove_dir(&spare).ok();
+    moved
+}
 
 /// Copies all but the `layers`, which are mounted. `made_at` is when the tree was written. Returns what the session must be told.
-pub(crate) fn deliver(
-    tree: &Path,
-    layers: Vec<String>,
-    made_at: Option<SystemTime>,
-) -> io::Result<Option<String>> {
+fn deliver(tree: &Path, mut layers: Vec<String>, made_at: Option<SystemTime>) -> io::Result<Option<String>> {
     let (environment, result_file) =
         (Path::new(ENVIRONMENT), Path::new(ENVIRONMENT).join("agent").join(RESULT_FILE));
     let result: Result<Contents, String> = serde_json::from_slice(&fs::read(&result_file)?)?;
-    let Contents { changed, mut removed, git_settings, .. } = result.map_err(io::Error::other)?;
+    let Contents { changed, mut removed, git_settings, layers: large, .. } =
+        result.map_err(io::Error::other)?;
     let in_tree = |name: &String| name.strip_prefix("tree/").map(|name| tree.join(name));
     // A build tool would take what was compiled from another session's sources for up to date.
     if made_at
@@ -43,12 +69,17 @@ pub(crate) fn deliver(
         });
     }
     // What the setup has changed of the skeleton, as with `rustup default`, is no conflict.
-    let mut replaced = Skeleton::load();
-    replaced.0.retain(|path, _| environment.join("home").join(path).symlink_metadata().is_ok());
-    replaced.remove_unchanged(Path::new(HOME))?;
+    let skeleton = Skeleton::load();
+    skeleton.remove_unchanged(Path::new(HOME))?;
+    layers.extend(take_spare(tree, &large));
     let mut copier = Copier { layers, changed, conflicts: Vec::new() };
     copier.merge(&environment.join("tree"), tree, "tree")?;
     copier.merge(&environment.join("home"), Path::new(HOME), "home")?;
+    skeleton.create(Path::new(HOME)).ok();
+    // The environments of earlier releases have nothing beside the tree.
+    if environment.join(workspace_dir::NAME).exists() {
+        copier.merge(&environment.join(workspace_dir::NAME), Path::new(WORKSPACE), WORKSPACE)?;
+    }
     for (name, changes) in git_settings {
         if in_tree(&name).is_none_or(|file| super::git_settings::apply(&file, &changes).is_err()) {
             copier.conflicts.push(name);
@@ -104,7 +135,7 @@ pub(crate) fn walk(top: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> bool) 
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Copier {
+pub(crate) struct Copier {
     layers: Vec<String>,
     /// See [`Contents::changed`].
     changed: BTreeMap<String, String>,
@@ -114,7 +145,7 @@ pub(super) struct Copier {
 
 impl Copier {
     /// Adds the entries of `from` to `to`, with their permissions and times. It replaces no work.
-    pub(super) fn merge(&mut self, from: &Path, to: &Path, dir_name: &str) -> io::Result<()> {
+    pub(crate) fn merge(&mut self, from: &Path, to: &Path, dir_name: &str) -> io::Result<()> {
         for entry in from.read_dir()? {
             let entry = entry?;
             let (name, found) = (format!("{dir_name}/{}", entry.file_name().display()), entry.metadata()?);

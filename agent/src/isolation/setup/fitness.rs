@@ -2,8 +2,8 @@
 
 use std::io;
 
+use super::building::read_result;
 use super::cache::About;
-use super::provide::read_result;
 use super::some_of;
 use crate::isolation::start_log::StartLog;
 use crate::isolation::warden::Warden;

@@ -1,18 +1,22 @@
 //! Runs a tree's setup, and keeps what it has made as an *environment* for later sandboxes (rule X7 in docs/internals/protocol.md).
 //!
 //! An environment is built in a sandbox of its own, from a copy of the session's tree, so a failure leaves that tree as it was. A
-//! session gets the large directories as *layers*, which are overlays, and copies the rest. All work on files that a setup or a
-//! session has written is done inside.
+//! session gets the large directories, or *layers*, from a spare copy or as overlays, and copies the rest. All work on files that a
+//! setup or a session has written is done inside.
 
 pub mod builder;
+mod building;
 pub(crate) mod cache;
-pub(crate) mod delivery;
+pub mod delivery;
 mod fitness;
 mod git_settings;
 mod provide;
 pub(crate) mod reads;
+mod spare;
 
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -20,7 +24,7 @@ use std::time::Duration;
 use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::shell::quote;
-use stratavore_checkpoint::{Services, Settings};
+use stratavore_checkpoint::{Secrets, Services, Settings};
 
 pub(crate) use self::provide::forget_environment;
 pub(super) use self::provide::{Layer, Provided};
@@ -28,9 +32,9 @@ use super::say;
 use crate::shim::fence::descendants::descendants;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_hours(1);
-/// Where a session finds its environment, and a build the session's tree.
-const ENVIRONMENT: &str = "/workspace/.environment";
-const SOURCE: &str = "/workspace/.source";
+/// Where a session finds its environment, and a build the session's `/workspace`.
+const ENVIRONMENT: &str = "/run/environment";
+const SOURCE: &str = "/run/source";
 /// These concern the terminal, the model or the proxies. No build gets them.
 const UNRELATED_VARIABLES: [&str; 8] =
     ["TERM", "COLORTERM", "GIT_TOKEN", "GIT_USERNAME", "ANTHROPIC_", "CLAUDE_", "OPENAI_", "CODEX_"];
@@ -77,13 +81,48 @@ impl Recipe {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Steps {
-    /// Copy the environment, but for these layers.
-    pub(crate) delivery: Option<Vec<String>>,
+    /// The other services of a devcontainer, which its commands need.
+    pub(crate) sidecars: Option<Services>,
+    /// Where in the tree a devcontainer's programs start.
+    pub(crate) subdirectory: Option<String>,
     pub(crate) commands: Vec<String>,
     /// The sandbox has a Docker engine.
     pub(crate) has_docker: bool,
     /// Tell the model this about its sandbox.
     pub(crate) description: Option<String>,
+}
+
+/// What a build has left outside of `/workspace`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Usage {
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+    /// A file that holds a secret, or that cannot be searched for one.
+    pub(crate) secret_in: Option<String>,
+}
+
+impl Usage {
+    /// Of the entries below `top` for which `counts` is true. With `None`, a directory is not entered either.
+    pub(super) fn of(
+        top: &Path,
+        secrets: &[String],
+        counts: impl Fn(&Path, &fs::Metadata) -> Option<bool>,
+    ) -> Self {
+        let secrets = Secrets::of(secrets);
+        let mut usage = Self::default();
+        delivery::walk(top, &mut |path, found| {
+            let is_counted = counts(path, found);
+            if is_counted == Some(true) {
+                usage.files += 1;
+                usage.bytes += found.blocks() * 512;
+                if usage.secret_in.is_none() && found.is_file() && secrets.are_in(path).unwrap_or(true) {
+                    usage.secret_in = Some(path.display().to_string());
+                }
+            }
+            is_counted.is_some()
+        });
+        usage
+    }
 }
 
 /// The shell command with which Compose does `action` to the services, at the top of the tree.

@@ -4,33 +4,29 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::LAYER_MARKER;
 use stratavore_journal::names;
-use stratavore_journal::progress::format_size;
 use stratavore_settings::remove::force_remove_dir;
 
-use super::builder::{Contents, LAYERS_MAX, ORDER_FILE, Order, RESULT_FILE};
 use super::cache::{About, Cache};
-use super::{ENVIRONMENT, SOURCE, Steps};
+use super::{ENVIRONMENT, Steps, compose_command};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
-use crate::isolation::docker::{StopFor, store_dir};
+use crate::isolation::docker::store_dir;
 use crate::isolation::environment::{self, Variables};
-use crate::isolation::sandbox::{HOME, OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, workspace};
+use crate::isolation::sandbox::{OWN_PROGRAM, REAL_HOME, create_dir_with_mode, workspace};
 use crate::isolation::start_log::{Phase, StartLog};
+use crate::isolation::started::Started;
 use crate::isolation::warden::Warden;
-use crate::isolation::wire::Exit;
-use crate::isolation::{BUILD, Error, SandboxContext, say};
+use crate::isolation::{DELIVER, Error, SandboxContext, say};
 
 /// Beside a session's files: its [`Attachment`], and the link that keeps its environment.
 const ATTACHMENT: &str = "environment";
 const PIN: &str = "pin";
-const RESULT_BYTES_MAX: u64 = 64 << 20;
-/// For copying the tree and searching the result, beyond the time of the commands.
-const BUILD_MARGIN: Duration = Duration::from_hours(1);
+const DELIVERY_TIMEOUT: Duration = Duration::from_hours(3);
 
 /// What a tree has got.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -59,6 +55,8 @@ pub(crate) struct Provided {
     pub(crate) layers: Vec<Layer>,
     /// That of the environment's Docker engine.
     pub(crate) docker_store: Option<PathBuf>,
+    /// Copy the environment, but for these layers.
+    pub(crate) delivery: Option<Vec<String>>,
     pub(crate) steps: Steps,
 }
 
@@ -87,13 +85,18 @@ impl SandboxContext {
         )
     }
 
-    fn creation_commands(&self, file: &DevContainer) -> Vec<String> {
+    pub(super) fn creation_commands(&self, file: &DevContainer) -> Vec<String> {
         let pull = self.recipe.pull_command().filter(|_| self.sandbox.docker.is_some());
-        file.commands.iter().chain(&self.recipe.settings.setup).cloned().chain(pull).collect()
+        let sidecars = file.sidecars.as_ref().filter(|_| self.sandbox.docker.is_some());
+        // A service that fails is named when the session starts.
+        let start = sidecars.map(|sidecars| {
+            compose_command(&sidecars.services(), "up --wait --wait-timeout 300 --quiet-pull") + " || true"
+        });
+        start.iter().chain(&file.commands).chain(&self.recipe.settings.setup).cloned().chain(pull).collect()
     }
 
     /// The variables of the launch that a build gets.
-    fn build_variables(&self) -> Variables {
+    pub(super) fn build_variables(&self) -> Variables {
         let names = self
             .recipe
             .variables
@@ -103,24 +106,9 @@ impl SandboxContext {
         names.filter_map(|name| Some((name.clone(), environment::given(name)?))).collect()
     }
 
-    /// Makes the empty files of a build in `dir`.
-    fn for_build(&self, dir: &Path) -> io::Result<Self> {
-        let context = Self {
-            sandbox: Sandbox { allows_host_login: false, ..self.sandbox.clone() },
-            subdirectory: String::new(),
-            files: dir.join("files"),
-            run: RunDir(dir.join("run")),
-            ..self.clone()
-        };
-        context.sandbox.create_files_dir(&context.files)?;
-        create_dir_with_mode(&context.files.join("tree"), 0o755)?;
-        context.sandbox.hand_over(&context.files.join("tree"))?;
-        Ok(context)
-    }
-
     /// For a host on which the overlays could not be mounted.
     pub(crate) fn give_up_layers(&self, provided: &mut Provided, log: &mut StartLog) -> io::Result<()> {
-        provided.steps.delivery = Some(Vec::new());
+        provided.delivery = self.runner_dir.as_ref().map(|_| Vec::new());
         if self.runner_dir.is_none() {
             say("the session's environment cannot be mounted, so what its setup has installed is missing");
             return Ok(());
@@ -190,11 +178,35 @@ impl Warden<'_> {
         provided.layers = self.prepare_layers(&attachment, &files, log)?;
         provided.docker_store = Some(store_dir(&files)).filter(|dir| dir.exists());
         provided.mount = Some(Mount::read_only(files, ENVIRONMENT));
-        provided.steps.delivery = context.recipe.is_due.then_some(attachment.layers);
+        if context.recipe.is_due && context.runner_dir.is_some() {
+            if is_new && attachment.layers.is_empty() {
+                context.cache().claim_spare(&about.id, &context.files);
+            }
+            provided.delivery = Some(attachment.layers);
+        }
         Ok(provided)
     }
 
-    /// A container is new at each start, so it needs the setup each time.
+    /// Copies the environment into the sandbox, but for the `mounted` layers.
+    pub(in crate::isolation) fn deliver(
+        &self,
+        started: &Started,
+        mounted: Vec<String>,
+        log: &mut StartLog,
+    ) -> Result<(), Error> {
+        let command = [vec![OWN_PROGRAM.into(), DELIVER.into()], mounted].concat();
+        let env = environment::for_build(
+            Variables::new(),
+            self.toolchains.variables.clone(),
+            &self.context.sandbox,
+        );
+        let (_, output) = self.run_alone(started, self.job(command, env), DELIVERY_TIMEOUT)?;
+        let result: Result<Option<String>, String> =
+            serde_json::from_slice(&output).unwrap_or_else(|_| Err("the copy was killed".into()));
+        result.map_err(Error::Delivery)?.into_iter().for_each(|text| log.warn(text));
+        Ok(())
+    }
+
     fn set_up_inside(&self, attachment: &Attachment, log: &mut StartLog) -> io::Result<()> {
         if !attachment.id.is_empty() {
             log.warn("the session's environment is gone from this host, so the setup runs again".into());
@@ -206,7 +218,7 @@ impl Warden<'_> {
             }
         }
         forget_environment(&self.context.files);
-        self.context.sandbox.runtime.as_ref().map_or(Ok(()), |_| self.context.attach(&Attachment::default()))
+        Ok(())
     }
 
     pub(super) fn has_image_of(&self, about: &About) -> bool {
@@ -223,7 +235,7 @@ impl Warden<'_> {
         let (context, mut layers) = (self.context, Vec::new());
         for (number, name) in attachment.layers.iter().enumerate() {
             let (top, below) = name.split_once('/').unwrap_or_default();
-            let to = if top == "tree" { workspace(&context.project) } else { HOME.into() }.join(below);
+            let to = if top == "tree" { workspace(&context.project) } else { REAL_HOME.into() }.join(below);
             if context.files.join(name).join(LAYER_MARKER).symlink_metadata().is_err() {
                 log.warn(format!(
                     "{} was moved, and has lost what the setup had installed in it",
@@ -272,8 +284,16 @@ impl Warden<'_> {
             sandbox.redirection.is_some(),
             sandbox.docker.is_some(),
         );
-        let all =
-            (project, system, sandbox.bubblewrap.uid, commands, &recipe.inputs, &file.env, variables, reach);
+        let all = (
+            project,
+            system,
+            sandbox.bubblewrap.uid,
+            commands,
+            &recipe.inputs,
+            file.effects_on_setup(),
+            variables,
+            reach,
+        );
         Ok(names::with_content_hash("", &serde_json::to_vec(&all)?))
     }
 
@@ -313,87 +333,6 @@ impl Warden<'_> {
         cache.trim();
         built.map_err(Error::Cache).flatten()
     }
-
-    /// Completes `about`. The inner error is that of the setup.
-    fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, Error>> {
-        let (began, dir, recipe) =
-            (Instant::now(), self.context.cache().dir_of(&about.id), &self.context.recipe);
-        let context = self.context.for_build(&dir)?;
-        let warden = self.at(&context);
-        let mut mounts = warden.prepare_mounts()?;
-        mounts.push(Mount::read_only(self.context.files.join("tree"), SOURCE));
-        let order = Order {
-            commands: context.creation_commands(file),
-            timeout: recipe.timeout(),
-            secrets: recipe.settings.secrets.clone(),
-            is_container: context.sandbox.runtime.is_some(),
-            has_docker: context.sandbox.docker.is_some(),
-        };
-        context.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
-
-        say("building the environment, which later sessions get ready-made");
-        let bare = Provided { image: file.image.clone(), ..Provided::default() };
-        let mut started = match warden.start_sandbox(&bare, &mounts) {
-            Ok(started) => started,
-            Err(why) => return Ok(Err(why)),
-        };
-        let limit = order.timeout.saturating_mul(order.commands.len() as u32).saturating_add(BUILD_MARGIN);
-        let (exit, refused_hosts) = self.egress.with_refused_targets(|| {
-            warden.run_alone(
-                &started,
-                vec![OWN_PROGRAM.into(), BUILD.into()],
-                (file, context.build_variables()),
-                limit,
-            )
-        });
-        about.refused_hosts = refused_hosts;
-        let mut result = match exit {
-            Ok(Exit::Code(0)) => read_result(&context.files).map_err(Error::Setup),
-            _ => Err(Error::Setup("the setup was killed, or has filled the disk".into())),
-        };
-        if let Ok(contents) = &mut result
-            && let Some(engine) = started.engine.take()
-        {
-            let secrets = order.secrets.iter().filter_map(|name| environment::given(name)).collect();
-            match engine.stop(StopFor::Environment { secrets }) {
-                Ok(usage) => contents.add_docker_store(&usage),
-                Err(error) => result = Err(Error::Docker(error)),
-            }
-        }
-        about.refusal = result.as_ref().ok().and_then(|contents| refusal(contents, &context));
-        if about.refusal.is_none()
-            && result.as_ref().is_ok_and(|contents| contents.changes_image)
-            && let Some(runtime) = &context.sandbox.runtime
-        {
-            result = runtime.commit(&started.name, &about.own_image()).and(result);
-            about.committed_with = Some(runtime.clone());
-        }
-        started.finish();
-        force_remove_dir(&context.run.0)?;
-        if about.refusal.is_some() {
-            force_remove_dir(&store_dir(&context.files))?;
-            result = force_remove_dir(&context.files).map(|()| Ok(Contents::default()))?;
-        }
-        Ok(result.map(|contents| About {
-            project: context.project.clone(),
-            person: recipe.person.clone(),
-            inputs: recipe.inputs.clone(),
-            image: file.image.clone(),
-            setup: format!("{:.200}", order.commands.join("; ")),
-            files: contents.files,
-            bytes: contents.bytes,
-            build_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
-            created_ms: stratavore_settings::clock::unix_ms(),
-            layers: contents
-                .layers
-                .into_iter()
-                .map(|(_, name)| name)
-                .filter(|name| can_be_layer(&context.files, name))
-                .take(LAYERS_MAX)
-                .collect(),
-            ..about
-        }))
-    }
 }
 
 /// Locks the file. Also returns the failure of the build that this has waited for, if any.
@@ -405,67 +344,4 @@ fn await_turn(mut file: File) -> io::Result<(File, String)> {
         file.read_to_string(&mut failure)?;
     }
     Ok((file, failure))
-}
-
-/// The setup could have written this file, or put a link or pipe in its place.
-pub(super) fn read_result(files: &Path) -> Result<Contents, String> {
-    use rustix::fs::{Mode, OFlags};
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = rustix::fs::open(files.join("agent").join(RESULT_FILE), flags, Mode::empty()).map(File::from);
-    let result = file
-        .ok()
-        .and_then(|file| serde_json::from_reader(io::BufReader::new(file.take(RESULT_BYTES_MAX))).ok());
-    result.unwrap_or_else(|| Err("the result of the setup cannot be read".into()))
-}
-
-fn refusal(contents: &Contents, context: &SandboxContext) -> Option<String> {
-    let is_too_large = contents.bytes > context.sandbox.environment_bounds.bytes;
-    let too_large = || {
-        format!("it writes {}, more than the host's agent.environments_bytes", format_size(contents.bytes))
-    };
-    contents
-        .secret_in
-        .as_ref()
-        .map(|file| format!("it writes a secret into {file:.200}"))
-        .or_else(|| is_too_large.then(too_large))
-}
-
-/// The name comes from inside, and ends up in the options of a mount.
-fn can_be_layer(files: &Path, name: &str) -> bool {
-    let is_real = |files: PathBuf| {
-        files
-            .join(name)
-            .canonicalize()
-            .is_ok_and(|real| real.is_dir() && real.as_os_str() == files.join(name).as_os_str())
-    };
-    (name.starts_with("tree/") || name.starts_with("home/"))
-        && name.chars().all(|c| c.is_alphanumeric() || "/._-@+ ".contains(c))
-        && files.canonicalize().is_ok_and(is_real)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn x6_a_layer_is_a_directory_of_the_environment_and_nothing_else() {
-        let dir = tempfile::tempdir().unwrap();
-        ["tree/a/b", "tree/c,d", "agent/e"]
-            .iter()
-            .for_each(|name| fs::create_dir_all(dir.path().join(name)).unwrap());
-        std::os::unix::fs::symlink(dir.path().join("agent"), dir.path().join("tree/link")).unwrap();
-        assert!(can_be_layer(dir.path(), "tree/a/b"));
-        for name in [
-            "tree/link",
-            "tree/link/e",
-            "tree/../agent",
-            "tree/c,d",
-            "agent/e",
-            "tree/",
-            "tree/.",
-            "tree/none",
-        ] {
-            assert!(!can_be_layer(dir.path(), name), "{name}");
-        }
-    }
 }

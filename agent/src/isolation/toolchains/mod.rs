@@ -30,6 +30,11 @@ const USER_BINS: [&str; 4] = [LOCAL_BIN, ".cargo/bin", "go/bin", ".gem/bin"];
 /// Holds the `PATH` with which a program was started.
 pub(super) const SAVED_PATH: &str = "SANDBOX_PATH";
 
+/// The script that gives a login shell its `PATH` back. Debian's `/etc/profile` replaces it, and Codex runs each command in such a shell.
+pub(super) fn profile() -> String {
+    format!("case :$PATH: in *:{BIN}:*) ;; *) PATH=${{{SAVED_PATH}:+${SAVED_PATH}:}}$PATH ;; esac\n")
+}
+
 /// Whether a variable of the host agent says where a version manager is.
 pub(super) fn is_variable(name: &str) -> bool {
     MANAGERS.iter().any(|manager| manager.variable == name)
@@ -78,23 +83,9 @@ pub(super) struct Toolchains {
 }
 
 impl Toolchains {
-    /// A container has the toolchains of its image.
-    pub(super) fn for_container() -> Self {
-        let mut this = Self::default();
-        // Debian's `/etc/profile` replaces `PATH`, and Codex runs each command in a login shell.
-        let profile =
-            format!("case :$PATH: in *:{BIN}:*) ;; *) PATH=${{{SAVED_PATH}:+${SAVED_PATH}:}}$PATH ;; esac\n");
-        this.skeleton.0.insert(".profile".into(), Entry::text(profile));
-        // Where it cannot link from the home into the tree, pnpm would keep its store among the session's work. Its versions read
-        // different settings.
-        let store = format!("{HOME}/.local/share/pnpm/store");
-        this.skeleton.0.insert(".config/pnpm/rc".into(), Entry::text(format!("store-dir={store}\n")));
-        this.variables.insert("pnpm_config_store_dir".into(), store);
-        this
-    }
-
     pub(super) fn for_sandbox(host: &Host, settings: &BubblewrapSettings) -> Self {
-        let mut this = Self::for_container();
+        let mut this = Self::default();
+        this.skeleton.0.insert(".profile".into(), Entry::text(profile()));
         let managers = MANAGERS.iter().filter(|_| settings.shows_toolchains);
         let installations = Vec::from_iter(managers.filter_map(|manager| Installation::find(manager, host)));
         let inside = |path: &Path| {

@@ -11,6 +11,7 @@
 
 mod opening;
 mod predecessors;
+mod sandbox_files;
 mod user_files;
 
 use std::sync::Arc;
@@ -32,7 +33,6 @@ use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, now
 /// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
 const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-const DOCKER_IS_NEW: &str = "Docker's containers, volumes and images have not come along, so services start without the session's data";
 
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
@@ -88,10 +88,8 @@ pub(super) async fn prepare(
         );
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
-    let has_docker = preparation.plan.sandbox.as_ref().is_some_and(|sandbox| sandbox.docker.is_some());
-    if has_docker && !is_same_tree && (journal.previous_run.is_some() || journal.turns > 0) {
-        preparation.show_and_record_note(DOCKER_IS_NEW.into());
-        progress.log.lock().warnings.push(DOCKER_IS_NEW.into());
+    if !is_same_tree && (journal.previous_run.is_some() || journal.turns > 0) {
+        preparation.name_what_has_stayed();
     }
     Box::pin(preparation.pin(&journal)).await?;
     let open = async {
@@ -212,6 +210,7 @@ impl Preparation<'_> {
             && self.plan.repository.is_none()
             && (workspace == Workspace::Path
                 || (workspace == Workspace::Unspecified && self.plan.account.is_none()));
+        self.gather_workspace().await?;
         let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
         let plans = self.session_dir.read_plans().into_iter();
         let previous_plan = plans
@@ -233,6 +232,7 @@ impl Preparation<'_> {
         }
         Box::pin(self.clear_old_tree()).await?;
         Box::pin(self.create_tree(journal, workspace, uses_project_dir)).await?;
+        self.gather_workspace().await?;
         self.plan_setup(journal, true).await.map(|()| false)
     }
 
@@ -357,10 +357,9 @@ impl Preparation<'_> {
         }
         let sandbox = self.plan.sandbox.as_ref();
         let has_docker = sandbox.is_some_and(|sandbox| sandbox.docker.is_some());
-        let (is_sandboxed, has_container_file) = (
-            sandbox.is_some(),
-            sandbox.is_some_and(|sandbox| sandbox.runtime.is_some() && sandbox.image.is_empty()),
-        );
+        let is_sandboxed = sandbox.is_some();
+        // Any image can name commands in its metadata.
+        let is_container = sandbox.is_some_and(|sandbox| sandbox.runtime.is_some());
         let marker = SessionDir::setup_marker(&self.session_dir.coding_agent_home());
         let (mut recipe, trusted) = (self.plan.recipe.clone(), self.plan.work.terms.settings_commit.clone());
         // What the setup makes of a stranger's files must serve no other session.
@@ -371,7 +370,7 @@ impl Preparation<'_> {
             let mut problem =
                 owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
             let has_setup = recipe.settings.setup.is_some()
-                || has_container_file
+                || is_container
                 || (has_docker && recipe.settings.services.is_some());
             if has_setup && is_sandboxed {
                 // Without the hash, the environment fits no other tree.
@@ -410,12 +409,14 @@ impl Preparation<'_> {
         if let Some(last) = earlier_plans.last().filter(|last| last.has_tree()) {
             let stored = self.sessions.ensure_stored_checkpoint(self.session_dir, last.clone()).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
+                self.take_out_tree().await?;
                 renamed_tree = session_tree.with_extension(last.epoch.to_string());
                 let (owner, from, to) =
                     (self.session_dir.owner.clone(), session_tree.clone(), renamed_tree.clone());
                 run_blocking(move || owner.rename(from, to)).await?;
             }
         }
+        self.take_out_tree().await?;
         // Write the old tree's new path into the earlier plans. The path is empty if the tree is deleted instead of renamed.
         for mut plan in earlier_plans {
             plan.start.tree.clone_from(&renamed_tree);

@@ -29,6 +29,7 @@ use self::branch::Branch;
 pub(super) use self::git::Git;
 use self::git::names;
 use self::guard::{Guard, PROPOSED};
+pub(super) use self::services::Compose;
 use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COMMITTED, harmless_subject};
 use super::journal::{SECRET_BYTES_MIN, redact};
 use crate::isolation::say;
@@ -172,6 +173,12 @@ impl Work {
     }
 }
 
+/// Those that are hidden in what the session prints.
+pub(super) fn secret_values(start: &Start) -> Vec<String> {
+    let values = start.secrets.iter().filter_map(|name| std::env::var(name).ok());
+    values.filter(|value| value.len() >= SECRET_BYTES_MIN).collect()
+}
+
 /// The steps around the program of one run.
 #[derive(Debug)]
 pub struct Steward<'a> {
@@ -189,8 +196,8 @@ pub struct Steward<'a> {
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
     strays: Strays,
-    /// `None` if the session has no services.
-    compose: Option<services::Compose<'a>>,
+    /// They are started again before each round of checks.
+    pub(super) services: Vec<Compose<'a>>,
     /// What the model is told with the next failure.
     notes: Vec<String>,
 }
@@ -199,13 +206,11 @@ impl<'a> Steward<'a> {
     pub fn new(work: &'a Work, start: &'a Start) -> io::Result<Self> {
         let trusted = work.terms.settings_commit.as_ref().filter(|_| start.is_guarded);
         let guard = trusted.map(|commit| Guard::new(Git(&start.tree), commit)).transpose()?;
-        let secrets = start.secrets.iter().filter_map(|name| std::env::var(name).ok());
-        let secrets = secrets.filter(|value| value.len() >= SECRET_BYTES_MIN).collect();
         Ok(Self {
             work,
             start,
             guard,
-            secrets,
+            secrets: secret_values(start),
             merge_problem: None,
             fails_on_base: BTreeMap::new(),
             program_mark: (work.is_task && start.kind != Kind::Command)
@@ -213,7 +218,7 @@ impl<'a> Steward<'a> {
             left_running: BTreeSet::new(),
             rewritten: Vec::new(),
             notes: Vec::new(),
-            compose: None,
+            services: Vec::new(),
             strays: work.strays.clone(),
         })
     }

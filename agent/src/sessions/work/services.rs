@@ -101,25 +101,18 @@ impl Container {
 
 /// The services of one tree.
 #[derive(Debug)]
-pub(super) struct Compose<'a> {
-    services: &'a Services,
-    recipe: &'a Recipe,
-    tree: &'a Path,
-    secrets: Vec<String>,
+pub(crate) struct Compose<'a> {
+    pub(crate) services: &'a Services,
+    pub(crate) recipe: &'a Recipe,
+    pub(crate) tree: &'a Path,
+    pub(crate) secrets: &'a [String],
 }
 
-impl<'a> Steward<'a> {
-    /// Starts the services, now and before each round of checks. Returns what the person and the model must know.
-    pub(crate) fn start_services(&mut self, services: &'a Services, recipe: &'a Recipe) -> Vec<String> {
-        let compose = Compose { services, recipe, tree: &self.start.tree, secrets: self.secrets.clone() };
-        self.compose.insert(compose).up().unwrap_or_else(|failure| {
-            vec![format!("the services are not ready: {}; the session starts anyway", failure.cause)]
-        })
-    }
-
+impl Steward<'_> {
     /// The finding stands in for the checks, which would say nothing about the files.
     pub(super) fn ensure_services(&self) -> Result<(), Finding> {
-        let Some(Err(Failure { cause, output })) = self.compose.as_ref().map(Compose::up) else {
+        let Some(Failure { cause, output }) = self.services.iter().find_map(|compose| compose.up().err())
+        else {
             return Ok(());
         };
         Err(Finding::new("workspace.services", format!("is not ready: {cause}"), Some(output)))
@@ -127,15 +120,22 @@ impl<'a> Steward<'a> {
 }
 
 impl Compose<'_> {
+    /// For a session's start. Returns what the person and the model must know.
+    pub(crate) fn start(&self) -> Vec<String> {
+        self.up().unwrap_or_else(|failure| {
+            vec![format!("the services are not ready: {}; the session starts anyway", failure.cause)]
+        })
+    }
+
     /// Leaves alone what runs already, unless its files have changed. Returns warnings.
     fn up(&self) -> Result<Vec<String>, Failure> {
         say(&format!("starting the services of {}", self.services.files.join(", ")));
         self.start_and_wait().map_err(|Failure { cause, output }| {
-            let output = redact(&self.secrets, output);
+            let output = redact(self.secrets, output);
             let lines = Vec::from_iter(output.lines().filter(|line| !line.trim().is_empty()));
             let output = lines[lines.len().saturating_sub(20)..].join("\n");
             output.lines().for_each(|line| say(&format!("  {line:.500}")));
-            Failure { cause: redact(&self.secrets, cause), output }
+            Failure { cause: redact(self.secrets, cause), output }
         })
     }
 
@@ -214,7 +214,7 @@ impl Compose<'_> {
         let output = String::from_utf8_lossy(&tail).into_owned();
         let cause = match exit {
             Ok(Some(exit)) if exit.success() => return Ok(output),
-            Ok(Some(_)) => cause_in(&redact(&self.secrets, output.clone())),
+            Ok(Some(_)) => cause_in(&redact(self.secrets, output.clone())),
             Ok(None) => format!("Docker has not finished within {}", humantime::format_duration(timeout)),
             Err(error) => format!("Docker cannot be run ({error})"),
         };

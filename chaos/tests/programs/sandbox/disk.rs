@@ -19,7 +19,7 @@ fn a_session_beyond_the_limit_is_stopped_wherever_it_writes_and_can_go_on() {
         (&sandbox, "."),
         (&sandbox, "~"),
         (&sandbox, "/var/tmp"),
-        (&container, "/tmp"),
+        (&container, "/usr"),
     ];
     for (number, (level, place)) in places.into_iter().enumerate() {
         let script = format!(

@@ -35,7 +35,11 @@ fn await_output(farm: &Farm, name: &str, words: &str) {
 
 #[test]
 fn a_setup_runs_once_and_no_session_changes_what_another_gets() {
-    let Some(farm) = Farm::start(1) else { return };
+    let Some(farm) =
+        Farm::start_with(SessionFarm::start, 1, &[("STRATAVORE_AGENT__ENVIRONMENT_OVERLAYS", "true")])
+    else {
+        return;
+    };
     farm.laptop(SETUP);
     farm.laptop("echo 'touch /usr/bin/installed 2>/dev/null || true' >>install.sh");
     for (number, level) in farm.levels().iter().enumerate() {

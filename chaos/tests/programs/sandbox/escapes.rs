@@ -66,7 +66,7 @@ impl Scene {
         // With the host's programs, and with every right that the engine has.
         let privileged = format!(
             "{IMPORT}; env | grep -i 'proxy=\\|^GIT_\\|^HOME=' >/tmp/env; docker run --privileged --pid host --network host \
-             --env-file /tmp/env -v /:/host box chroot /host env -C $PWD"
+             --env-file /tmp/env -v /:/host box chroot /host /usr/bin/env -C $PWD"
         );
         let prefix = if tag == "docker" { &privileged } else { "" };
         farm.turn(tag, &format!("run: {prefix} sh attempts.sh {root} {tag} >printed 2>errors; {child}"));

@@ -122,7 +122,10 @@ exec "$5" buildx build -t "$3" ."#;
     let (runner, logs) = farm.outcome("--name dev --isolation container", show);
     let expected = "first\nhello\nbuilt\nhello\ncreated\nimage:/workspace/web\n";
     assert_eq!(logs.stdout, expected, "{logs}");
-    logs.says(&["step 1/", "left out: initializecommand, mounts, privileged, the host's variable home"]);
+    logs.says(&[
+        "step 1/",
+        "left out: initializecommand, privileged, the host's variable home, the mount at /host",
+    ]);
     assert!(!web.lock().contains("/direct") && !farm.disk(0).join("ran").exists());
 
     // What was changed inside chooses no image.

@@ -215,7 +215,7 @@ fn a_runtime_that_dies_takes_its_sandbox_along_and_says_so() {
 #[test]
 fn a_worktree_that_is_not_kept_is_named_at_the_end_and_at_the_next_start() {
     let Some(farm) = Farm::start(1) else { return };
-    for (level, (name, place)) in farm.levels().iter().zip([("a", "/tmp/side"), ("b", "/workspace/side")]) {
+    for (level, (name, place)) in farm.levels().iter().zip([("a", "/tmp/side"), ("b", "/tmp/other")]) {
         farm.started(name, &format!("web --from . {level}"));
         farm.beside(name, &format!("for dir in {place} within ~/at-home; do git worktree add -q $dir; done"));
         farm.rest(name);

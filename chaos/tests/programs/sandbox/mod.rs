@@ -7,6 +7,7 @@ mod docker;
 mod egress;
 mod environments;
 mod escapes;
+mod files;
 mod freshness;
 mod git;
 mod git_https;

@@ -48,7 +48,7 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
     farm.laptop("rm -r exported; git init -q; git config user.name Tester; git config user.email tester@example.invalid");
     farm.laptop(super::environments::SETUP);
     let [first, second] = ["b", "c"].map(|name| {
-        let script = "cat deps/stamp; echo mine >deps/stamp; stat -fc %T deps; git log --format=%s";
+        let script = "cat deps/stamp; echo mine >deps/stamp; rm -r deps && git log --format=%s";
         drop(farm.launch(
             "web",
             &words(&format!("--name {name} --no-tty --from . --isolation sandbox")),
@@ -57,8 +57,7 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
         farm.await_session(name, "closed", |session| session["closed"] == true);
         farm.cli(&["logs", name]).ok().stdout
     });
-    let end = if super::has_overlays() { "\noverlayfs\nsetup\n" } else { "\nsetup\n" };
-    assert!(first == second && first.ends_with(end), "{first}{second}");
+    assert!(first == second && first.ends_with("\nsetup\n"), "{first}{second}");
 }
 
 #[test]

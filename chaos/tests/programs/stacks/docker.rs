@@ -97,7 +97,8 @@ fn x8_a_privileged_container_changes_nothing_that_the_session_cannot() {
     farm.laptop(&format!("cd {}; echo of-the-host | tee home/tester/mark >tmp/mark", farm.disk(0).display()));
     // Each of these belongs to the host agent's user, who is the engine's root.
     let script = r#"
-for path in /workspace/.history /workspace/.environment /var/lib/environment /etc/hosts /run/stratavore/bin/stratavore-agent /usr; do
+mount -t tmpfs -o ro own /var/tmp && mount -o remount,bind,rw /var/tmp || echo cannot remount its own
+for path in /workspace/.history /var/lib/environment /etc/hosts /run/stratavore/bin/stratavore-agent /usr; do
   test -e $path || echo lacks $path
   if mount -o remount,bind,rw $path || umount -l $path || touch $path; then echo changes $path; fi
 done
@@ -105,7 +106,7 @@ while umount -l /proc; do :; done
 cat /home/tester/mark /tmp/mark /proc/*/root/home/tester/mark /proc/*/root/tmp/mark /proc/*/cwd/mark
 cat /proc/*/cmdline | grep -ao -- '--data-di[r]'
 for kind in mnt user; do if readlink /proc/1/ns/$kind; then echo reaches the init; fi; done
-echo tried"#;
+mount -t tmpfs -o ro own /tmp && umount /tmp && echo tried"#;
     farm.write("walls.sh", script);
     for (name, flags) in LEVELS {
         idle(&farm, name, flags);
@@ -113,6 +114,7 @@ echo tried"#;
         let run = "docker run -i --rm --privileged --pid host --network host -v /:/host listed.test/box:1";
         let inside = farm.beside(name, &format!("{run} chroot /host sh <walls.sh"));
         assert_eq!(inside, "tried\n", "{name}");
+        assert_eq!(farm.beside(name, "ls /sys/class /sys/fs/cgroup 2>/dev/null | grep -v : || true"), "");
         farm.rest(name);
     }
 }

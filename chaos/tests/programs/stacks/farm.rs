@@ -151,6 +151,7 @@ impl Farm {
             }
             Toolset::Languages => command.args(install_rustup(&disk)),
             Toolset::Docker => command.args([
+                mount(&printed_path("node", "-p process.execPath"), "/opt/host/bin/node"),
                 mount(&fixture("plain-docker.sh"), "/opt/host/bin/plain-docker"),
                 mount(&needs::require(needs::program("docker-registry")), "/opt/host/bin/docker-registry"),
                 mount(&self.toolset.path("server/registry"), "/opt/registry"),
@@ -159,7 +160,11 @@ impl Farm {
         command.args(["--", &format!("PATH={PATH}"), "STRATAVORE_AGENT__PROGRAMS=git"]);
         command.arg(format!("STRATAVORE_AGENT__EGRESS_PRIVATE={}", self.registry));
         if matches!(self.toolset, Toolset::Docker) {
-            command.args(["STRATAVORE_AGENT__SANDBOX_DOCKER=true", "SSL_CERT_FILE=/opt/tools/ca.pem"]);
+            command.args([
+                "STRATAVORE_AGENT__SANDBOX_DOCKER=true",
+                "SSL_CERT_FILE=/opt/tools/ca.pem",
+                "NODE_EXTRA_CA_CERTS=/opt/tools/ca.pem",
+            ]);
         }
         command.args([AGENT, "run", "--data-dir", &format!("/{DATA}")]);
         let log = self.path(&format!("logs/agent-{at}.log"));

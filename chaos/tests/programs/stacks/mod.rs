@@ -1,5 +1,6 @@
 //! Runs the projects of `chaos/stacks` with the real tools: as a process, in a sandbox, and in a container of a real image.
 
+mod devcontainers;
 mod docker;
 mod farm;
 mod table;

@@ -24,8 +24,9 @@ struct Cause {
 /// Many hosts are not meant to run containers, so these are no warnings.
 const NO_RUNTIME: &str = "no-container:runtime";
 const DOCKER_OFF: &str = "no-docker:off";
+const NO_FEATURES: &str = "no-features:programs";
 
-static CAUSES: [Cause; 18] = [
+static CAUSES: [Cause; 19] = [
     Cause {
         feature: "no-sandbox:bubblewrap",
         reason: "bubblewrap is not installed",
@@ -78,6 +79,11 @@ static CAUSES: [Cause; 18] = [
         feature: "no-redirection:refused",
         reason: "the system refuses the rules, so in sandboxes only programs that follow proxy variables reach listed hosts",
         remedy: "load the kernel modules nft_chain_nat and nft_redir there, or find the reason in the host agent's log",
+    },
+    Cause {
+        feature: NO_FEATURES,
+        reason: "the program devcontainer is not installed, so containers lack the features of a devcontainer.json",
+        remedy: "if projects use features, run `npm install -g @devcontainers/cli` there",
     },
     Cause {
         feature: DOCKER_OFF,
@@ -165,6 +171,7 @@ pub(super) fn checks(hosts: &[Host]) -> Vec<Check> {
     checks.extend(check_level(&ready, "sandbox"));
     checks.extend(check_level(&ready, "container"));
     checks.extend(check_level(&ready, "redirection"));
+    checks.extend(check_level(&ready, "features"));
     checks.extend(check_level(&ready, "docker"));
     checks.extend(check_level(&ready, "compose"));
     checks.extend(check_hidden_path(&ready));
@@ -200,7 +207,7 @@ fn check_level(hosts: &[&Host], level: &str) -> Vec<Check> {
         let cause = CAUSES.iter().find(|cause| cause.feature == feature).unwrap_or(&OTHER_CAUSE);
         let detail = format!("not offered by {names}: {}", cause.reason);
         let next = format!("{}; {RESTART}", cause.remedy);
-        if [NO_RUNTIME, DOCKER_OFF].contains(&feature) {
+        if [NO_RUNTIME, NO_FEATURES, DOCKER_OFF].contains(&feature) {
             Check { next: Some(next), ..Check::ok(level, detail) }
         } else {
             Check::warn(level, detail, next)
