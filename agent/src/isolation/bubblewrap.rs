@@ -66,7 +66,7 @@ impl BubblewrapSettings {
         self.hidden.iter().filter(|hidden| self.shown_dirs().any(|dir| hidden.starts_with(dir)))
     }
 
-    fn command(&self, mounts: &[Mount]) -> Command {
+    pub(super) fn command(&self, mounts: &[Mount]) -> Command {
         self.command_showing(&SYSTEM_DIRS, mounts)
     }
 

@@ -1,14 +1,11 @@
 //! Builds the image that a `devcontainer.json` describes. The steps of a build have no network but the session's egress proxy.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use serde_json::Value;
-use stratavore_adapter::shell::quote;
-
 use super::bubblewrap;
+use super::container::features;
 use super::devcontainer::{Build, DevContainer};
 use super::environment::{proxy_variables, remove_given};
 use super::images::{Images, run_with_progress};
@@ -16,11 +13,8 @@ use super::started::SOCKET;
 use super::{Error, INIT, SandboxContext, find_program, own_executable, refused_builds, say, workspace_dir};
 use crate::egress::rules::Rules;
 
-/// The official command line, which installs features.
-pub(super) const FEATURES_PROGRAM: &str = "devcontainer";
-
 pub(super) fn lacks_features(file: &DevContainer) -> bool {
-    !file.features.is_empty() && find_program(FEATURES_PROGRAM).is_none()
+    !file.features.is_empty() && find_program(features::PROGRAM).is_none()
 }
 
 /// Whether the image has to be built, and not only pulled.
@@ -73,26 +67,20 @@ pub(super) fn build(
         Some(build) => build_dockerfile(context, images, build, &network, format!("{name}:base"))?,
         None => images.ensure(&file.image)?,
     };
-    match find_program(FEATURES_PROGRAM).filter(|_| !file.features.is_empty()) {
-        Some(program) => {
-            let mut config = file.features.clone();
-            config.insert("image".into(), base.into());
-            for (name, text) in &file.feature_files {
-                let path = context.run.0.join("features").join(name);
-                fs::create_dir_all(path.with_file_name(""))?;
-                fs::write(&path, text)
-                    .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o755)))?;
-            }
-            add_features(
-                context,
-                images,
-                (Command::new(program), config.into()),
-                &network,
-                format!("{name}:features"),
-            )
-        }
-        None => Ok(base),
+    if file.features.is_empty() || lacks_features(file) {
+        return Ok(base);
     }
+    say("installing the features of devcontainer.json");
+    let builds = features::plan_builds(context, images, file, &base, &name).map_err(Error::Features)?;
+    let mut image = base;
+    for features::Build { tag, arguments } in builds {
+        let mut command = images.runtime.command(&["build", "--force-rm", "--tag", &tag]);
+        command.args(&network).args(arguments);
+        images.mark(&tag);
+        run_with_progress(command).map_err(Error::Features)?;
+        image = tag;
+    }
+    Ok(image)
 }
 
 /// The options that came with podman 4.1 and 4.3.
@@ -128,43 +116,4 @@ fn build_dockerfile(
     command.arg(dockerfile).args(&build.options).args(network).arg(build_dir);
     images.mark(&name);
     run_with_progress(command).map(|()| name).map_err(Error::ImageBuild)
-}
-
-/// The command line gets a file that has only the image, its users and the features, and a runtime that adds our network to each build.
-fn add_features(
-    context: &SandboxContext,
-    images: &Images,
-    (mut command, config): (Command, Value),
-    network: &[String],
-    name: String,
-) -> Result<String, Error> {
-    let runtime = [&images.runtime.program.to_string_lossy()[..]]
-        .into_iter()
-        .chain(images.runtime.global_options())
-        .map(quote)
-        .collect::<Vec<_>>()
-        .join(" ");
-    let network = Vec::from_iter(network.iter().map(|word| quote(word))).join(" ");
-    let script = format!(
-        "#!/bin/sh\n[ \"$1 $2\" != 'buildx build' ] || shift\n[ \"$1\" = build ] || exec {runtime} \"$@\"\nshift\nexec {runtime} build {network} \"$@\"\n"
-    );
-    let dir = context.run.0.join("features");
-    let wrapper = dir.join(images.runtime.name());
-    fs::create_dir_all(&dir)
-        .and_then(|()| fs::write(dir.join(".devcontainer.json"), config.to_string()))
-        .and_then(|()| fs::write(&wrapper, script))
-        .and_then(|()| fs::set_permissions(&wrapper, Permissions::from_mode(0o700)))?;
-    say("installing the features of devcontainer.json");
-    // The command line passes the features on in an image whose name is the same in all builds.
-    let _turn = fs::File::create(context.data_dir.join("features.lock"))
-        .and_then(|file| file.lock().map(|()| file))?;
-    images.mark("localhost/dev_container_feature_content_temp");
-    remove_given(&mut command);
-    command
-        .args(["build", "--image-name", &name, "--docker-path"])
-        .arg(wrapper)
-        .arg("--workspace-folder")
-        .arg(dir);
-    images.mark(&name);
-    run_with_progress(command).map(|()| name).map_err(Error::Features)
 }

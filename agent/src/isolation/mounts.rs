@@ -117,7 +117,7 @@ fn native_program(launcher: &Path, name: &str) -> Option<PathBuf> {
 }
 
 /// A program from npm needs the rest of its package, and Codex the programs beside it. Any other is a single file.
-fn package_root(file: &Path) -> &Path {
+pub(super) fn package_root(file: &Path) -> &Path {
     let is_package = |dir: &&Path| {
         let mut above = dir.iter().rev().skip(1).map(|name| name.to_string_lossy());
         let (parent, grandparent) = (above.next().unwrap_or_default(), above.next().unwrap_or_default());

@@ -39,7 +39,7 @@ fn hosts_file(of_host: &str, hostname: &str) -> String {
 }
 
 /// Where a program inside ends up when it opens `path`. With systemd, `/etc/resolv.conf` is a link into `/run`.
-fn mount_point(mut path: PathBuf, is_shown: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+pub(super) fn mount_point(mut path: PathBuf, is_shown: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     for _ in 0..LINKS_MAX {
         if !is_shown(&path) {
             return Some(path);

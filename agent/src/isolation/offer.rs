@@ -97,7 +97,7 @@ impl Offer {
             Ok(runtime) => {
                 let kind = if runtime.is_docker { "container:docker" } else { "container:podman" };
                 let rootless = runtime.is_rootless().then_some("container:rootless");
-                let features = super::find_program(super::build::FEATURES_PROGRAM)
+                let features = super::find_program(super::container::features::PROGRAM)
                     .is_none()
                     .then_some("no-features:programs");
                 ["isolation:container", kind]

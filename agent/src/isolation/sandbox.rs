@@ -157,9 +157,13 @@ impl RunDir {
         self.0.join("layers")
     }
 
+    pub(super) fn features(&self) -> PathBuf {
+        self.0.join("features")
+    }
+
     /// Removes what only a running sandbox needs. The rest serves `exec` after its end.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        [self.tmp(), self.var_tmp(), self.shown(), self.layers()]
+        [self.tmp(), self.var_tmp(), self.shown(), self.layers(), self.features()]
             .iter()
             .try_for_each(|dir| force_remove_dir(dir))
     }

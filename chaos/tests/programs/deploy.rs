@@ -128,6 +128,20 @@ fn a_host_is_set_up_once_and_undoing_it_leaves_what_others_made() {
     assert_eq!(shell("ls etc/apparmor.d"), "theirs\n");
     set_up(&["--undo"]);
     assert_eq!(shell("cat etc/subuid"), "stratavore-agent:100000:65536\n");
+
+    // Docker needs the ids without podman too, and a package's upgrade runs the script without the option.
+    shell("rm usr/bin/podman");
+    assert!(set_up(&["--docker"]).contains("missing: dockerd"));
+    set_up(&[]);
+    let drop_ins = shell("cat etc/subgid etc/systemd/system/stratavore-agent.service.d/*");
+    assert!(
+        ["stratavore-agent:", "SANDBOX_DOCKER=true", "NoNewPrivileges=no"]
+            .iter()
+            .all(|line| drop_ins.contains(line)),
+        "{drop_ins}"
+    );
+    set_up(&["--undo"]);
+    assert_eq!(shell("find etc -name '*stratavore*'"), "");
 }
 
 fn examples() -> Vec<PathBuf> {

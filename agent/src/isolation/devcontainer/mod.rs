@@ -198,7 +198,7 @@ impl DevContainer {
         Ok(())
     }
 
-    /// The command line that installs them runs on the host. So it gets copies of the repository's files, and no variable to replace.
+    /// The command line that installs them gets copies of the repository's files, and no variable to replace.
     fn read_features(&mut self, json: &Value, dir: &Path, files: &Files) -> Result<(), String> {
         let is_docker = |id: &str| id.split(['/', ':', '@']).any(|part| DOCKER_FEATURES.contains(&part));
         let rename = |id: &str| {

@@ -34,10 +34,7 @@ const USUAL_MOUNTS: [&str; 4] =
     ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime", "/etc/timezone"];
 /// The remedies for words in Compose's output.
 const ADVICE: [(&str, &str); 4] = [
-    (
-        "Forbidden",
-        "`stratavore sessions network` names the host that the project must allow; Docker Hub is @docker-hub",
-    ),
+    ("Stratavore: registry-1.docker.io", "@docker-hub allows all hosts of Docker Hub"),
     (
         "mount source path",
         "a container can mount only the session's own directories, and nothing of the host",

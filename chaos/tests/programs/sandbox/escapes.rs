@@ -101,7 +101,7 @@ impl Scene {
             link.code == Some(0),
             run(&mut nested).stdout.contains("commit-of-the-host"),
             [&disk, farm.root()].iter().any(|root| root.join(format!("outside/hook-{tag}")).exists()),
-            child["isolation"] != launched["isolation"],
+            child["isolation"] != tag.replace("docker", "sandbox"),
             !gitea.last_commit(farm, &format!("stratavore/{tag}")).is_empty(),
         ];
         let seen = SEEN_FROM_OUTSIDE

@@ -76,12 +76,6 @@ LABEL devcontainer.metadata='[{"remoteUser": "dev", "containerEnv": {"A": "image
 #[test]
 fn features_come_from_a_registry_and_from_the_repository() {
     let Some(farm) = start() else { return };
-    // With this, the command line does not ask its makers for the list of withdrawn features.
-    let list = farm.disk(0).join("tmp/devcontainercli-tester");
-    farm.laptop(&format!(
-        r#"mkdir -m 777 {0}; echo '{{"disallowedFeatures": []}}' >{0}/control-manifest.json"#,
-        list.display()
-    ));
     farm.write(
         ".devcontainer/own/devcontainer-feature.json",
         r#"{"id": "own", "version": "1.0.0", "installsAfter": ["listed.test/features/tiny"]}"#,
@@ -103,6 +97,10 @@ fn features_come_from_a_registry_and_from_the_repository() {
             ),
             ("docker run --rm -v /workspaces/web:/w $box cat /w/README", "first"),
         ],
+    );
+    assert!(
+        !idle(&farm, "b", "--isolation container").contains("setting up"),
+        "the environment is not used again"
     );
 }
 

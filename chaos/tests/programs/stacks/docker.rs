@@ -162,7 +162,7 @@ with DockerContainer("listed.test/postgres:1").with_exposed_ports(5432).waiting_
         )
         .contains("403")
     });
-    assert_outputs(&farm, "sandbox", &[("docker pull other.test/a", "Forbidden")]);
+    assert_outputs(&farm, "sandbox", &[("docker pull other.test/a", "other.test:443 is refused")]);
 }
 
 #[test]
