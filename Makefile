@@ -107,10 +107,11 @@ demo-inbox: quick ## Claude Code asks, and is answered from the command line, th
 	@chaos/demos/inbox.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" \
 	  "$(UP_DIR)/stratavore-chaos" "$(CACHE)/agents/bin"
 
-demo-sandbox: quick ## Claude Code works unattended in a sandbox, asks before it reaches a new host, finds no key, and outlives its host
-	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
+demo-sandbox: quick ## Claude Code works unattended in a sandbox, tests against a database, finds no key, and outlives its host
+	@chaos/tools/packages.sh demos && chaos/tools/packages.sh postgres && chaos/tools/agents.sh claude
+	@chaos/tools/stacks.sh docker && chaos/tools/unpack.sh docker-registry || echo "going on without Docker" >&2
 	@$(UP_BUILD) --quiet --bin stratavore-stub
-	@chaos/demos/sandbox.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
+	@chaos/demos/sandbox.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin" "$(CACHE)"
 
 demo-workflow: quick ## five tasks, one with three attempts, become one branch on hosts that a pool creates, although the leader dies
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
@@ -208,6 +209,7 @@ bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="fleet events" for some
 	@chaos/tools/packages.sh bench || echo "going on without those" >&2
 	@chaos/tools/unpack.sh etcd etcd-server || echo "going on without etcd" >&2
+	@chaos/tools/unpack.sh docker-registry && chaos/tools/stacks.sh docker || echo "going on without Docker" >&2
 	@chaos/tools/agents.sh claude && chaos/tools/github.sh
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench $(addprefix --only ,$(ONLY))

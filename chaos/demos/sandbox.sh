@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # The real Claude Code works unattended in a sandbox. Its API, an npm registry and a web site are on loopback, so this needs
 # no login and nothing leaves the machine.
-# Usage: sandbox.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
+# With root and `chaos/tools/stacks.sh docker`, its database comes from a Compose file. Otherwise it is the machine's PostgreSQL.
+# Usage: sandbox.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE [CACHE]. Leaves nothing behind. Exit code 0 = every step held.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   # A version manager's stand-in for node would not work with another HOME.
   node_bin=$(dirname "$(node -p process.execPath)")
   own=$(mktemp -d /tmp/svs.XXXXXX)
   exec env -i own="$own" HOME="$own/home" PATH="$(dirname "$(realpath "$1")"):$(realpath "$3"):$node_bin:$PATH" LANG=C.UTF-8 \
-    bash "$(realpath "$0")" "$(realpath "$2")" "$node_bin"
+    bash "$(realpath "$0")" "$(realpath "$2")" "$node_bin" "${4:-}"
 fi
 stub=$1 node_bin=$2 machine=$(dirname "$0")/../machine.sh
+cache=$3 project=$(dirname "$0")/../stacks/projects/compose
 key=sk-ant-made-up-for-the-demonstration
 declare -A started
 
@@ -88,6 +90,31 @@ cat >"$own/registry/fruit" <<END
  "versions": {"1.0.0": {"name": "fruit", "version": "1.0.0", "dist": {"tarball": "http://$registry/fruit-1.0.0.tgz"}}}}
 END
 
+allowed=$registry private=$registry,$site
+cp "$project/test.sh" .
+docker=$cache/stacks/docker
+if [ "$(id -u)" -eq 0 ] && [ -e "$docker/installed" ]; then
+  port=$((${site#*:} - 1))
+  export PATH=$docker/tools/bin:$PATH:$cache/bin SSL_CERT_FILE=$docker/tools/ca.pem STRATAVORE_AGENT__SANDBOX_DOCKER=true
+  echo "{version: 0.1, storage: {filesystem: {rootdirectory: $docker/server/registry}},
+    http: {addr: '127.0.0.4:$port', tls: {certificate: $docker/server/cert.pem, key: $docker/server/key.pem}}}" >"$own/images.yml"
+  docker-registry serve "$own/images.yml" >"$own/images.log" 2>&1 &
+  started[images]=$!
+  for etc in "$own"/{north,south}/etc; do
+    mkdir -p "$etc"
+    printf '127.0.0.1 localhost\n127.0.0.4 listed.test\n' >"$etc/hosts"
+    echo root:1900000:65536 | tee "$etc/subuid" >"$etc/subgid"
+  done
+  sed "s/listed.test/&:$port/" "$project/compose.yaml" >compose.yaml
+  printf 'workspace:\n  services: compose.yaml\n' >.stratavore.yaml
+  allowed+=,@docker,listed.test:$port private+=,127.0.0.4:$port
+  database="which Compose has started in the session's own Docker"
+else
+  PATH=$PATH$(printf ':%s' /usr/lib/postgresql/*/bin)
+  printf 'workspace:\n  setup: initdb -U postgres ~/db\n  refresh: pg_ctl -D ~/db -l /tmp/db.log -o "-k /tmp" start\n' >.stratavore.yaml
+  database="which runs inside the sandbox"
+fi
+
 quietly stratavore up --nodes 3 --agents 1
 # That one sees the files of this machine.
 quietly stratavore hosts cordon agent-1
@@ -99,7 +126,7 @@ for host in north south; do
   grep -o -m 1 "svt1\.[^ '\"]*" "$own/invitation" |
     quietly stratavore-agent join --data-dir "$own/$host/$host" --server "${server#* }" --token-file - --name "$host"
   # The proxy reaches no private address unless the host's operator lists it, and node may be installed outside /usr.
-  STRATAVORE_AGENT__EGRESS_PRIVATE="$registry,$site" STRATAVORE_AGENT__SANDBOX_PATHS="$node_bin,${node_bin%/*}/lib/node_modules" \
+  STRATAVORE_AGENT__EGRESS_PRIVATE="$private" STRATAVORE_AGENT__SANDBOX_PATHS="$node_bin,${node_bin%/*}/lib/node_modules" \
     "$machine" "$own/$host" "$own" stratavore-agent run --data-dir "$own/$host" >>"$own/log" 2>&1 &
   started[$host]=$!
 done
@@ -126,8 +153,8 @@ git init -qb main && git add . && git commit -qm "A shop"
 quietly stratavore new shop --path "$PWD"
 held "Three nodes and two hosts run. An npm registry is at $registry, and a web site at $site."
 
-typed "stratavore projects set shop --allow $registry"
-quietly stratavore projects set shop --allow "$registry"
+typed "stratavore projects set shop --allow $allowed"
+quietly stratavore projects set shop --allow "$allowed"
 typed "stratavore launch shop --from . --isolation sandbox --unattended --chat -- claude"
 quietly stratavore launch shop --from . --isolation sandbox --unattended --chat --detach --hold 20s \
   -e "ANTHROPIC_BASE_URL=$(cat "$own/url")" -- claude
@@ -137,6 +164,10 @@ work "pwd && npm install fruit && node -p 'require(\"fruit\")'"
 [[ $output == /workspace/shop$'\n'*"apples and pears" ]] || fail "the package is not installed"
 ! is_asked || fail "it has asked for something"
 held "Claude Code $(claude --version | cut -d ' ' -f 1) has installed a package from the listed registry on $first, and asked nobody."
+
+work "cat .stratavore.yaml && sh test.sh"
+[[ $output == *"2 tests passed" ]] || fail "the tests do not pass"
+held "The project's tests pass against PostgreSQL, $database."
 
 begin_turn "curl -sS http://$site/prices"
 until_so "the inbox has a question" is_asked
@@ -166,7 +197,7 @@ unset "started[$first]"
 until_so "its files are gone" quietly rm -rf "${own:?}/$first"
 until_so "the session is on the other host" has_moved
 took=$((SECONDS - died))
-work "pwd && npm ci && node -p 'require(\"fruit\")' && curl -sS http://$site/prices"
+work "pwd && sh test.sh && npm ci && node -p 'require(\"fruit\")' && curl -sS http://$site/prices"
 [[ $output == /workspace/shop$'\n'*$'apples and pears\napples cost 3' ]] || fail "it does not go on as before"
 grep -F "npm ci" "$own/requests" | grep -F "npm install fruit" >/dev/null || fail "the conversation is not whole"
 held "After $took s (--hold 20s) it went on at $(session host): at the same path, with its lock file, its conversation and what was allowed."

@@ -23,6 +23,7 @@ case "${1:-}" in
   npm) wanted+=(npm) ;;
   demos) wanted+=(npm unshare tmux curl bwrap) ;;
   history) wanted+=("${history[@]}") ;;
+  postgres) wanted+=(initdb) ;;
   chaos) wanted+=(unshare ip bwrap) ;;
   bench) wanted+=(npm curl chromium "${history[@]}" "${sandboxes[@]}") ;;
   package) wanted+=(venv npm readelf rpmbuild qemu-aarch64 arm-libc) ;;
@@ -37,7 +38,7 @@ case "${1:-}" in
     # Hosts that boot, and networks between them.
     wanted+=(runuser systemd-analyze systemd-nspawn dbus-daemon pam_systemd ssh sshd sudo rpmbuild ip nft tinyproxy)
     ;;
-  *) say "usage: $0 [--no-sudo] build|npm|demos|history|chaos|bench|package|rocksdb|images|stacks|test"; exit 2 ;;
+  *) say "usage: $0 [--no-sudo] build|npm|demos|history|postgres|chaos|bench|package|rocksdb|images|stacks|test"; exit 2 ;;
 esac
 
 any_exists() {

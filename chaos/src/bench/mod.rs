@@ -5,6 +5,7 @@ use std::borrow::Cow;
 pub mod batched;
 pub mod control_rss;
 pub mod crowd;
+pub mod docker;
 pub mod durable;
 pub mod events;
 pub mod failover;
@@ -93,7 +94,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 40] = [
+pub const ALL: [Benchmark; 41] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -112,6 +113,7 @@ pub const ALL: [Benchmark; 40] = [
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "sandbox", run: sandbox::start },
     Benchmark { name: "container", run: sandbox::container },
+    Benchmark { name: "docker", run: docker::start },
     Benchmark { name: "egress", run: sandbox::downloads },
     Benchmark { name: "start", run: |_| start::history() },
     Benchmark { name: "environment", run: |_| start::environment() },

@@ -17,9 +17,9 @@ use stratavore_chaos::sessions::SessionFarm;
 
 use crate::bench::{Effort, Figure};
 
-const PROJECT: &str = "bench";
+pub(super) const PROJECT: &str = "bench";
 /// Prints the time in nanoseconds. It is the wall clock, since an image has no program that prints a monotonic one.
-const NOW: &str = "date +%s%N";
+pub(super) const NOW: &str = "date +%s%N";
 const STARTS: u64 = 15;
 /// The sessions whose memory is measured together. They share the pages of their programs, as on a host in use.
 const TOGETHER: u32 = 10;
@@ -31,7 +31,7 @@ const DOWNLOADS: u64 = 5;
 const DOWNLOAD_MIB: usize = 512;
 
 /// Starts a node with the project. The host comes later, when the farm has its environment.
-fn farm() -> SessionFarm {
+pub(super) fn farm() -> SessionFarm {
     let farm = SessionFarm::around(Plan::default().agents(0).start());
     farm.project(PROJECT);
     farm
@@ -50,7 +50,7 @@ struct Started {
     took: Duration,
 }
 
-fn since(began: SystemTime, stamp: &str) -> Duration {
+pub(super) fn since(began: SystemTime, stamp: &str) -> Duration {
     let stamped = SystemTime::UNIX_EPOCH + Duration::from_nanos(stamp.trim().parse().expect("a time"));
     stamped.duration_since(began).expect("a clock that goes forward")
 }
@@ -84,7 +84,11 @@ fn time_to_start(farm: &SessionFarm, isolation: &str, more: &[&str]) -> Duration
 }
 
 /// The median times of two kinds of start, in milliseconds. The first of each only warms the caches.
-fn in_turns(effort: Effort, one: impl Fn() -> Duration, other: impl Fn() -> Duration) -> (f64, f64) {
+pub(super) fn in_turns(
+    effort: Effort,
+    one: impl Fn() -> Duration,
+    other: impl Fn() -> Duration,
+) -> (f64, f64) {
     let (mut ones, mut others) = (Samples::default(), Samples::default());
     one();
     other();

@@ -195,6 +195,6 @@ pub fn environment() -> Vec<Figure> {
             "s",
             "< 2 s",
         ),
-        Figure::new("ten_sessions_history_and_environment", (all - trees) / one, "copies", "at most 1.2"),
+        Figure::new("ten_sessions_history_and_environment", (all - trees) / one, "copies", ""),
     ]
 }
