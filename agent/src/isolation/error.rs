@@ -77,7 +77,7 @@ impl Error {
             Self::ImageMissing(_) => "check its name and tag".into(),
             Self::ImagePull { image, .. } => format!("check its name, and that the host reaches {}", registry_of(image)),
             Self::ImageBuild(_) => format!("correct the Dockerfile and launch again; {REFUSED_HOSTS}"),
-            Self::Features(_) => REFUSED_HOSTS.into(),
+            Self::Features(_) => format!("check the feature's name, and that the host reaches its registry; {REFUSED_HOSTS}"),
             Self::Setup(_) | Self::AwaitedSetup(_) | Self::NotKept(_) => {
                 "correct the setup, then stop and resume the session; a secret that it needs goes under `workspace.secrets`".into()
             }

@@ -19,6 +19,11 @@ use super::{Error, FileWorker, SandboxContext, say};
 pub(super) const SOCKET: &str = "door.sock";
 /// Holds the variables of a `devcontainer.json`, from the moment that programs can start.
 pub(super) const DEFAULTS_FILE: &str = "defaults.json";
+/// In a sandbox's `/tmp`, until its services have started.
+pub(crate) const STARTING_FILE: &str = ".stratavore-starting";
+/// After this a command runs anyway, since it may be meant to find out what hangs.
+const SERVICES_TIMEOUT: Duration = Duration::from_mins(2);
+const NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// How long a new run's warden may take to open the socket.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -76,8 +81,17 @@ pub(crate) fn exec(
     command: Vec<String>,
 ) -> Result<ExitCode, Error> {
     let mut open_by = Instant::now() + OPEN_TIMEOUT;
+    let mut notice_at = Some(Instant::now() + NOTICE_DELAY);
+    let is_starting = || {
+        let since =
+            context.run.tmp().join(STARTING_FILE).symlink_metadata().and_then(|found| found.modified());
+        since.is_ok_and(|since| since.elapsed().unwrap_or_default() < SERVICES_TIMEOUT)
+    };
     while is_running() && Instant::now() < open_by {
-        let defaults = context.run.read_json(DEFAULTS_FILE);
+        if notice_at.take_if(|at| *at < Instant::now()).is_some() {
+            say("waiting for the session to start; `stratavore logs` shows how far it is");
+        }
+        let defaults = context.run.read_json(DEFAULTS_FILE).filter(|_| !is_starting());
         match defaults.map(|defaults| (open(&context.run), defaults)) {
             Some((Ok(connection), defaults)) => {
                 let exit = start_program(&connection, &context, command, defaults)

@@ -80,10 +80,18 @@ impl Images {
         }
     }
 
+    pub(super) fn remove_all(&self) {
+        let markers = self.data_dir.join("images").read_dir().into_iter().flatten().flatten();
+        let mut names = Vec::from_iter(markers.filter_map(|marker| fs::read_to_string(marker.path()).ok()));
+        // An image goes only after those that were built on it.
+        names.sort_by_key(|name| (!name.starts_with("localhost/"), name.ends_with(":base")));
+        names.iter().for_each(|name| drop(self.runtime.output(&["rmi", name])));
+    }
+
     /// Removes what killed runners have left, and the images beyond the bounds. The runtime refuses those in use. This blocks.
     pub(crate) fn clean_up(&self, kept_max: usize, age_max: Duration) {
         let Ok(markers) = fs::read_dir(self.data_dir.join("images")) else { return };
-        super::container::kept::Kept::clean_up(self);
+        super::container::kept::Kept::clean_up(&self.data_dir);
         let filter = format!("--filter=label={}", self.label());
         self.runtime.command(&["container", "prune", "--force", &filter]).output().ok();
         let aged = markers.flatten().filter_map(|marker| {

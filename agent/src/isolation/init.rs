@@ -105,7 +105,8 @@ fn serve(socket: &Path) -> io::Result<()> {
         .any(|dir| dir.join("git").exists());
     let account = layout.as_ref().map(Account::of);
     let arranged = account.as_ref().zip(layout).map_or(Ok(()), |(account, layout)| account.arrange(&layout));
-    let home_problem = arranged.and(create_skeleton(account.clone())).err().map(|error| error.to_string());
+    let created = create_skeleton(account.clone());
+    let home_problem = arranged.and(created).err().map(|error| error.to_string());
     let upper_dir = account.as_ref().and_then(|_| root::upper_dir());
     let ready = Ready {
         has_shell: Path::new("/bin/sh").exists(),

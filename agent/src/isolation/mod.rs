@@ -29,6 +29,7 @@ pub mod init;
 mod mounts;
 mod name_files;
 pub(crate) mod offer;
+pub mod purge;
 pub mod redirection;
 mod refused_builds;
 pub(crate) mod runtime;
@@ -80,6 +81,8 @@ pub const DELIVER: &str = "environment-deliver";
 pub const WARM: &str = "environment-warm";
 /// As the first argument, this selects the program that commits beside a session's own.
 pub const COMMIT: &str = "session-commit";
+/// As the first argument, this selects the program that tidies up for `stratavore down --purge`.
+pub const PURGE: &str = "containers-purge";
 /// As the first argument, this selects a worker.
 pub const WORKER: &str = "session-files";
 /// It differs from the agent's, so that a user who searches for the agent's process does not find workers.

@@ -28,7 +28,7 @@ use super::environment::{self, Variables};
 use super::images::Images;
 use super::runtime::Container;
 use super::sandbox::{OWN_PROGRAM, SHOWN, workspace};
-use super::setup::{Provided, Steps};
+use super::setup::{Provided, Steps, compose_command};
 use super::start_log::{Phase, StartLog};
 use super::started::{Control, SOCKET, Started};
 use super::toolchains::{self, Toolchains};
@@ -64,15 +64,31 @@ pub(crate) fn run(
     let (started, file, mut steps) =
         warden.open(mounts, kept.as_mut(), &mut log).inspect_err(|_| warden.close_egress())?;
     let defaults = log.time(Phase::Sandbox, |log| warden.begin(&started, &file, log));
+    steps.sidecars = file.sidecars.map(|sidecars| sidecars.services());
+    let services = Vec::from_iter(
+        steps.sidecars.iter().chain(&context.recipe.settings.services).filter(|_| steps.has_docker).cloned(),
+    );
     let command = match program {
-        Program::Command(command) => command,
+        Program::Command(command) => {
+            for services in &services {
+                say(&format!(
+                    "the session rests, and so do its services; `{}` starts them for one command",
+                    compose_command(services, "up --wait")
+                ));
+            }
+            command
+        }
         Program::Session(..) if !started.ready.has_shell => {
             started.finish();
             return Err(Error::NoShell);
         }
         Program::Session(_, plan) => {
             steps.commands.extend(file.start_commands);
-            steps.sidecars = file.sidecars.map(|sidecars| sidecars.services());
+            if !services.is_empty()
+                && let Ok(marker) = File::create_new(context.run.tmp().join(exec_socket::STARTING_FILE))
+            {
+                std::os::unix::fs::fchown(marker, context.sandbox.bubblewrap.uid, None)?;
+            }
             steps.subdirectory = file.folder.and_then(|folder| folder.subdirectory);
             if let Some(problem) = &started.ready.home_problem {
                 log.warn(format!(
@@ -278,12 +294,7 @@ impl<'a> Warden<'a> {
             }
         };
         let links = Vec::from_iter(
-            started
-                .ready
-                .account
-                .iter()
-                .map(|account| account.home_link())
-                .chain(file.layout.tree_link.clone()),
+            started.ready.account.iter().map(|account| account.home_link()).chain(file.layout.links()),
         );
         kept.map(|kept| kept.note(name, links.iter().map(|link| link.path.clone()).collect())).transpose()?;
         if let Some(engine) = &mut engine

@@ -27,6 +27,7 @@ use super::session_dir::{self, RunPlan, SessionDir};
 use super::start_log::{Phase, StartLog};
 use super::work::{Compose, Steward, strays};
 use crate::isolation::SESSION;
+use crate::isolation::exec_socket::STARTING_FILE;
 use crate::isolation::setup::run_command;
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
@@ -139,7 +140,13 @@ fn run_plan(
     let tree = start.tree.clone();
     let secrets = super::work::secret_values(&start);
     let start_services = |log: &mut StartLog, services| {
-        let compose = Compose { services, recipe: &recipe, tree: &tree, secrets: &secrets };
+        let compose = Compose {
+            services,
+            recipe: &recipe,
+            tree: &tree,
+            secrets: &secrets,
+            container_ids: Default::default(),
+        };
         log.time(Phase::Services, |_| compose.start()).into_iter().for_each(|text| log.warn(text));
         compose
     };
@@ -168,6 +175,7 @@ fn run_plan(
     refresh.for_each(|step| set_up(&mut log, step));
     untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
+    steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
     log.complete(&mut start);
     let descriptions = Vec::from_iter(steps.description.into_iter().chain(work.describe_checks()));
     if !descriptions.is_empty() {

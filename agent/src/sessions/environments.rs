@@ -62,7 +62,7 @@ impl Sessions {
     pub(super) async fn keep_spares(self: Arc<Self>) {
         const INTERVAL: Duration = Duration::from_secs(1);
         let disk = crate::machine::disk::Disk::new(self.registry.data_dir().root());
-        while !self.config.environment_overlays {
+        loop {
             tokio::time::sleep(INTERVAL).await;
             let cache = self.environments();
             let free_bytes =

@@ -179,7 +179,9 @@ impl Sessions {
         tokio::spawn(meter::run(Arc::clone(&sessions)));
         tokio::spawn(pressure::run(Arc::clone(&sessions), memory_gauge));
         tokio::spawn(disk_use::run(Arc::clone(&sessions)));
-        tokio::spawn(Arc::clone(&sessions).keep_spares());
+        if !sessions.config.environment_overlays {
+            tokio::spawn(Arc::clone(&sessions).keep_spares());
+        }
         tokio::spawn(notes::send_queued_notes(Arc::clone(&sessions)));
         tokio::spawn(runner_calls::accept_connections(Arc::clone(&sessions)));
         tokio::spawn(questions::receive_answers(Arc::clone(&sessions)));

@@ -108,9 +108,7 @@ impl Sessions {
 
     /// Removes the kept containers of deleted sessions. This blocks.
     pub(super) fn forget_containers(&self) {
-        if let Ok(runtime) = self.offer.runtime.clone() {
-            Kept::clean_up(&Images { runtime, data_dir: self.registry.data_dir().root().into() });
-        }
+        Kept::clean_up(self.registry.data_dir().root());
     }
 
     /// Removes unused images and the containers of killed runners. This blocks.

@@ -107,7 +107,7 @@ pub(super) async fn move_session(
     }
     if report.tree.starts_with("/workspace/") && moved.host != session.host {
         notify(&format!(
-            "{}: its home directory, and what it has installed or stored outside the tree and its worktrees, stay on {}",
+            "{}: its home directory, and what it has installed or stored outside the tree and its worktrees, stay on {}; any volumes of Docker are lost",
             moved.name, session.host
         ));
     }

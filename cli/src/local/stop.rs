@@ -264,9 +264,23 @@ fn salvage_sessions(layout: &Layout) -> std::io::Result<()> {
         layout.root().with_file_name("salvage").join(jiff::Timestamp::now().as_second().to_string());
     for member_dir in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
         let sessions_dir = member_dir.path().join("sessions");
+        let salvaged = salvage_dir.join(member_dir.file_name());
         if std::fs::read_dir(&sessions_dir).is_ok_and(|mut entries| entries.next().is_some()) {
             std::fs::create_dir_all(&salvage_dir)?;
-            std::fs::rename(sessions_dir, salvage_dir.join(member_dir.file_name()))?;
+            std::fs::rename(sessions_dir, &salvaged)?;
+        }
+        if salvaged.exists() || member_dir.path().join("images").exists() {
+            let purge = |agent| {
+                std::process::Command::new(agent)
+                    .arg("containers-purge")
+                    .args([member_dir.path(), salvaged])
+                    .output()
+            };
+            if !super::programs::find("stratavore-agent")
+                .is_ok_and(|agent| purge(agent).is_ok_and(|ran| ran.status.success()))
+            {
+                view::print_message("containers of sessions may be left; `podman ps --all` lists them");
+            }
         }
     }
     if salvage_dir.exists() {

@@ -36,6 +36,13 @@ pub(crate) fn name_of(tree: &Path, dir: &Path) -> Option<PathBuf> {
     Some(Path::new(FOLDER).join(rest))
 }
 
+/// A worktree's name in a checkpoint, as the session knows it.
+#[must_use]
+pub fn worktree_label(name: &str) -> String {
+    let name = name.trim_end_matches('/');
+    name.strip_prefix(FOLDER).map_or_else(|| name.into(), |rest| format!("..{rest}"))
+}
+
 /// Puts the worktrees of a restored tree where they were, and makes git's files name them as a sandbox sees them. `restored_at` is
 /// now a link to the tree, which the sandbox has at `seen_at`. It can be repeated after an interruption.
 pub fn place_worktrees(restored_at: &Path, seen_at: &Path) -> Result<()> {

@@ -56,7 +56,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside};
+pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
 pub use changed_texts::ChangedText;
 pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};

@@ -15,7 +15,7 @@ use crate::git::{bytes_to_path, path_to_bytes, split_at_nul};
 use crate::index::parse_entry;
 use crate::manifest::SUBMODULE_MODE;
 use crate::repository::{Repository, read_regular_file};
-use crate::{FILE_BYTES_MAX, LAYER_MARKER, linked, personal};
+use crate::{FILE_BYTES_MAX, LAYER_MARKER, beside, linked, personal};
 
 /// How a tree and its linked worktrees were before a session worked in them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ impl Baseline {
         let mut digests = BTreeMap::new();
         for dir in linked::worktrees_of(&top).iter().chain([&top.top]) {
             // A person's other worktrees are only noted, since they can be many and are never the session's.
-            let checkout = if dir.starts_with(&top.top) { Checkout::read(&top, dir)? } else { None };
+            let checkout = if is_saved(&top, dir) { Checkout::read(&top, dir)? } else { None };
             let digest = checkout.map(|checkout| checkout.digest()).transpose()?;
             digests.insert(name_of(&top, dir), digest.unwrap_or_default());
         }
@@ -55,7 +55,8 @@ impl Baseline {
 /// The directory with a session's work: `tree`, or a linked worktree in it. See [`locate_work`].
 pub fn work_directory(tree: &Path, baseline: Option<&Baseline>) -> Result<PathBuf> {
     let worktree = locate_work(tree, baseline)?.and_then(|location| location.worktree);
-    Ok(worktree.map_or_else(|| tree.into(), |name| tree.join(name.trim_end_matches('/'))))
+    Ok(worktree
+        .map_or_else(|| tree.into(), |name| beside::on_disk(tree, name.trim_end_matches('/').as_bytes())))
 }
 
 /// The work is at the top if the session has changed anything there, and otherwise in the linked worktree in which it has changed the
@@ -69,9 +70,7 @@ pub fn locate_work(tree: &Path, baseline: Option<&Baseline>) -> Result<Option<Wo
 
 pub(crate) fn locate_in(repository: &Repository, baseline: &Baseline) -> Result<Option<WorkLocation>> {
     let mut dirs = linked::worktrees_of(repository);
-    dirs.retain(|dir| {
-        dir.starts_with(&repository.top) || !baseline.digests.contains_key(&name_of(repository, dir))
-    });
+    dirs.retain(|dir| is_saved(repository, dir) || !baseline.digests.contains_key(&name_of(repository, dir)));
     if dirs.is_empty() {
         return Ok(None);
     }
@@ -87,7 +86,7 @@ pub(crate) fn locate_in(repository: &Repository, baseline: &Baseline) -> Result<
     changed
         .sort_by_cached_key(|checkout| (std::cmp::Reverse(checkout.files_changed()), checkout.name.clone()));
     let is_top_changed = top.has_changed(baseline)?;
-    // Only a worktree in the tree can be checked and handed on.
+    // A checkpoint lacks the files of a worktree whose name is absolute.
     let chosen = changed.iter().find(|checkout| !is_top_changed && !checkout.name.starts_with('/'));
     let work = chosen.unwrap_or(&top);
     let mut elsewhere = Vec::new();
@@ -97,10 +96,7 @@ pub(crate) fn locate_in(repository: &Repository, baseline: &Baseline) -> Result<
         }
         elsewhere.push(match other.name.trim_end_matches('/') {
             "" => "the work that was at the top of the tree before the session began".into(),
-            name => match Path::new(name).strip_prefix(repository.top.with_file_name("")) {
-                Ok(sibling) => format!("the work in the worktree ../{}", sibling.display()),
-                Err(_) => format!("the work in the worktree {name}"),
-            },
+            name => format!("the work in the worktree {}", beside::worktree_label(name)),
         });
     }
     Ok(Some(WorkLocation { worktree: chosen.map(|checkout| checkout.name.clone()), elsewhere }))
@@ -113,8 +109,15 @@ fn open(tree: &Path) -> Result<Option<Repository>> {
     }
 }
 
+/// Whether checkpoints have the files of this worktree.
+fn is_saved(top: &Repository, dir: &Path) -> bool {
+    !name_of(top, dir).starts_with('/')
+}
+
 fn name_of(top: &Repository, dir: &Path) -> String {
-    dir.strip_prefix(&top.top).unwrap_or(dir).join("").to_string_lossy().into_owned()
+    let name =
+        beside::name_of(&top.top, dir).unwrap_or_else(|| dir.strip_prefix(&top.top).unwrap_or(dir).into());
+    name.join("").to_string_lossy().into_owned()
 }
 
 /// The top of a tree, or one linked worktree.

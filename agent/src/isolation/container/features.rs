@@ -76,7 +76,12 @@ pub(crate) fn plan_builds(
         "--workspace-folder",
         INSIDE,
     ]);
-    run_with_progress(command)?;
+    // Its last line is JSON, after a stack trace.
+    let message_in = |text: String| {
+        let outcome: serde_json::Value = serde_json::from_str(&text[text.rfind(r#"{"outcome""#)?..]).ok()?;
+        outcome["message"].as_str().map(|message| io::Error::other(message.to_owned()))
+    };
+    run_with_progress(command).map_err(|error| message_in(error.to_string()).unwrap_or(error))?;
     let dir = dir.canonicalize()?;
     let noted = fs::read_to_string(path_outside(&dir, "builds")?)?;
     noted.split_terminator("\0\0").map(|words| to_build(words.split('\0'), &dir, name)).collect()

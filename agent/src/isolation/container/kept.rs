@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::root::{MOUNTED_DIRS, PROFILE};
 use crate::isolation::images::Images;
+use crate::isolation::runtime::Runtime;
 use crate::isolation::sandbox::HOME;
 use crate::isolation::start_log::StartLog;
 
 /// In a run's directory. It has [`super::root::upper_dir`].
 pub(crate) const UPPER_DIR_FILE: &str = "upper.json";
+const RECORD_FILE: &str = "record.json";
 /// The runtime and the first process make these in every container.
 const GENERATED: [&str; 9] = [
     "/etc/hosts",
@@ -35,10 +37,18 @@ struct Record {
     /// The image to which the changes belong.
     base: String,
     has_changes: bool,
+    /// For a purge, which has no configuration.
+    runtime: Option<Runtime>,
     /// The container that is not settled yet.
     container: Option<String>,
     /// Where it has links to the session's files. It is empty until the container has started.
     links: Vec<PathBuf>,
+}
+
+impl Record {
+    fn read(file: &Path) -> Self {
+        fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+    }
 }
 
 /// The changes of one session.
@@ -56,9 +66,8 @@ impl Kept {
         let dir = images.data_dir.join("containers").join(session);
         fs::create_dir_all(&dir)?;
         let lock = Some(File::open(&dir)?).filter(|lock| lock.try_lock().is_ok());
-        let file = dir.join("record.json");
-        let record =
-            fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+        let file = dir.join(RECORD_FILE);
+        let record = Record::read(&file);
         Ok(Self { images, image: format!("localhost/stratavore/{session}:kept"), file, record, lock })
     }
 
@@ -90,6 +99,7 @@ impl Kept {
         }
         self.record.container = Some(container.into());
         self.record.links = links;
+        self.record.runtime = Some(self.images.runtime.clone());
         self.save().map(|()| self.lock.is_some())
     }
 
@@ -118,16 +128,21 @@ impl Kept {
     }
 
     /// Removes what belongs to sessions that have no files on this host any more. This blocks.
-    pub(crate) fn clean_up(images: &Images) {
-        for entry in images.data_dir.join("containers").read_dir().into_iter().flatten().flatten() {
-            if !images.data_dir.join("sessions").join(entry.file_name()).exists()
-                && let Ok(mut kept) = Self::open(images.clone(), &entry.file_name().to_string_lossy())
-                && kept.lock.is_some()
+    pub(crate) fn clean_up(data_dir: &Path) {
+        for entry in data_dir.join("containers").read_dir().into_iter().flatten().flatten() {
+            if data_dir.join("sessions").join(entry.file_name()).exists() {
+                continue;
+            }
+            if let Some(runtime) = Record::read(&entry.path().join(RECORD_FILE)).runtime
+                && let Ok(mut kept) = Self::open(
+                    Images { runtime, data_dir: data_dir.into() },
+                    &entry.file_name().to_string_lossy(),
+                )
             {
                 kept.remove_container();
-                images.runtime.output(&["rmi", &kept.image]).ok();
-                fs::remove_dir_all(entry.path()).ok();
+                kept.images.runtime.output(&["rmi", &kept.image]).ok();
             }
+            fs::remove_dir_all(entry.path()).ok();
         }
     }
 }

@@ -10,6 +10,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+/// Where the specification puts a tree by default.
+pub(super) const WORKSPACES: &str = "/workspaces";
+
 /// A user and a group, as a container numbers them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ids {
@@ -35,8 +38,20 @@ pub(crate) struct Layout {
     /// The image's own `HOME`.
     pub(super) home: Option<PathBuf>,
     pub(super) tree_link: Option<Link>,
+    /// Where the file mounts the tree again, or a part of it.
+    pub(super) mount_links: Vec<Link>,
     /// Where `devcontainer.json` wants volumes. Ordinary directories are kept just as well.
     pub(super) volumes: Vec<PathBuf>,
     /// An environment is about to bring the home.
     pub(super) awaits_home: bool,
+}
+
+impl Layout {
+    pub(super) fn links(&self) -> impl Iterator<Item = Link> {
+        // So that `cd ../side` finds what `git worktree add ../side` has made.
+        let parent = self.tree_link.as_ref().filter(|link| link.path.parent() == Some(WORKSPACES.as_ref()));
+        let parent =
+            parent.map(|_| Link { path: WORKSPACES.into(), target: super::sandbox::WORKSPACE.into() });
+        parent.into_iter().chain(self.tree_link.iter().chain(&self.mount_links).cloned())
+    }
 }

@@ -79,7 +79,7 @@ impl Account {
             fs::write(PROFILE, crate::isolation::toolchains::profile()).ok();
         }
         // The tree's place can be in the home, and is then copied with it.
-        let mut results = Vec::from_iter(layout.tree_link.iter().map(Link::create));
+        let mut results = Vec::from_iter(layout.links().map(|link| link.create()));
         results.extend((!layout.awaits_home).then(|| self.copy_home()));
         results.extend(
             [self.home_link(), Link { path: HOME.into(), ..self.home_link() }].iter().map(Link::create),
@@ -122,11 +122,11 @@ fn is_replaceable(path: &Path) -> bool {
 impl Link {
     fn create(&self) -> io::Result<()> {
         let path = self.path.components().as_path();
-        if path.canonicalize().is_ok_and(|real| real == self.target) {
+        if [path.read_link(), path.canonicalize()].iter().flatten().any(|found| *found == self.target) {
             return Ok(());
         }
         if is_replaceable(path) {
-            fs::remove_dir_all(path).ok();
+            fs::remove_dir_all(path).or_else(|_| fs::remove_file(path)).ok();
         }
         fs::create_dir_all(path.with_file_name("")).and_then(|()| symlink(&self.target, path)).map_err(
             |error| {

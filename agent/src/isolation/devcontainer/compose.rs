@@ -77,7 +77,7 @@ impl Sidecars {
         let mut others = Map::new();
         for (name, service) in fields(&services).filter(|(name, _)| *name != own) {
             let mut service = service.as_object()?.clone();
-            service.retain(|key, _| !["networks", "links"].contains(&key.as_str()));
+            service.retain(|key, _| !["networks", "links", "ulimits"].contains(&key.as_str()));
             service.get_mut("depends_on").and_then(Value::as_object_mut).map(|names| names.remove(own));
             if owner_of(name) == owner_of(own) {
                 service.retain(|key, _| !["ports", "expose", "hostname"].contains(&key.as_str()));
@@ -136,6 +136,9 @@ impl DevContainer {
                 .filter(|source| items(&service["volumes"]).iter().any(|own| own["source"] == *source));
             self.left_out.extend(shared.map(|source| format!("sharing the volume {source} with {name}")));
         }
+        // A rootless engine cannot raise them, and would not start the service.
+        let limited = fields(&model["services"]).filter(|(_, other)| !other["ulimits"].is_null());
+        self.left_out.extend(limited.map(|(other, _)| format!("ulimits of the service {other}")));
         self.sidecars = Sidecars::new(model, name, &json["runServices"]);
 
         let mut build = service["build"].clone();

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use stratavore_adapter::shell::quote;
 
-use super::{DevContainer, fields, items, pairs, texts};
+use super::{DevContainer, Link, fields, items, pairs, texts};
 
 const LABEL: &str = "devcontainer.metadata";
 /// They build the environment, in this order.
@@ -150,9 +150,24 @@ impl DevContainer {
                             .tree_link
                             .as_ref()
                             .is_some_and(|link| link.path.starts_with(&target)) => {}
+                Some(source) if source.starts_with(&self.tree) && self.is_free(&target) => {
+                    self.layout.mount_links.push(Link { path: target, target: source })
+                }
                 _ => drop(self.left_out.insert(format!("the mount at {}", target.display()))),
             }
         }
+    }
+
+    /// Whether a link at `path` would be in nobody's way, and not among the session's work.
+    fn is_free(&self, path: &Path) -> bool {
+        let mut taken = self
+            .layout
+            .tree_link
+            .iter()
+            .chain(&self.layout.mount_links)
+            .map(|link| &link.path)
+            .chain([&self.tree]);
+        path.is_absolute() && !taken.any(|other| path.starts_with(other) || other.starts_with(path))
     }
 
     fn add_run_arguments<'a>(&mut self, mut words: impl Iterator<Item = &'a str>) {

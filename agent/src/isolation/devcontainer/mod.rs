@@ -21,7 +21,7 @@ use self::merge::{Mount, Probe};
 pub(super) use self::variables::with_image_variables;
 use self::variables::{map_texts, without_variables};
 use super::Error;
-use super::container::{Layout, Link};
+use super::container::{Layout, Link, WORKSPACES};
 use super::environment::Variables;
 use super::sandbox::WORKSPACE;
 
@@ -141,11 +141,11 @@ impl DevContainer {
         let named = self.expand(&json["workspaceFolder"]);
         let Some(path) = named.as_str().map(PathBuf::from).or_else(|| targets.last().cloned()) else {
             // Scripts rely on the specification's default.
-            let path = Path::new("/workspaces").join(self.tree.file_name().unwrap_or_default());
+            let path = Path::new(WORKSPACES).join(self.tree.file_name().unwrap_or_default());
             self.layout.tree_link = Some(Link { path, target: self.tree.clone() });
             return;
         };
-        let usual = path.ancestors().find(|dir| dir.parent() == Some(Path::new("/workspaces")));
+        let usual = path.ancestors().find(|dir| dir.parent() == Some(Path::new(WORKSPACES)));
         let top = usual
             .or_else(|| targets.iter().map(PathBuf::as_path).rfind(|target| path.starts_with(target)))
             .unwrap_or(&path);

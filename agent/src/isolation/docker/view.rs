@@ -21,6 +21,8 @@ pub(crate) const SESSION_DIRS: [&str; 4] = ["/workspace", HOME, "/tmp", "/var/tm
 /// The host's programs, and of its settings only what those need. A session in a container has none of the host's `/etc`.
 const SYSTEM_PATHS: &str = "/usr /bin /sbin /lib /lib64 /nix/store /etc/alternatives /etc/ld.so.cache /etc/protocols \
     /etc/localtime /etc/timezone /etc/os-release /etc/ssl/certs /etc/pki/ca-trust /etc/ca-certificates /var/lib/ca-certificates";
+/// Many images want their tree below it.
+const SOURCES: &str = "/usr/src";
 /// A copy of the host agent's `SSL_CERT_FILE`, if it has one.
 pub(super) const CERTIFICATES: &str = "/etc/certificates.pem";
 
@@ -72,10 +74,17 @@ pub(super) fn prepare(
         command.args(["--dir", dir]);
     }
     // Compose names the sources of mounts by the paths that the session uses.
+    let sources = Some(SOURCES).filter(|dir| Path::new(dir).is_dir());
+    command.args(sources.iter().flat_map(|dir| ["--tmpfs", dir]));
+    // The image chooses them, so none may lead bubblewrap through another link, or into a directory of the host.
     let is_free = |path: &Path| {
-        let mut taken = SYSTEM_PATHS.split(' ').chain(SESSION_DIRS).chain(["/etc", "/var/lib", "/var/run"]);
-        !taken.any(|dir| path.starts_with(dir) || Path::new(dir).starts_with(path))
-            && !links.iter().any(|other| path != other.path && path.starts_with(&other.path))
+        let own = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/run", store::OWN, store::OF_ENVIRONMENT];
+        let mut taken = SYSTEM_PATHS.split(' ').chain(SESSION_DIRS).chain(own);
+        let is_source = path.parent().zip(sources).is_some_and(|(parent, dir)| parent.starts_with(dir));
+        (is_source || !taken.any(|dir| path.starts_with(dir) || Path::new(dir).starts_with(path)))
+            && path.is_absolute()
+            && path.iter().all(|part| part != "..")
+            && links.iter().filter(|other| path.starts_with(&other.path)).count() == 1
     };
     for Link { path, target } in links.iter().filter(|link| is_free(&link.path)) {
         command.arg("--symlink").args([target, path]);

@@ -59,6 +59,12 @@ pub(crate) struct About {
 }
 
 impl About {
+    pub(crate) fn remove_image(&self) {
+        self.committed_with
+            .iter()
+            .for_each(|runtime| drop(runtime.command(&["rmi", &self.own_image()]).output()));
+    }
+
     pub(super) fn own_image(&self) -> String {
         format!("localhost/stratavore/environment:{}", self.id)
     }
@@ -205,12 +211,7 @@ impl Cache {
         }
         drop(lock);
         debris.iter().for_each(|(dir, _)| drop(force_remove_dir(dir)));
-        for about in unwanted {
-            about
-                .committed_with
-                .iter()
-                .for_each(|runtime| drop(runtime.command(&["rmi", &about.own_image()]).output()));
-        }
+        unwanted.iter().for_each(About::remove_image);
     }
 }
 

@@ -43,10 +43,12 @@ impl Cache {
             if !is_wanted {
                 fs::rename(dir.join(READY), dir.join(UNFINISHED)).ok();
             }
-            outcome = outcome.and(force_remove_dir(&dir.join(UNFINISHED)));
-            if is_wanted && !has_spare(about) {
-                outcome = outcome.and(make(&dir, about));
-            }
+            let result = if is_wanted && !has_spare(about) {
+                make(&dir, about)
+            } else {
+                force_remove_dir(&dir.join(UNFINISHED))
+            };
+            outcome = outcome.and(result);
         }
         outcome
     }

@@ -503,7 +503,7 @@ fn describe_failure(exit: &Exit) -> Option<String> {
         "signaled" => exit.signal.map(|signal| format!("ended by signal {signal}")),
         "oom" => Some("ran out of memory".into()),
         "disk_limit" => Some(
-            "its files passed the host's agent.session_disk_bytes; remove some with `exec`, then resume it"
+            "its tree, home, /tmp and Docker together passed the host's agent.session_disk_bytes; remove files with `exec`, then resume it"
                 .into(),
         ),
         "disk_full" => {

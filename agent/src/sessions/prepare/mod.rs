@@ -88,7 +88,8 @@ pub(super) async fn prepare(
         );
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
-    if !is_same_tree && (journal.previous_run.is_some() || journal.turns > 0) {
+    let is_fork = journal.pinned.as_ref().is_some_and(|pinned| pinned.session != session_dir.session);
+    if !is_same_tree && (journal.previous_run.is_some() || is_fork) {
         preparation.name_what_has_stayed();
     }
     Box::pin(preparation.pin(&journal)).await?;

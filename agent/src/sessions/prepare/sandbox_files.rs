@@ -36,10 +36,9 @@ impl Preparation<'_> {
                 "only the tree and its git worktrees have come along, and not the home directory or other files",
             ),
             sandbox.runtime.as_ref().map(|_| "system packages that the session has installed are missing"),
-            sandbox
-                .docker
-                .as_ref()
-                .map(|_| "Docker's volumes have stayed too, so services start without the session's data"),
+            sandbox.docker.as_ref().map(
+                |_| "Docker's containers and volumes are new, so services start without the session's data",
+            ),
             self.plan.setup.as_ref().map(|_| "what the project's setup installs is made again"),
         ];
         let text = Vec::from_iter(parts.into_iter().flatten()).join("; ");

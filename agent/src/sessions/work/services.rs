@@ -2,6 +2,8 @@
 //!
 //! Compose's own `--wait` fails for a service that has done its job and exited, such as a migration, and names no cause.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,7 +35,8 @@ const FORMAT: &str = concat!(
 const USUAL_MOUNTS: [&str; 4] =
     ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime", "/etc/timezone"];
 /// The remedies for words in Compose's output.
-const ADVICE: [(&str, &str); 4] = [
+const ADVICE: [(&str, &str); 5] = [
+    ("setting rlimit", "a rootless engine cannot raise `ulimits`; reset them in a further Compose file"),
     ("Stratavore: registry-1.docker.io", "@docker-hub allows all hosts of Docker Hub"),
     (
         "mount source path",
@@ -88,8 +91,10 @@ impl Container {
     }
 
     fn warnings(&self) -> impl Iterator<Item = String> {
-        let is_expected =
-            |path: &str| SESSION_DIRS.iter().chain(&USUAL_MOUNTS).any(|dir| Path::new(path).starts_with(dir));
+        let is_expected = |path: &str| {
+            let real = Path::new(path).canonicalize().unwrap_or_else(|_| path.into());
+            USUAL_MOUNTS.contains(&path) || SESSION_DIRS.iter().any(|dir| real.starts_with(dir))
+        };
         self.binds.iter().flatten().filter(move |path| !is_expected(path)).map(|path| {
             format!("the service {:.60} mounts {path:.200}, and gets only what a sandbox has there, not the host's files", self.service)
         })
@@ -103,16 +108,37 @@ pub(crate) struct Compose<'a> {
     pub(crate) recipe: &'a Recipe,
     pub(crate) tree: &'a Path,
     pub(crate) secrets: &'a [String],
+    /// As of the last time that all were ready.
+    pub(crate) container_ids: RefCell<BTreeSet<String>>,
 }
 
 impl Steward<'_> {
     /// The finding stands in for the checks, which would say nothing about the files.
     pub(super) fn ensure_services(&self) -> Result<(), Finding> {
-        let Some(Failure { cause, output }) = self.services.iter().find_map(|compose| compose.up().err())
-        else {
-            return Ok(());
-        };
-        Err(Finding::new("workspace.services", format!("is not ready: {cause}"), Some(output)))
+        let mut refresh = None;
+        for compose in &self.services {
+            let before = compose.container_ids.borrow().clone();
+            compose.up().map_err(|Failure { cause, output }| {
+                Finding::new("workspace.services", format!("is not ready: {cause}"), Some(output))
+            })?;
+            // A new container can have an empty database.
+            if before != *compose.container_ids.borrow() {
+                refresh = compose
+                    .recipe
+                    .settings
+                    .refresh
+                    .as_ref()
+                    .map(|command| (command, compose.recipe.timeout()));
+            }
+        }
+        if let Some((command, timeout)) = refresh {
+            let failure = checks::run(command, &self.start.tree, timeout, &self.secrets).result.failure;
+            say(&format!(
+                "a service is new, so `workspace.refresh` has run again{}{failure}",
+                if failure.is_empty() { "" } else { ", and " }
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -173,6 +199,7 @@ impl Compose<'_> {
             }
             let Some(late) = containers.iter().find(|container| container.readiness() == Readiness::Starting)
             else {
+                self.container_ids.replace(containers.iter().map(|container| container.id.clone()).collect());
                 return Ok(containers.iter().flat_map(Container::warnings).collect());
             };
             if began.elapsed() > timeout {

@@ -37,12 +37,12 @@ impl Steward<'_> {
         }
         let is_due = self.work.owns_tree && (is_checked || location.elsewhere.len() > others.len());
         let Some(name) =
-            location.worktree.as_deref().filter(|_| is_due).map(|name| name.trim_end_matches('/'))
+            location.worktree.as_deref().filter(|_| is_due).map(stratavore_checkpoint::worktree_label)
         else {
             return Ok(None);
         };
         guard::unmask(top)?;
-        let merged = merge_into_top(top, Git(&top.0.join(name)));
+        let merged = merge_into_top(top, Git(&top.0.join(&name)));
         self.guard.as_ref().map(Guard::mask).transpose()?;
         if let Err(error) = merged {
             return finding(format!("cannot bring {name} together with the rest of the tree: {error}"));

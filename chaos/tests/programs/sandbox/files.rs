@@ -94,3 +94,22 @@ fn x6_a_link_in_place_of_the_tree_or_the_home_leads_the_host_nowhere() {
     }
     assert_eq!(farm.on_host("ls -A private; stat -c %u private"), "file\n0\n");
 }
+
+#[test]
+fn work_in_a_worktree_beside_the_tree_is_checked_pulled_and_forked() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop("printf '#!/bin/sh\\ntest -e work' >check; chmod +x check; git add .; git commit -qm check");
+    for (name, flags) in [("checked", "--check ./check"), ("plain", "")] {
+        let script = "git worktree add -q ../side; echo done >../side/work";
+        let (runner, logs) = farm.outcome(&format!("--name {name} --isolation sandbox {flags}"), script);
+        assert_eq!(runner["exit"]["code"], 0, "{logs}");
+        farm.await_session(name, "closed", |session| session["closed"] == true);
+    }
+    farm.cli(&words("fork plain --name copy --detach")).ok();
+    farm.await_session("copy", "closed", |session| session["closed"] == true);
+    farm.cli(&words("logs copy")).says(&["not the home directory"]);
+    for name in ["checked", "plain", "copy"] {
+        farm.cli(&["pull", name]).ok();
+        assert_eq!(farm.laptop(&format!("git diff --name-only HEAD stratavore/{name}")), "work\n");
+    }
+}

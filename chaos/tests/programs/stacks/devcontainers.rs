@@ -95,6 +95,7 @@ fn features_come_from_a_registry_and_from_the_repository() {
                 "echo $TINY; cat /etc/tiny /etc/own ~/order; stat -c %U /run/entered",
                 "set\nhello for dev\n42\nfeature\nfile\nroot",
             ),
+            ("cd /workspaces/web; git worktree add -q ../side; cd ../side; pwd", "/workspaces/side"),
             ("docker run --rm -v /workspaces/web:/w $box cat /w/README", "first"),
         ],
     );
@@ -114,23 +115,23 @@ fn the_other_services_of_a_compose_devcontainer_run_under_their_names() {
         r#"services:
   app:
     build: {context: .devcontainer, args: {WORD: "${WORD}"}}
-    volumes: [".:/app", "~/.ssh:/home/dev/.ssh"]
+    volumes: [".:/usr/src/app", "./README:/etc/motd", "~/.ssh:/home/dev/.ssh"]
     environment: {PGHOST: db, PGUSER: postgres, PRICE: "$$5"}
     command: sleep infinity
     cap_add: [SYS_ADMIN]
     depends_on: [db]
-  files: {image: "listed.test/box:1", init: true, command: httpd -fh /w, volumes: [".:/w"], depends_on: [app]}
+  files: {image: "listed.test/box:1", init: true, command: httpd -fh /w, volumes: [".:/w"], depends_on: [app], ulimits: {memlock: -1}}
   near: {image: "listed.test/box:1", init: true, command: httpd -fp 81 -h /etc, network_mode: "service:app"}
 "#,
     );
     farm.write(".devcontainer/devcontainer.json", r#"{
-      "dockerComposeFile": ["../compose.yaml", "more.yaml"], "service": "app", "workspaceFolder": "/app",
+      "dockerComposeFile": ["../compose.yaml", "more.yaml"], "service": "app", "workspaceFolder": "/usr/src/app",
       "postCreateCommand": "psql -c 'create table seeded as select 42'", "postStartCommand": "psql -Atc 'table seeded' >/tmp/started"
     }"#);
     for name in ["cold", "warm"] {
         let output = idle(&farm, name, "--isolation container");
         assert!(
-            output.contains("left out: cap_add of the service app, the mount at /home/dev/.ssh\n")
+            output.contains("left out: cap_add of the service app, the mount at /home/dev/.ssh, ulimits of the service files\n")
                 && !output.contains("not ready"),
             "{output}"
         );
@@ -141,7 +142,8 @@ fn the_other_services_of_a_compose_devcontainer_run_under_their_names() {
             &farm,
             name,
             &[
-                ("echo $WORD $PRICE $(pwd) $(cat /tmp/started)", "built $5 /app 42"),
+                ("echo $WORD $PRICE $(pwd) $(cat /tmp/started)", "built $5 /usr/src/app 42"),
+                ("cat /etc/motd; docker run --rm -v $PWD:/w $box cat /w/README", "first\nfirst"),
                 (&fetch("http://files/README"), "first"),
                 (&fetch("http://localhost:81/hosts"), " db"),
                 ("docker exec devcontainer-files-1 wget -qO- app:81/hosts", " db"),

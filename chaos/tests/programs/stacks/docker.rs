@@ -77,7 +77,8 @@ fn postgres_by_compose_gives_the_same_at_every_level_warm_and_after_a_move() {
 
         farm.rest(name);
         farm.cli(&["resume", name, "--detach"]).ok();
-        passes(&farm, name);
+        // `exec` waits for the services.
+        farm.await_session(name, "running", |session| session["state"] == "running");
         assert_eq!((count(&farm, name).as_str(), farm.pulls()), ("1\n", pulls));
     }
     farm.add_host();
@@ -224,9 +225,11 @@ fn a_service_that_is_not_ready_is_named_with_its_cause() {
 #[test]
 fn services_are_up_again_for_the_checks_and_a_broken_one_fails_the_task() {
     let Some(farm) = start() else { return };
-    farm.write(".stratavore.yaml", &format!("workspace:\n  services: compose.yaml\nchecks: {TEST}\n"));
+    farm.write(".stratavore.yaml", &format!("workspace:\n  services: compose.yaml\n  refresh: {SQL} 'create table notes ()'\nchecks: {SQL} 'table notes'\n"));
     farm.laptop("git add .; git commit -qm services");
-    for (work, code) in [("docker compose down", 0), ("echo '    command: ls /none' >>compose.yaml", 10)] {
+    for (work, code) in
+        [("docker compose down --volumes", 0), ("echo '    command: ls /none' >>compose.yaml", 10)]
+    {
         let id = text(
             &farm.launch("web", &words("--from . --no-tty --isolation sandbox"), &["sh", "-c", work]),
             "id",
@@ -299,4 +302,16 @@ fn x7_an_image_with_a_secret_is_in_no_environment() {
         farm.laptop(&format!("grep -rl made-up-npm {}/environments || true", farm.data().display())),
         ""
     );
+}
+
+#[test]
+fn a_purge_leaves_no_image_and_only_files_that_git_can_read_and_their_owner_remove() {
+    let Some(farm) = start() else { return };
+    idle(&farm, "a", LEVELS[1].1);
+    farm.beside("a", "git worktree add -q ../side; sudo install -dm 700 private; sudo touch private/a /etc/a; docker pull -q listed.test/box:1");
+    farm.rest("a");
+    farm.beside("a", "test -e /etc/a");
+    let script = "export XDG_RUNTIME_DIR=/run/user/$(id -u); mv data/sessions salvage; stratavore-agent containers-purge ~/data ~/salvage; podman ps -aq; podman images | grep stratavore || true
+        git -C salvage/*/container/workspace/side log -1 --format=%s; rm -rf salvage";
+    assert_eq!(farm.on_host(script), "more\n");
 }

@@ -124,6 +124,19 @@ impl Farm {
         self.disk(0).join(DATA)
     }
 
+    /// Runs a script in the home of host-0, as its user.
+    #[track_caller]
+    pub(super) fn on_host(&self, script: &str) -> String {
+        let id = stratavore_chaos::farm::text(
+            &self.launch("web", &words("--no-tty --workdir /home/tester"), &["sh", "-ec", script]),
+            "id",
+        );
+        drop(self.cli(&["wait", &id]));
+        let logs = self.cli(&["logs", &id]).ok();
+        assert_eq!(self.runner(&id)["exit"]["code"], 0, "{logs}");
+        logs.stdout
+    }
+
     pub(super) fn write(&self, name: &str, content: &str) {
         write(&self.work().join(name), content);
     }
