@@ -30,6 +30,9 @@ for dir in /run/docker /run/containerd /etc/docker; do mount -t tmpfs -o mode=75
 if init=$(command -v docker-init); then cp "$init" /run/docker/init; set -- "$@" --init-path=/run/docker/init; fi
 sh -c 'LISTEN_PID=$$ LISTEN_FDS=1 exec "$@" 3<&0 </dev/null' sh "$@"
 exit"#;
+/// From version 28 on, a rootless dockerd asks RootlessKit's API how to publish ports. Here they need no help, as the network is the session's.
+const ROOTLESSKIT_DIR: &str = "/run/rootlesskit";
+const ROOTLESSKIT_INFO: &str = r#"{"apiVersion": "1.1.1", "version": "none", "networkDriver": {"driver": "host"}, "portDriver": {"driver": "none"}}"#;
 const READY_LINE: &str = "API listen on";
 const LOG_BYTES_MAX: u64 = 1 << 20;
 /// After a failed start, clients are told the cause for this long. One command makes several requests.
@@ -54,6 +57,11 @@ fn serve() -> io::Result<()> {
     move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))?;
     crate::machine::user::switch_user(0)?;
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    fs::create_dir(ROOTLESSKIT_DIR)?;
+    let api = UnixListener::bind(Path::new(ROOTLESSKIT_DIR).join("api.sock"))?;
+    std::thread::Builder::new().spawn(move || {
+        api.incoming().flatten().for_each(|client| drop(answer(client, "200 OK", ROOTLESSKIT_INFO)))
+    })?;
     wire::send(&init, &(), &[])?;
 
     let listener = UnixListener::from(listener);
@@ -85,6 +93,7 @@ fn run_daemon(listener: &UnixListener) -> io::Result<ExitStatus> {
     command
         .env("PATH", format!("{BIN}:{DEFAULT_PATH}"))
         .env("HOME", "/run/docker")
+        .env("ROOTLESSKIT_STATE_DIR", ROOTLESSKIT_DIR)
         .env("XDG_RUNTIME_DIR", "/run/docker");
     command
         .envs(proxy_variables())
@@ -128,22 +137,25 @@ fn run_daemon(listener: &UnixListener) -> io::Result<ExitStatus> {
 /// Answers as dockerd does when a request fails.
 fn refuse_clients(listener: &UnixListener, message: &str) {
     let body = serde_json::json!({ "message": message }).to_string();
-    let head = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close";
-    let refuse = |mut client: UnixStream| {
-        client.set_read_timeout(Some(REFUSAL_TIME))?;
-        let mut method = [0; 4];
-        client.read_exact(&mut method)?;
-        write!(
-            client,
-            "{head}\r\nContent-Length: {}\r\n\r\n{}",
-            body.len(),
-            if &method == b"HEAD" { "" } else { &body }
-        )?;
-        client.shutdown(Shutdown::Write)?;
-        io::copy(&mut client, &mut io::sink())
-    };
     let began = Instant::now();
     while REFUSAL_TIME.checked_sub(began.elapsed()).is_some_and(|left| has_client(listener, Some(left))) {
-        listener.accept().and_then(|(client, _)| refuse(client)).ok();
+        listener.accept().and_then(|(client, _)| answer(client, "503 Service Unavailable", &body)).ok();
     }
+}
+
+/// Gives any request this JSON.
+fn answer(mut client: UnixStream, status: &str, body: &str) -> io::Result<()> {
+    client.set_read_timeout(Some(REFUSAL_TIME))?;
+    let mut method = [0; 4];
+    client.read_exact(&mut method)?;
+    write!(
+        client,
+        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    )?;
+    if &method != b"HEAD" {
+        client.write_all(body.as_bytes())?;
+    }
+    client.shutdown(Shutdown::Write)?;
+    io::copy(&mut client, &mut io::sink()).map(drop)
 }

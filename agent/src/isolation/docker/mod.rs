@@ -83,6 +83,8 @@ impl Docker {
         let mut servers =
             require(&["dockerd", "docker-proxy", "containerd", "containerd-shim-runc-v2", "runc"])?;
         servers.extend(find("docker-init"));
+        // Up to version 27, dockerd insists that a program of this name exists.
+        servers.insert("rootlesskit-docker-proxy".into(), servers["docker-proxy"].clone());
         let mut clients = require(&["docker"])?;
         clients.extend([COMPOSE, "docker-buildx"].into_iter().filter_map(find_plugin));
         check_subordinate_ids()?;

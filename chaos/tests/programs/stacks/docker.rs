@@ -242,7 +242,7 @@ fn services_are_up_again_for_the_checks_and_a_broken_one_fails_the_task() {
 #[test]
 fn an_engine_is_paused_restarted_and_removed_with_all_that_its_users_own() {
     let Some(farm) = start() else { return };
-    let ticks = "docker run -d -u 70 -v /tmp:/t $box sh -c 'while :; do echo >>/t/ticks; sleep 0.05; done'; until test -s /tmp/ticks; do sleep 0.1; done";
+    let ticks = "docker run -d -u 70 -v /tmp:/t $box sh -c 'while :; do echo >>/t/ticks; sleep 0.05; done' && until test -s /tmp/ticks; do sleep 0.1; done";
     for (name, flags) in LEVELS {
         idle(&farm, name, flags);
         assert_outputs(&farm, name, &[(ticks, "")]);
