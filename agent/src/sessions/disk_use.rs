@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::{SessionRun, Sessions, now_ms, run_blocking};
 use crate::isolation::container::kept::UPPER_DIR_FILE;
+use crate::isolation::setup::BUILD_DIR_FILE;
 use crate::machine::disk::{Disk, Space};
 use crate::shim::{DISK_FULL, DISK_LIMIT};
 
@@ -72,8 +73,8 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
             stopped_at_ms = now_ms() + IDLE_INTERVAL.as_secs() * 1000;
         }
         let largest = usages.iter().map(|usage| usage.bytes).max().unwrap_or(0);
-        let for_limit =
-            limit.map_or(0, |limit| space.available.saturating_sub(limit.saturating_sub(largest)));
+        let for_limit = limit
+            .map_or(0, |limit| space.available.saturating_sub(limit.saturating_sub(largest).max(limit / 20)));
         due_below = for_limit.max(if is_scarce { space.available / 4 * 3 } else { space.scarce_below() });
         due_at = began + began.elapsed() * TIME_DIVISOR;
     }
@@ -98,6 +99,7 @@ async fn usage_of(run: &SessionRun, since_ms: u64) -> Usage {
     let session_dir = run.session_dir.clone();
     let run_dir = run.run_dir();
     let measure = move || {
+        let of_build = run_dir.as_ref().and_then(|dir| dir.read_json::<PathBuf>(BUILD_DIR_FILE));
         let of_container = run_dir
             .and_then(|dir| dir.read_json::<PathBuf>(UPPER_DIR_FILE))
             .filter(|dir| dir.is_absolute() && (dir.ends_with("diff") || dir.ends_with("fs")));
@@ -105,7 +107,7 @@ async fn usage_of(run: &SessionRun, since_ms: u64) -> Usage {
         let entries =
             session_dir.root.read_dir()?.flatten().map(|entry| entry.path()).filter(|path| *path != shared);
         let of_account = session_dir.owner.account().map(|_| session_dir.writable_dir());
-        Ok(measure(&Vec::from_iter(entries.chain(of_account).chain(of_container)), since_ms)?)
+        Ok(measure(&Vec::from_iter(entries.chain(of_account).chain(of_container).chain(of_build)), since_ms)?)
     };
     let measured = run_blocking(measure).await;
     measured

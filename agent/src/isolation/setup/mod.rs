@@ -35,6 +35,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Where a session finds its environment, and a build the session's `/workspace`.
 const ENVIRONMENT: &str = "/run/environment";
 const SOURCE: &str = "/run/source";
+/// In a run's directory, while the run builds an environment. It has the directory of that.
+pub(crate) const BUILD_DIR_FILE: &str = "building.json";
 /// These concern the terminal, the model or the proxies. No build gets them.
 const UNRELATED_VARIABLES: [&str; 8] =
     ["TERM", "COLORTERM", "GIT_TOKEN", "GIT_USERNAME", "ANTHROPIC_", "CLAUDE_", "OPENAI_", "CODEX_"];

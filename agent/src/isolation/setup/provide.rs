@@ -326,10 +326,13 @@ impl Warden<'_> {
         let cache = self.context.cache();
         let pin = self.context.pin_file();
         cache.trim();
+        let note = self.context.run.0.join(super::BUILD_DIR_FILE);
         let built = cache.begin().and_then(|(id, _lock)| {
+            fs::write(&note, serde_json::to_vec(&cache.dir_of(&id))?)?;
             let built = self.build(About { id, key, ..About::default() }, file)?;
             built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)
         });
+        fs::remove_file(note).ok();
         cache.trim();
         built.map_err(Error::Cache).flatten()
     }

@@ -38,6 +38,8 @@ fn a_session_beyond_the_limit_is_stopped_wherever_it_writes_and_can_go_on() {
     assert_eq!(farm.beside("s2", "rm ~/large; cat work"), "kept\n");
     farm.cli(&words("resume s2 --detach")).ok();
     farm.cli(&words("wait s2")).ok();
+    farm.laptop("echo 'workspace: {setup: head -c 30000000 /dev/zero >large; sleep 600}' >.stratavore.yaml");
+    assert_eq!(farm.outcome(&sandbox, "true").0["exit"]["reason"], "disk_limit");
     assert_eq!(farm.session("neighbour")["state"], "running");
 }
 
