@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{lchown, symlink};
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use stratavore_checkpoint::{WORKSPACE_MARKER, set_aside};
@@ -47,6 +47,8 @@ pub(crate) fn gather(files: &Path, project: &str, owner: Option<u32>) -> io::Res
         lchown(dir, owner, owner)
     };
     ensure_dir(&dir)?;
+    // For the other users of a container.
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
     MOUNT_POINTS.iter().try_for_each(|name| ensure_dir(&dir.join(name)))?;
     fs::File::create_new(dir.join(WORKSPACE_MARKER)).ok();
     move_in(files, "tree", project)?;

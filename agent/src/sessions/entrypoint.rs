@@ -158,6 +158,7 @@ fn run_plan(
         start.subdirectory = dir;
     }
     commands.chain(setup).for_each(|step| set_up(&mut log, step));
+    recipe.is_due.then(|| strays::warn_of_many(&tree)).flatten().into_iter().for_each(|text| log.warn(text));
     // A merge needs the filters that the setup configures, and can bring what the refresh has to install.
     let (launched, unready) =
         (start.clone(), |error| format!("the session's branch cannot be prepared: {error}"));

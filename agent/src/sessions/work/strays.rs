@@ -75,3 +75,17 @@ fn is_on_a_remote(tree: &Path, commit: &str) -> bool {
     std::fs::read_to_string(tree.join(".git/FETCH_HEAD")).is_ok_and(|fetched| fetched.contains(commit))
         || Git(tree).run("rev-list -1", &[commit, "--not", "--remotes"]).is_ok_and(|own| own.is_empty())
 }
+
+/// What to say if a setup seems to have left its dependencies among the session's work.
+pub(crate) fn warn_of_many(tree: &Path) -> Option<String> {
+    const FILES_MIN: usize = 1000;
+    let files = Git(tree)
+        .paths("ls-files -zo --exclude-standard", &[])
+        .ok()
+        .filter(|files| files.len() >= FILES_MIN)?;
+    Some(format!(
+        "after the setup, git neither tracks nor ignores {} files, such as {:.200}; they count as the session's work until .gitignore has them",
+        files.len(),
+        files[files.len() / 2].to_string_lossy()
+    ))
+}

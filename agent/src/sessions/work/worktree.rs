@@ -41,8 +41,10 @@ impl Steward<'_> {
         else {
             return Ok(None);
         };
+        let dir = stratavore_checkpoint::work_directory(top.0, self.work.terms.baseline.as_ref())
+            .map_err(io::Error::other)?;
         guard::unmask(top)?;
-        let merged = merge_into_top(top, Git(&top.0.join(&name)));
+        let merged = merge_into_top(top, Git(&dir));
         self.guard.as_ref().map(Guard::mask).transpose()?;
         if let Err(error) = merged {
             return finding(format!("cannot bring {name} together with the rest of the tree: {error}"));
@@ -61,7 +63,7 @@ fn merge_into_top(top: Git<'_>, worktree: Git<'_>) -> io::Result<()> {
     // A link to the top's environment must not replace that.
     let environment = top.paths("ls-files -zoi --directory --exclude-standard", &[])?;
     let theirs = snapshot(worktree, &index, &environment)?;
-    let own_path = worktree.0.strip_prefix(top.0).map_err(io::Error::other)?;
+    let own_path = worktree.0.strip_prefix(top.0).unwrap_or(worktree.0);
     let ours = snapshot(top, &index, &[own_path.into()])?;
     let their_head = worktree.run("rev-parse HEAD", &[])?;
     let files = merged_tree(top, &ours, &theirs)?;

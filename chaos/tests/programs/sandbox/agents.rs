@@ -11,8 +11,13 @@ fn claude_code_codex_and_an_acp_agent_work_unattended_and_ask_for_no_host_of_the
     let Some(farm) = Farm::start_with(SessionFarm::with_real_agents, 1, &[]) else { return };
     // As for a person who has set nothing but keys.
     farm.cli(&words("secrets remove CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC")).ok();
-    let ([sandbox, container], task) = (farm.levels(), "run: pwd >made");
+    let ([sandbox, container], task) = (farm.levels(), "run: pwd -P >made");
+    let described = "--isolation container".to_owned();
+    let file = serde_json::json!({"image": farm.podman.import_base(), "remoteUser": "1000:1000", "workspaceFolder": "/app"});
+    std::fs::write(farm.work().join(".devcontainer.json"), file.to_string()).unwrap();
     for (name, level, command) in [
+        ("claude-as-user", &described, vec!["claude", "-p", task]),
+        ("codex-as-user", &described, vec!["codex", "exec", task]),
         ("claude", &sandbox, [&ASKING_CLAUDE[..], &["-p", task]].concat()),
         ("boxed", &container, vec!["claude", "-p", task]),
         ("codex", &sandbox, vec!["codex", "exec", "-s", "read-only", task]),

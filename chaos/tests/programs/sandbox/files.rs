@@ -69,6 +69,11 @@ fn what_a_setup_has_made_behaves_like_its_own_directories() {
             assert_eq!(farm.beside(&name, script), "700\nbeside\n");
         }
     }
+    farm.laptop("echo 'mkdir store; cd store; touch $(seq 1000)' >>install.sh");
+    assert!(
+        farm.started("untidy", "web --from . --isolation sandbox")
+            .contains("nor ignores 1001 files, such as store/")
+    );
 }
 
 #[test]

@@ -138,3 +138,24 @@ exec "$5" buildx build -t "$3" ."#;
     });
     logs.says(&["the one that the session began with"]);
 }
+
+#[test]
+fn under_roots_podman_an_images_user_owns_the_sessions_files_and_not_the_system() {
+    let Some(farm) = Farm::start(1) else { return };
+    let image = farm.podman.import_base();
+    let describe = |user: &str| {
+        fs::write(
+            farm.work().join(".devcontainer.json"),
+            format!(r#"{{"image": "{image}", "remoteUser": "{user}"}}"#),
+        )
+        .unwrap()
+    };
+    describe("1000:1000");
+    let (_, logs) = farm.outcome(
+        "--isolation container",
+        "touch new ~/new; stat -c %u new README /usr; touch /usr/new || git status -s new",
+    );
+    assert_eq!(logs.stdout, "1000\n1000\n0\n?? new\n", "{logs}");
+    describe("unknown");
+    cannot_start(&farm, "--isolation container", &["cannot run as the user unknown", "remoteuser"]);
+}
