@@ -191,6 +191,8 @@ sandbox:
     - "programs/sandbox::plain::x1_x3"
     - "programs/sandbox::escapes::"
     - "programs/sandbox::redirection::x3"
+    - "programs/sandbox::files::work_in"
+    - "programs/sandbox::disk::the_"
   rest:
     - "programs/isolation"
     - "programs/sandbox::"
