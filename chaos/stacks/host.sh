@@ -15,6 +15,7 @@ home=/home/tester
 
 cd "$disk"
 mkdir -p etc opt ".$home/.config/containers"
+chmod 755 home
 install -d -m 1777 tmp var/tmp
 { echo "tester:x:$uid:$uid::$home:/bin/sh" && cat /etc/passwd; } >etc/passwd
 { echo "tester:x:$uid:" && cat /etc/group; } >etc/group

@@ -13,10 +13,12 @@ use stratavore_needs as needs;
 use super::sandbox::{NOW, PROJECT, farm, in_turns, since};
 use crate::bench::{Effort, Figure};
 
+/// Each round unpacks the image for the peer.
+const STARTS: u64 = 5;
 const DATA: &str = "home/tester/data";
 /// With this, no session needs a registry.
 const SETTINGS: &str = "workspace:
-  setup: docker import -c 'CMD [\"start-postgres\"]' -c 'VOLUME /data' -c 'STOPSIGNAL SIGINT' $(find /opt/registry -size +5M) listed.test/postgres:1
+  setup: docker import -c 'CMD [\"start-postgres\"]' -c 'VOLUME /data' $(find /opt/registry -size +5M) listed.test/postgres:1
   services: compose.yaml
 ";
 
@@ -65,7 +67,7 @@ pub fn start(effort: Effort) -> Vec<Figure> {
     let time =
         |project: &str, script: &str| since(SystemTime::now(), &output(&farm, project, "sandbox", script));
     farm.laptop(&format!("cp {}/projects/compose/* .", stacks.display()));
-    let (without, unused) = in_turns(effort, || time(PROJECT, NOW), || time("with", NOW));
+    let (without, unused) = in_turns(effort.seconds(STARTS), || time(PROJECT, NOW), || time("with", NOW));
 
     std::fs::write(farm.work().join(".stratavore.yaml"), SETTINGS).expect("write the settings");
     let peer = || {
@@ -76,8 +78,9 @@ pub fn start(effort: Effort) -> Vec<Figure> {
             output(&farm, PROJECT, "process", &format!("plain-docker /opt/registry sh -c '{timed}'"));
         Duration::from_nanos(printed.trim().parse().expect("a time"))
     };
-    let (theirs, ours) =
-        in_turns(effort, peer, || time("with", &format!("now=$({NOW}); sh test.sh >&2 && echo $now")));
+    let (theirs, ours) = in_turns(effort.seconds(STARTS), peer, || {
+        time("with", &format!("now=$({NOW}); sh test.sh >&2 && echo $now"))
+    });
     vec![
         Figure::new("unused_engine_start_added_p50", unused - without, "ms", ""),
         Figure::new("peer_compose_up_p50", theirs, "ms", ""),

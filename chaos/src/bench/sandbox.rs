@@ -84,15 +84,11 @@ fn time_to_start(farm: &SessionFarm, isolation: &str, more: &[&str]) -> Duration
 }
 
 /// The median times of two kinds of start, in milliseconds. The first of each only warms the caches.
-pub(super) fn in_turns(
-    effort: Effort,
-    one: impl Fn() -> Duration,
-    other: impl Fn() -> Duration,
-) -> (f64, f64) {
+pub(super) fn in_turns(rounds: u64, one: impl Fn() -> Duration, other: impl Fn() -> Duration) -> (f64, f64) {
     let (mut ones, mut others) = (Samples::default(), Samples::default());
     one();
     other();
-    for _ in 0..effort.seconds(STARTS) {
+    for _ in 0..rounds {
         ones.push(one());
         others.push(other());
     }
@@ -116,8 +112,11 @@ fn memory(farm: &SessionFarm, isolation: &str) -> f64 {
 pub fn start(effort: Effort) -> Vec<Figure> {
     let mut farm = farm();
     start_host(&mut farm);
-    let (outside, inside) =
-        in_turns(effort, || time_to_start(&farm, "process", &[]), || time_to_start(&farm, "sandbox", &[]));
+    let (outside, inside) = in_turns(
+        effort.seconds(STARTS),
+        || time_to_start(&farm, "process", &[]),
+        || time_to_start(&farm, "sandbox", &[]),
+    );
     let (memory_outside, memory_inside) = (memory(&farm, "process"), memory(&farm, "sandbox"));
     vec![
         Figure::new("process_session_start_p50", outside, "ms", ""),
@@ -142,7 +141,8 @@ pub fn container(effort: Effort) -> Vec<Figure> {
         let began = SystemTime::now();
         since(began, &run(&mut command).ok().stdout)
     };
-    let (theirs, ours) = in_turns(effort, bare, || time_to_start(&farm, "container", &["--image", &image]));
+    let (theirs, ours) =
+        in_turns(effort.seconds(STARTS), bare, || time_to_start(&farm, "container", &["--image", &image]));
     vec![
         Figure::new("peer_podman_run_p50", theirs, "ms", ""),
         Figure::new("container_start_added_p50", ours - theirs, "ms", "<= 300 ms"),
