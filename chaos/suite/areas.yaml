@@ -86,7 +86,7 @@ failures:
 
 forge:
   gate:
-    - "pulls/"
+    - "contributions/"
     - "test-forge/"
     - "programs/forge::one_conversation_goes_from_the_issue_to_the_merge::on_github"
     - "programs/forge::strangers::g4_nothing_of_a_reader_starts_work_or_reaches_the_model::on_gitea"

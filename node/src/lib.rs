@@ -13,7 +13,7 @@
 //! configured to run behind a reverse proxy.
 //!
 //! The modules form layers, each of which uses only those below it: foundations; connections and identities; the services
-//! (`backups`, `history`, `notify`, `sessions`, `pulls`, `leader`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
+//! (`backups`, `history`, `notify`, `sessions`, `contributions`, `leader`, `link`); `api`; the doors `web` and `grpc`; and `server`, which starts them all.
 //! `chaos/tests/architecture.rs` keeps that order.
 //!
 //! The diagram shows how data flows between the parts. `ingest` commits the host agents' reports, and `dispatch` sends
@@ -35,6 +35,7 @@ mod api;
 mod backups;
 mod changes;
 pub mod config;
+mod contributions;
 mod convert;
 mod cron;
 mod data_dir;
@@ -61,7 +62,6 @@ mod persons;
 pub mod program;
 mod project_file;
 mod propose;
-mod pulls;
 pub mod sans_io;
 pub mod server;
 mod sessions;

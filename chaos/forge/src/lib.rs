@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
-pub use stratavore_forge::{CiState, Kind, Verdict};
+pub use stratavore_forge::{CiState, Kind, ReviewState};
 use stratavore_needs as needs;
 
 pub use fake::Options;

@@ -9,7 +9,9 @@ use stratavore_forge::Address;
 
 use crate::git::{self, Bare, Commit};
 use crate::gitea::PASSWORD;
-use crate::{CiState, Kind, OWNER, Server, TestForge, USERS, Verdict, fake, items, number, text, wait_for};
+use crate::{
+    CiState, Kind, OWNER, ReviewState, Server, TestForge, USERS, fake, items, number, text, wait_for,
+};
 
 const CONFLICT_CHECK_WAIT: Duration = Duration::from_secs(30);
 
@@ -208,14 +210,14 @@ impl Repo {
         &self,
         user: &str,
         pull: u64,
-        verdict: Verdict,
+        verdict: ReviewState,
         body: &str,
         comments: &[(&str, i64, &str)],
     ) -> u64 {
         let event = match verdict {
-            Verdict::Approved => self.forge.either("APPROVED", "APPROVE"),
-            Verdict::ChangesRequested => "REQUEST_CHANGES",
-            Verdict::Commented => "COMMENT",
+            ReviewState::Approved => self.forge.either("APPROVED", "APPROVE"),
+            ReviewState::ChangesRequested => "REQUEST_CHANGES",
+            ReviewState::Commented => "COMMENT",
         };
         let comments = comments.iter().map(|&(path, line, body)| {
             let (position, side) =

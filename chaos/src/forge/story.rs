@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use serde_json::Value;
-use stratavore_test_forge::{CiState, Kind, Pull, TestForge, Verdict};
+use stratavore_test_forge::{CiState, Kind, Pull, ReviewState, TestForge};
 
 use super::ForgeFarm;
 use crate::farm::{Plan, text};
@@ -104,7 +104,13 @@ impl Story {
         let own =
             repo.commit("writer", &pull.branch, "Add a note on usage", &[("USAGE", "sh greet.sh NAME\n")]);
         self.say("writer", &format!("pushes {} to the branch", &own[..7]));
-        repo.review("writer", pull.number, Verdict::ChangesRequested, "Nearly.", &[("greet.sh", 1, REMARK)]);
+        repo.review(
+            "writer",
+            pull.number,
+            ReviewState::ChangesRequested,
+            "Nearly.",
+            &[("greet.sh", 1, REMARK)],
+        );
         self.say("writer", &format!("requests changes at greet.sh:1: {REMARK}"));
         self.await_reply(pull, "defaults to world");
         assert!(self.farm.has_model_read(&format!("Nearly.\\n\\ngreet.sh:1\\n> {REMARK}")));
@@ -123,7 +129,7 @@ impl Story {
             1,
             "{commits:#?}"
         );
-        repo.review("writer", pull.number, Verdict::Approved, "Thanks.", &[]);
+        repo.review("writer", pull.number, ReviewState::Approved, "Thanks.", &[]);
         farm.await_pull(&self.name, "ready", "approved");
         repo.merge("writer", pull.number);
         self.say("writer", "approves and merges");

@@ -10,7 +10,7 @@ use crate::command::{
     VERSION_7,
 };
 use crate::event::EventKind;
-use crate::forge::{PullRecord, PullState, PullStatus, publishing, require_forge};
+use crate::forge::{ContributionRecord, ContributionState, ContributionStatus, publishing, require_forge};
 use crate::id::{HostId, ProjectName, RunnerId};
 use crate::identity::{Actor, role};
 use crate::inbox::{NO_EPOCH, QuestionContent, QuestionRecord, question_id};
@@ -28,7 +28,7 @@ pub struct AdvancePull {
     pub revision: u64,
     /// The session's last runner, as the leader has read it. A person may have resumed the session since, with less isolation.
     pub runner: Option<RunnerId>,
-    pub status: PullStatus,
+    pub status: ContributionStatus,
     pub notes: String,
     /// The session that a marker names, after a restore.
     pub adopts: Option<Uuid>,
@@ -68,8 +68,8 @@ impl CommandHandler for AdvancePull {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         require_forge(tx.state(), &self.project)?;
         let read = |tx: &Tx<'_>| {
-            let row = tx.state().pull(&self.id).cloned();
-            row.unwrap_or_else(|| PullRecord::new(self.id.clone(), self.project.clone()))
+            let row = tx.state().contribution(&self.id).cloned();
+            row.unwrap_or_else(|| ContributionRecord::new(self.id.clone(), self.project.clone()))
         };
         let mut pull = read(tx);
         pull.sessions.extend(self.adopts.filter(|_| pull.sessions.is_empty()));
@@ -121,16 +121,16 @@ impl AdvancePull {
     }
 
     /// The reasons quote neither the conversation nor the forge, since viewers read events.
-    fn emit_events(&self, tx: &mut Tx<'_>, before: &PullStatus) {
-        let PullStatus { state, number, url, issue_url, .. } = &self.status;
+    fn emit_events(&self, tx: &mut Tx<'_>, before: &ContributionStatus) {
+        let ContributionStatus { state, number, url, issue_url, .. } = &self.status;
         let became = |wanted| *state == wanted && before.state != wanted;
         let reason =
             format!("{} {} {}", self.id, state.as_str(), if url.is_empty() { issue_url } else { url });
         for (happened, kind) in [
             (*number != before.number, EventKind::PullOpened),
-            (became(PullState::Ready), EventKind::PullReady),
-            (became(PullState::Stuck), EventKind::PullStuck),
-            (became(PullState::Merged) || became(PullState::Closed), EventKind::PullEnded),
+            (became(ContributionState::Ready), EventKind::PullReady),
+            (became(ContributionState::Stuck), EventKind::PullStuck),
+            (became(ContributionState::Merged) || became(ContributionState::Closed), EventKind::PullEnded),
         ] {
             if happened {
                 tx.emit_work_event(kind, &self.project, self.runner, reason.trim_end());
@@ -163,7 +163,7 @@ fn ask(tx: &mut Tx<'_>, session: &SessionRecord, asked: &QuestionContent) -> Opt
 }
 
 fn trim(tx: &mut Tx<'_>, project: &ProjectName) {
-    let ended = || tx.state().pulls_of(project).filter(|pull| !pull.status.state.is_open());
+    let ended = || tx.state().contributions_of(project).filter(|pull| !pull.status.state.is_open());
     let oldest = ended().min_by_key(|pull| pull.updated_at).filter(|_| ended().count() > ENDED_MAX);
     if let Some(id) = oldest.map(|pull| pull.id.clone()) {
         tx.remove(RowKey::Pull(id));

@@ -40,7 +40,7 @@ impl DropSessions {
             && session.needed_by(state).is_none()
             && (session.predecessors().is_empty() || session.resume_point.is_some())
             && state.mailbox(session.id).is_none()
-            && !state.pull_of(session).is_some_and(|pull| pull.is_continued_by(session.id))
+            && !state.contribution_of(session).is_some_and(|pull| pull.is_continued_by(session.id))
     }
 }
 

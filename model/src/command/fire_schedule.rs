@@ -6,7 +6,7 @@ use crate::command::{
     BacklogRefusal, Command, CommandHandler, CommandResult, LaunchTasks, Senders, Success, VERSION_6,
 };
 use crate::event::EventKind;
-use crate::forge::PullRecord;
+use crate::forge::ContributionRecord;
 use crate::id::RunnerId;
 use crate::identity::role;
 use crate::quota::ProjectFile;
@@ -58,10 +58,11 @@ impl CommandHandler for FireSchedule {
         };
         if schedule.skipped.is_empty() {
             schedule.runners.clone_from(&self.runners);
-            let pull_of =
-                |id: &RunnerId| tx.state().pull(&tx.state().runner(*id)?.spec.publishing()?.pull).cloned();
+            let pull_of = |id: &RunnerId| {
+                tx.state().contribution(&tx.state().runner(*id)?.spec.publishing()?.pull).cloned()
+            };
             if let Some(pull) = self.runners.iter().find_map(pull_of) {
-                PullRecord { schedule: self.id.clone(), ..pull }.store(tx);
+                ContributionRecord { schedule: self.id.clone(), ..pull }.store(tx);
             }
             tx.emit_project_event(EventKind::ScheduleFired, &schedule.project, &self.id);
         } else {
@@ -109,8 +110,8 @@ impl FireSchedule {
                 spec.file = Some(file.clone()).filter(|file| **file != ProjectFile::default());
             }
         }
-        let is_its_own = |pull: &&PullRecord| pull.schedule == self.id && pull.status.state.is_open();
-        if let Some(open) = tx.state().pulls_of(&schedule.project).find(is_its_own) {
+        let is_its_own = |pull: &&ContributionRecord| pull.schedule == self.id && pull.status.state.is_open();
+        if let Some(open) = tx.state().contributions_of(&schedule.project).find(is_its_own) {
             // Its last session may be working on a review.
             if open.session(tx.state()).is_some_and(|last| last.owning_runner(tx.state()).is_some()) {
                 return Err("still_running");

@@ -7,7 +7,7 @@ use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
 use crate::event::audit::Arguments;
-use crate::forge::{PullState, publishing, require_forge};
+use crate::forge::{ContributionState, publishing, require_forge};
 use crate::session::require_session;
 use crate::state::canonical::Format;
 
@@ -34,13 +34,14 @@ impl CommandHandler for PublishSession {
         let session = require_session(tx.state(), self.session)?.clone();
         require_forge(tx.state(), &session.project)?;
         crate::workflow::attempts::check_may_publish(&session)?;
-        let open = tx.state().pulls_of(&session.project).find(|pull| pull.is_continued_by(session.id));
+        let open =
+            tx.state().contributions_of(&session.project).find(|pull| pull.is_continued_by(session.id));
         let id = open.map(|pull| pull.id.clone()).unwrap_or_default();
         let id = publishing::attach_later(tx, session, id);
-        if let Some(mut pull) = tx.state().pull(&id).cloned() {
+        if let Some(mut pull) = tx.state().contribution(&id).cloned() {
             pull.requests = pull.requests.saturating_add(1);
             // Whoever waits for the outcome must not take the last one for it.
-            (pull.status.state, pull.status.detail) = (PullState::Working, String::new());
+            (pull.status.state, pull.status.detail) = (ContributionState::Working, String::new());
             pull.store(tx);
         }
         Ok(Success::done(Reply::Done))

@@ -1,15 +1,15 @@
 //! A project's connection to its *forge*, a git server with issues and pull requests, and the work that is on its way there (rules G1
-//! to G7 in docs/internals/protocol.md). The leader decides what happens next, in `stratavore_pulls`.
+//! to G7 in docs/internals/protocol.md). The leader decides what happens next, in `stratavore_contributions`.
 
+mod contribution;
 pub(crate) mod publishing;
-mod pull;
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+pub use self::contribution::{ContributionRecord, ContributionState, ContributionStatus};
 pub use self::publishing::Publishing;
-pub use self::pull::{PullRecord, PullState, PullStatus};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
@@ -152,7 +152,7 @@ pub fn require_forge<'a>(state: &'a State, project: &ProjectName) -> Result<&'a 
 
 /// The pulls go too, since their numbers would mean something else in the next repository.
 pub(crate) fn remove_forge_of(tx: &mut Tx<'_>, project: &ProjectName) {
-    for mut pull in Vec::from_iter(tx.state().pulls_of(project).cloned()) {
+    for mut pull in Vec::from_iter(tx.state().contributions_of(project).cloned()) {
         pull.close_question(tx);
         tx.remove(RowKey::Pull(pull.id));
     }

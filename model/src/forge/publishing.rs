@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::{PullRecord, require_forge};
+use super::{ContributionRecord, require_forge};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::id::{ProjectName, RunnerName};
@@ -35,7 +35,7 @@ pub struct Publishing {
 impl Publishing {
     /// Fills in what follows from the pull and its project.
     #[must_use]
-    pub fn completed(self, state: &State, pull: &PullRecord, person: &Actor) -> Self {
+    pub fn completed(self, state: &State, pull: &ContributionRecord, person: &Actor) -> Self {
         let (status, repository) =
             (&pull.status, state.project(&pull.project).and_then(|row| row.repository.as_ref()));
         Self {
@@ -72,7 +72,8 @@ pub(crate) fn complete(state: &State, spec: &mut RunnerSpec, project: &ProjectNa
         if session.resumes && session.publishing.is_some() {
             crate::workflow::attempts::check_may_publish(source)?;
         }
-        let pull = state.pull_of(source).filter(|pull| session.resumes && pull.is_continued_by(source.id));
+        let pull =
+            state.contribution_of(source).filter(|pull| session.resumes && pull.is_continued_by(source.id));
         if let Some(pull) = pull {
             session.publishing.get_or_insert_default().pull.clone_from(&pull.id);
         }
@@ -104,9 +105,10 @@ pub(crate) fn attach(
 ) {
     let Some(asked) = session.publishing.take() else { return };
     let state = tx.state();
-    let mut pull = state.pull(&asked.pull).cloned().unwrap_or_else(|| {
+    let mut pull = state.contribution(&asked.pull).cloned().unwrap_or_else(|| {
         let cause = format!("{} {}", session.id, tx.epoch());
-        let mut pull = PullRecord::new(PullRecord::id_for(project.as_str(), &cause), project.clone());
+        let mut pull =
+            ContributionRecord::new(ContributionRecord::id_for(project.as_str(), &cause), project.clone());
         let start =
             session.repository.as_ref().map(|from| from.branch.as_str()).filter(|name| !name.is_empty());
         pull.status.base =

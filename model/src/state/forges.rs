@@ -1,9 +1,9 @@
-//! Read access to forges and pulls.
+//! Read access to forges and contributions.
 
 use std::sync::Arc;
 
 use super::State;
-use crate::forge::{ForgeRecord, PullRecord};
+use crate::forge::{ContributionRecord, ForgeRecord};
 use crate::id::ProjectName;
 use crate::session::SessionRecord;
 
@@ -18,22 +18,25 @@ impl State {
     }
 
     #[must_use]
-    pub fn pull(&self, id: &str) -> Option<&PullRecord> {
+    pub fn contribution(&self, id: &str) -> Option<&ContributionRecord> {
         self.pulls.get(id).map(Arc::as_ref)
     }
 
     /// Ordered by id.
-    pub fn pulls(&self) -> impl Iterator<Item = &PullRecord> {
+    pub fn contributions(&self) -> impl Iterator<Item = &ContributionRecord> {
         self.pulls.values().map(Arc::as_ref)
     }
 
-    pub fn pulls_of<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = &'a PullRecord> + use<'a> {
+    pub fn contributions_of<'a>(
+        &'a self,
+        project: &ProjectName,
+    ) -> impl Iterator<Item = &'a ContributionRecord> + use<'a> {
         // `0` follows `/`.
         self.pulls.range(format!("{project}/")..format!("{project}0")).map(|(_, row)| &**row)
     }
 
     #[must_use]
-    pub fn pull_of(&self, session: &SessionRecord) -> Option<&PullRecord> {
-        self.pull(&session.spec.publishing()?.pull)
+    pub fn contribution_of(&self, session: &SessionRecord) -> Option<&ContributionRecord> {
+        self.contribution(&session.spec.publishing()?.pull)
     }
 }

@@ -80,7 +80,7 @@ pub struct State {
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
     mailboxes: BTreeMap<Uuid, Arc<crate::session::mailbox::Mailbox>>,
     forges: BTreeMap<ProjectName, Arc<crate::forge::ForgeRecord>>,
-    pulls: BTreeMap<String, Arc<crate::forge::PullRecord>>,
+    pulls: BTreeMap<String, Arc<crate::forge::ContributionRecord>>,
     pools: BTreeMap<HostName, Arc<crate::pool::PoolRecord>>,
     orders: BTreeMap<TokenId, Arc<crate::pool::OrderRecord>>,
     /// Keyed by holder and name.

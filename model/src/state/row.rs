@@ -9,7 +9,7 @@ use crate::apply::dedup::DedupRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::event::SegmentRecord;
 use crate::event::history::ExportRecord;
-use crate::forge::{ForgeRecord, PullRecord};
+use crate::forge::{ContributionRecord, ForgeRecord};
 use crate::host::HostRecord;
 use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::secret::SecretRecord;
@@ -240,7 +240,7 @@ pub enum Row {
     Channel(Arc<ChannelRecord>),
     Mailbox(Arc<Mailbox>),
     Forge(Arc<ForgeRecord>),
-    Pull(Arc<PullRecord>),
+    Pull(Arc<ContributionRecord>),
     Pool(Arc<PoolRecord>),
     Order(Arc<OrderRecord>),
     Profile(Arc<ProfileRecord>),
@@ -313,7 +313,7 @@ from_record! {
     Policy PolicyRecord,
     Mailbox Mailbox,
     Forge ForgeRecord,
-    Pull PullRecord,
+    Pull ContributionRecord,
     Pool PoolRecord,
     Order OrderRecord,
     Profile ProfileRecord,

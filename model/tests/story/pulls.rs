@@ -4,7 +4,7 @@ use stratavore_model::command::{
     AdvancePull, ConnectForge, DisconnectForge, PublishSession, PullLaunch, PullMessage, RecordOverlaps,
     RecordPoll,
 };
-use stratavore_model::forge::{ForgeLogin, ForgeRules, Publishing, PullState, PullStatus};
+use stratavore_model::forge::{ContributionState, ContributionStatus, ForgeLogin, ForgeRules, Publishing};
 use stratavore_model::inbox::QuestionContent;
 use stratavore_model::session::overlap::Overlap;
 use stratavore_model::{Actor, Command, EventKind, Isolation, SecretBytes, SessionSpec};
@@ -28,14 +28,14 @@ fn connect(lab: &mut Lab) {
     lab.apply_as_admin(Command::ConnectForge(Box::new(connect))).unwrap();
 }
 
-fn step(lab: &Lab, state: PullState) -> AdvancePull {
-    let row = lab.state.pull(ID);
+fn step(lab: &Lab, state: ContributionState) -> AdvancePull {
+    let row = lab.state.contribution(ID);
     AdvancePull {
         id: ID.into(),
         project: "cloned".parse().unwrap(),
         revision: row.map_or(0, |row| row.revision),
         runner: row.and_then(|row| row.session(&lab.state)?.runner),
-        status: PullStatus { state, issue: 1, ..PullStatus::default() },
+        status: ContributionStatus { state, issue: 1, ..ContributionStatus::default() },
         notes: "{}".into(),
         adopts: None,
         launch: None,
@@ -56,19 +56,22 @@ pub(super) fn life(lab: &mut Lab) {
     let first = Command::AdvancePull(Box::new(AdvancePull {
         launch: Some(PullLaunch { person: Actor::User("cloned-bot".parse().unwrap()), launch }),
         messages: vec![PullMessage { id: "l1".into(), text: "the issue".into() }],
-        ..step(lab, PullState::Working)
+        ..step(lab, ContributionState::Working)
     }));
     lab.apply_as_system(first.clone()).unwrap();
     assert_eq!(lab.apply_as_system(first).unwrap_err().code, AdvancePull::OUTDATED, "rule G1");
-    let session = lab.state.pull(ID).unwrap().sessions[0];
+    let session = lab.state.contribution(ID).unwrap().sessions[0];
     assert_eq!(lab.state.mailbox(session).unwrap().messages.len(), 1);
 
     let overlaps = vec![Overlap { other: None, files: vec!["a".into()], more_files: 0 }];
     lab.apply_as_system(Command::RecordOverlaps(RecordOverlaps { session, overlaps })).unwrap();
-    let stuck =
-        AdvancePull { stops: true, asks: Some(QuestionContent::default()), ..step(lab, PullState::Stuck) };
+    let stuck = AdvancePull {
+        stops: true,
+        asks: Some(QuestionContent::default()),
+        ..step(lab, ContributionState::Stuck)
+    };
     lab.apply_as_system(Command::AdvancePull(Box::new(stuck))).unwrap();
-    let question = lab.state.pull(ID).unwrap().question.clone();
+    let question = lab.state.contribution(ID).unwrap().question.clone();
     assert!(lab.state.question(&question).unwrap().is_open(), "it outlives the runner");
 
     let mut outside = lab.launch_command("cloned", 1);
@@ -79,7 +82,7 @@ pub(super) fn life(lab: &mut Lab) {
         "rule G5"
     );
     lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
-    assert_eq!(Vec::from_iter(lab.state.pulls().map(|pull| pull.requests)), [1]);
+    assert_eq!(Vec::from_iter(lab.state.contributions().map(|pull| pull.requests)), [1]);
 
     let failed = RecordPoll {
         project: project.clone(),
@@ -91,7 +94,7 @@ pub(super) fn life(lab: &mut Lab) {
     (0..2).for_each(|_| _ = lab.apply_as_system(Command::RecordPoll(failed.clone())).unwrap());
     assert_eq!(lab.events_of(EventKind::ForgeFailed), 1);
     lab.apply_as_admin(Command::DisconnectForge(DisconnectForge { project })).unwrap();
-    assert!(lab.state.pull(ID).is_none() && !lab.state.question(&question).unwrap().is_open());
+    assert!(lab.state.contribution(ID).is_none() && !lab.state.question(&question).unwrap().is_open());
     connect(lab);
     lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
 }

@@ -9,8 +9,8 @@ use crate::api::{Api, Identity, List, Request, if_allowed, in_time};
 use crate::http::{self, escaped, escaped_ref};
 use crate::json::{self, Fields};
 use crate::{
-    Access, Call, Changes, CiRun, Error, Event, EventKind, Forge, LineComment, NewPull, Result, Thread, Time,
-    Verdict,
+    Access, Call, Changes, CiRun, Error, Event, EventKind, Forge, LineComment, NewPullRequest, Result,
+    ReviewState, Thread, Time,
 };
 
 const APP_PERMISSIONS: [(&str, &str); 6] = [
@@ -59,9 +59,9 @@ impl GitHub {
         let submitted = reviews.iter().filter(|review| review["state"] != "PENDING");
         let events = submitted.map(|review| {
             let verdict = match review["state"].as_str() {
-                Some("APPROVED") => Verdict::Approved,
-                Some("CHANGES_REQUESTED") => Verdict::ChangesRequested,
-                _ => Verdict::Commented,
+                Some("APPROVED") => ReviewState::Approved,
+                Some("CHANGES_REQUESTED") => ReviewState::ChangesRequested,
+                _ => ReviewState::Commented,
             };
             let comments =
                 by_review.remove(&(review["id"].as_u64(), review["user"].text("login"))).unwrap_or_default();
@@ -232,9 +232,9 @@ impl Forge for GitHub {
         })
     }
 
-    fn open_pull<'a>(&'a self, pull: &'a NewPull) -> Call<'a, (u64, String)> {
+    fn open_pull<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)> {
         in_time(async move {
-            let NewPull { branch, base, title, body } = pull;
+            let NewPullRequest { branch, base, title, body } = pull;
             let fields = |draft: bool| json!({"head": branch, "base": base, "title": title, "body": body, "draft": draft});
             match self.api.open_pull(fields(true)).await {
                 Err(Error::Refused(why)) if why.contains("Draft pull requests are not supported") => {

@@ -54,7 +54,7 @@ fn away(error: reqwest::Error) -> Error {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    Error::Away(format!("{host} does not answer: {cause}"))
+    Error::Unavailable(format!("{host} does not answer: {cause}"))
 }
 
 pub(crate) struct Answer {
@@ -70,7 +70,7 @@ impl Answer {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(away)? {
             if body.len() + chunk.len() > ANSWER_BYTES {
-                return Err(Error::Away(format!(
+                return Err(Error::Unavailable(format!(
                     "the forge's answer is larger than {} MiB",
                     ANSWER_BYTES >> 20
                 )));
@@ -127,7 +127,8 @@ impl Answer {
         if self.status == 204 {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&self.body).map_err(|_| Error::Away("the forge's answer is not JSON".into()))
+        serde_json::from_slice(&self.body)
+            .map_err(|_| Error::Unavailable("the forge's answer is not JSON".into()))
     }
 
     pub(crate) fn ok(self) -> Result<Self> {
@@ -157,13 +158,13 @@ impl Answer {
             )),
             // A proxy answers so while the forge behind it is down, but not in JSON.
             403 | 404 if self.json().is_err() => {
-                Error::Away(format!("the forge's API does not answer: {message}"))
+                Error::Unavailable(format!("the forge's API does not answer: {message}"))
             }
             404 | 410 => {
                 Error::Gone(format!("the forge has no {}, or hides it from the login", self.url.path()))
             }
             400..=407 | 409..=498 => Error::Refused(format!("the forge refuses: {message}")),
-            _ => Error::Away(format!("the forge has failed: {message}")),
+            _ => Error::Unavailable(format!("the forge has failed: {message}")),
         }
     }
 }

@@ -36,7 +36,7 @@ impl Fields for Value {
 }
 
 pub(crate) fn missing(what: &str) -> Error {
-    Error::Away(format!("the forge's answer has no {what}"))
+    Error::Unavailable(format!("the forge's answer has no {what}"))
 }
 
 pub(crate) fn time(text: &str) -> Option<Time> {
@@ -76,7 +76,7 @@ pub(crate) fn thread(issue: &Value, mut events: Vec<Event>, pull: Option<PullReq
         is_open: issue.name("state")? == "open" && !pull.as_ref().is_some_and(|pull| pull.is_merged),
         labels: issue["labels"].items().iter().map(|label| label.text("name")).collect(),
         events,
-        pull,
+        pull_request: pull,
     })
 }
 

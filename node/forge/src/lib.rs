@@ -1,6 +1,6 @@
 //! Talks to a *forge*: a git server with issues and pull requests. [`Forge`] is all that the cluster knows of one.
 //!
-//! Nothing here decides what an issue or a review causes, and no call repeats a write: see `stratavore_pulls` for both.
+//! Nothing here decides what an issue or a review causes, and no call repeats a write: see `stratavore_contributions` for both.
 
 mod address;
 mod api;
@@ -39,7 +39,7 @@ pub enum Error {
     Limited { wait: Duration },
     /// No answer, or one that makes no sense. A write may have happened.
     #[error("{0}")]
-    Away(String),
+    Unavailable(String),
     /// It was deleted or moved to another repository, or the login cannot see it.
     #[error("{0}")]
     Gone(String),
@@ -89,7 +89,7 @@ pub struct Thread {
     pub labels: Vec<String>,
     /// The oldest first.
     pub events: Vec<Event>,
-    pub pull: Option<PullRequest>,
+    pub pull_request: Option<PullRequest>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -118,14 +118,14 @@ pub enum EventKind {
     Comment(String),
     /// Only once it is submitted. A later reply to one of its comments is a review of its own, by the author of the reply.
     Review {
-        verdict: Verdict,
+        verdict: ReviewState,
         body: String,
         comments: Vec<LineComment>,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ReviewState {
     Approved,
     ChangesRequested,
     /// Also a review that was dismissed.
@@ -163,7 +163,7 @@ pub enum CiState {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NewPull {
+pub struct NewPullRequest {
     pub branch: String,
     pub base: String,
     pub title: String,
@@ -194,7 +194,7 @@ pub trait Forge: Send + Sync {
     fn comment<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, u64>;
     fn edit_comment<'a>(&'a self, id: u64, body: &'a str) -> Call<'a, ()>;
     /// Opens it as a draft, if the repository can have drafts. Returns its number and URL.
-    fn open_pull<'a>(&'a self, pull: &'a NewPull) -> Call<'a, (u64, String)>;
+    fn open_pull<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)>;
     fn edit_description<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, ()>;
     /// Does nothing if it is no draft.
     fn mark_ready(&self, number: u64) -> Call<'_, ()>;

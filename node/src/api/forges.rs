@@ -1,5 +1,6 @@
 //! `ForgeService`: connects projects to their forges, and lists and requests pulls. The leader does the rest, in `pulls`.
 
+use stratavore_contributions::webhook_secret;
 use stratavore_forge::{Access, Address, Error, Kind};
 use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
@@ -13,7 +14,6 @@ use stratavore_proto::v1::{
     ListForgesRequest, ListForgesResponse, ListPullsRequest, ListPullsResponse, PublishSessionRequest,
     PublishSessionResponse,
 };
-use stratavore_pulls::webhook_secret;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Manage, Operate};
@@ -42,7 +42,7 @@ fn refusal(error: Error) -> Rejected {
         Error::Login(_) => "give a valid token of the bot's account, or the App's private key with --app-id",
         Error::Gone(_) => "check the project's --repo, and give the bot's account write access there",
         Error::Limited { .. } => "try again later",
-        Error::Away(_) | Error::Refused(_) => {
+        Error::Unavailable(_) | Error::Refused(_) => {
             "check that the nodes reach the forge; --kind and --api-url say what and where it is"
         }
     };
@@ -262,7 +262,7 @@ impl Api {
         let session = parse_session_id(&request.session_id)?;
         let respond = |state: &State, _: &_| {
             Some(PublishSessionResponse {
-                pull: Some(forge::pull_to_proto(state.pull_of(state.session(session)?)?, state)),
+                pull: Some(forge::pull_to_proto(state.contribution_of(state.session(session)?)?, state)),
             })
         };
         self.propose_and_respond(
@@ -284,7 +284,7 @@ impl Api {
         let project: Option<ProjectName> = id::parse_optional("project", &request.project)?;
         self.raft.read(|state| {
             project.iter().try_for_each(|project| require_project(state, project).map(drop))?;
-            let mut rows = state.pulls().filter(|row| {
+            let mut rows = state.contributions().filter(|row| {
                 row.id >= request.page_token
                     && project.as_ref().is_none_or(|project| *project == row.project)
                     && (request.all || row.status.state.is_open())

@@ -1,7 +1,8 @@
 //! Converts forges, pulls, checks and overlaps.
 
 use stratavore_model::forge::{
-    ForgeLogin, ForgeRecord, ForgeRules, Publishing, PullRecord, PullState, PullStatus,
+    ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, ForgeRules,
+    Publishing,
 };
 use stratavore_model::session::checks::{CheckReport, CheckResult};
 use stratavore_model::session::overlap::Overlap;
@@ -31,8 +32,8 @@ pub(crate) fn to_proto(forge: &ForgeRecord) -> v1::Forge {
     }
 }
 
-pub(crate) fn pull_to_proto(pull: &PullRecord, state: &State) -> v1::Pull {
-    let PullStatus {
+pub(crate) fn pull_to_proto(pull: &ContributionRecord, state: &State) -> v1::Pull {
+    let ContributionStatus {
         state: phase,
         mut detail,
         title,
@@ -48,7 +49,7 @@ pub(crate) fn pull_to_proto(pull: &PullRecord, state: &State) -> v1::Pull {
     } = pull.status.clone();
     if let Some(forge) = state.forge(&pull.project).filter(|forge| !forge.problem.is_empty())
         && phase.is_open()
-        && phase != PullState::Stuck
+        && phase != ContributionState::Stuck
     {
         detail = format!("waits for the forge: {}", forge.problem);
     }

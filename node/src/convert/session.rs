@@ -91,7 +91,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .map(|parent| parent.runner.to_string())
             .unwrap_or_default(),
         ancestors: record.spec.ancestors().iter().map(Uuid::to_string).collect(),
-        pull: state.pull_of(record).map(|pull| forge::pull_to_proto(pull, state)),
+        pull: state.contribution_of(record).map(|pull| forge::pull_to_proto(pull, state)),
         overlaps: forge::overlaps_to_proto(record, state),
         after: record.predecessors().iter().map(|predecessor| predecessor.name.clone()).collect(),
         waits_for: record.waits_for(state),

@@ -147,13 +147,13 @@ impl Leader {
                 stop.clone(),
             ),
         );
-        let pulls = crate::pulls::run(
+        let contributions = crate::contributions::run(
             term.clone(),
             self.sessions.clone(),
             self.notifier.web_url.clone(),
             stop.clone(),
         );
-        tasks.spawn_infallible(TaskKind::LeaderLoop, pulls);
+        tasks.spawn_infallible(TaskKind::LeaderLoop, contributions);
         let notifier = || self.notifier.clone();
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,

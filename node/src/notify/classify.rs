@@ -4,7 +4,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use stratavore_model::forge::PullRecord;
+use stratavore_model::forge::ContributionRecord;
 use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::inbox::channel::{ChannelRecord, Preferences, Priority};
 use stratavore_model::inbox::{POLICY, QuestionRecord};
@@ -148,8 +148,8 @@ pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
 }
 
 /// The pull that a `pull.*` event is about.
-pub(super) fn pull_of<'a>(state: &'a State, event: &RecordedEvent) -> Option<&'a PullRecord> {
-    state.pull(event.reason.split(' ').next().filter(|_| event.kind.as_str().starts_with("pull."))?)
+pub(super) fn contribution_of<'a>(state: &'a State, event: &RecordedEvent) -> Option<&'a ContributionRecord> {
+    state.contribution(event.reason.split(' ').next().filter(|_| event.kind.as_str().starts_with("pull."))?)
 }
 
 /// Who hears of something without having asked for everybody's sessions.
@@ -171,7 +171,7 @@ impl Audience {
     }
 
     fn of_event(state: &State, event: &RecordedEvent, launcher: Option<&Actor>) -> Self {
-        let pull = pull_of(state, event);
+        let pull = contribution_of(state, event);
         match pull.and_then(|pull| pull.session(state)).map(|row| row.person(state)).or(launcher) {
             Some(launcher) => Self::of_launcher(state, event.project.as_ref(), launcher),
             None if pull.is_some() || event.kind.as_str().starts_with("forge.") => Self::Developers,

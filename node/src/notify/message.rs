@@ -6,7 +6,7 @@
 //! adds the text.
 
 use serde_json::{Value, json};
-use stratavore_model::forge::PullRecord;
+use stratavore_model::forge::ContributionRecord;
 use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Priority, Service};
 use stratavore_model::inbox::{ALLOW, DENY, OPTIONS, PLAN, QuestionRecord};
 use stratavore_model::runner::QUOTA_REACHED;
@@ -62,7 +62,7 @@ pub(crate) struct Message {
 }
 
 /// The forge has supplied the address, so it is left out unless it is plainly one.
-fn url_of(PullRecord { status, .. }: &PullRecord) -> Option<String> {
+fn url_of(ContributionRecord { status, .. }: &ContributionRecord) -> Option<String> {
     let url = if status.url.is_empty() { &status.issue_url } else { &status.url };
     let is_plain = url.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_~%[]".contains(&byte));
     (is_plain && url.len() <= URL_BYTES_MAX && (url.starts_with("https://") || url.starts_with("http://")))
@@ -174,7 +174,7 @@ impl Composer<'_> {
     fn compose_event(&self, event: &RecordedEvent) -> Message {
         let disclosure = self.disclosure(event.project.as_ref());
         let runner = event.runner.and_then(|id| self.state.runner(id));
-        let pull = classify::pull_of(self.state, event);
+        let pull = classify::contribution_of(self.state, event);
         let name = runner.map(|row| &row.name).or_else(|| Some(&pull?.session(self.state)?.name));
         let name = name.map(ToString::to_string).or_else(|| event.runner.map(|id| id.to_string()));
         // This is `event.kind`, except that a runner that stopped with an error counts as failed.
@@ -226,7 +226,7 @@ impl Composer<'_> {
                 | EventKind::SessionOverlapped,
                 _,
             ) => reason.split_once(' ').unwrap_or_default().1.into(),
-            _ => pull.map_or(reason, |PullRecord { status, .. }| {
+            _ => pull.map_or(reason, |ContributionRecord { status, .. }| {
                 text::truncate_with_ellipsis(
                     &text::escape_hidden(&format!("{}\n{}", status.title, status.detail)),
                     CHAT_BYTES_MAX,
@@ -304,7 +304,7 @@ impl Composer<'_> {
         let (kind, title) = (EventKind::QuestionOpened, format!("{prefix}{title}"));
         let mut message =
             Message::new(kind.as_str(), question.asked_at, classify::priority(kind), &title, &body);
-        let pull = self.state.session(question.session).and_then(|row| self.state.pull_of(row));
+        let pull = self.state.session(question.session).and_then(|row| self.state.contribution_of(row));
         message.pull_url = pull.filter(|_| disclosure >= Disclosure::Names).and_then(url_of);
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
         let body_bytes_max = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };

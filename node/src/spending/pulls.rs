@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_model::forge::{PullRecord, PullStatus};
+use stratavore_model::forge::{ContributionRecord, ContributionStatus};
 use stratavore_model::spending::{self, Charge};
 use stratavore_model::{DAY_MS, Millis, State};
 use stratavore_raft::Handle;
@@ -12,7 +12,7 @@ pub(super) fn charges(raft: &Handle) -> Vec<(String, Charge)> {
     // A session that is published again has one pull after the other, by the times of their ends.
     let mut by_session = BTreeMap::<String, BTreeMap<Millis, String>>::new();
     raft.read(|state| {
-        for pull in state.pulls() {
+        for pull in state.contributions() {
             let end = if pull.status.state.is_open() { Millis(u64::MAX) } else { pull.updated_at };
             for session in &pull.sessions {
                 by_session.entry(session.to_string()).or_default().insert(end, name_of(pull));
@@ -54,10 +54,10 @@ fn charges_of(state: &State, session: &str, pulls: &BTreeMap<Millis, String>) ->
     charges
 }
 
-fn name_of(PullRecord { project, status, .. }: &PullRecord) -> String {
+fn name_of(ContributionRecord { project, status, .. }: &ContributionRecord) -> String {
     match status {
-        PullStatus { number: 0, issue: 0, branch, .. } => format!("{project} {branch}"),
-        PullStatus { number: 0, issue, .. } => format!("{project} issue #{issue}"),
-        PullStatus { number, .. } => format!("{project}#{number}"),
+        ContributionStatus { number: 0, issue: 0, branch, .. } => format!("{project} {branch}"),
+        ContributionStatus { number: 0, issue, .. } => format!("{project} issue #{issue}"),
+        ContributionStatus { number, .. } => format!("{project}#{number}"),
     }
 }

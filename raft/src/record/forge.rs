@@ -13,13 +13,13 @@ message!(forge::ForgeRecord as ForgeRow {
 });
 message!(forge::ForgeLogin as ForgeLogin { kind, api_url, repository, git_url, default_branch, name, app_id, secret_value });
 message!(forge::ForgeRules as ForgeRules { label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots });
-message!(forge::PullRecord as PullRow {
+message!(forge::ContributionRecord as PullRow {
     id, project, revision, sessions, schedule, requests, status, notes, question, updated_at: updated_at_ms
 });
-message!(forge::PullStatus as PullStatus {
+message!(forge::ContributionStatus as PullStatus {
     state, detail, title, issue, issue_url, number, url, branch, base, pushed, ci, review
 });
-scalar!(forge::PullState as String: |state: &Self| state.as_str().to_owned(), |word: String| {
+scalar!(forge::ContributionState as String: |state: &Self| state.as_str().to_owned(), |word: String| {
     Self::ALL.into_iter().find(|state| state.as_str() == word).ok_or(RecordError::Unknown("state of a pull"))
 });
 message!(forge::Publishing as Publishing {

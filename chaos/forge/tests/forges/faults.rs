@@ -21,14 +21,14 @@ async fn a_lost_answer_repeats_no_write(Setup { forge, repo, client }: &Setup) {
     repo.open_issue("writer", "title", "");
     forge.lose_answers(2);
     client.comment(ISSUE, "one").await.unwrap();
-    assert_fails!(client.comment(ISSUE, "two"), Away(_));
+    assert_fails!(client.comment(ISSUE, "two"), Unavailable(_));
     forge.lose_answers(0);
     assert_eq!(repo.comments(ISSUE).len(), 2);
 }
 
 async fn an_outage_passes(Setup { forge, client, .. }: &Setup) {
     forge.set_away(true);
-    assert_fails!(client.may_write("writer"), Away(_));
+    assert_fails!(client.may_write("writer"), Unavailable(_));
     forge.set_away(false);
     forge.restart();
     assert_eq!(client.thread(ISSUE).await.unwrap().events.len(), 2);
@@ -39,14 +39,14 @@ async fn odd_answers_are_errors_or_empty(Setup { forge, client, .. }: &Setup) {
         [(200, ""), (200, "<html>"), (200, "{}"), (200, "[1]"), (304, ""), (404, "no route"), (502, "")]
     {
         forge.intercept(move |_| Some(Reply::new(status, body)));
-        assert_fails!(client.changes(0), Away(_));
-        assert_fails!(client.thread(7), Away(_));
+        assert_fails!(client.changes(0), Unavailable(_));
+        assert_fails!(client.thread(7), Unavailable(_));
     }
     forge.intercept(|_| Some(Reply { filler: 1 << 40, ..Reply::new(200, "") }));
-    assert_fails!(client.changes(0), Away(why) if why.contains("larger than"));
+    assert_fails!(client.changes(0), Unavailable(why) if why.contains("larger than"));
     forge.intercept(|_| Some(Reply::new(200, "null").with("date", "Thu, 01 Jan 1970 00:01:00 GMT")));
     assert_eq!(client.changes(0).await.map(|changes| (changes.now, changes.threads)), Ok((60, vec![])));
-    assert_fails!(client.thread(ISSUE), Away(_));
+    assert_fails!(client.thread(ISSUE), Unavailable(_));
     forge.intercept(|_| None);
 }
 
@@ -65,8 +65,8 @@ async fn the_token_goes_to_no_other_origin(Setup { forge, client, .. }: &Setup) 
     forge.intercept(move |request| {
         Some(Reply::new(307, "").with("location", format!("{url}{}", request.path)))
     });
-    assert_fails!(client.changes(0), Away(why) if why.contains(other.url()));
-    assert_fails!(client.comment(ISSUE, "text"), Away(_));
+    assert_fails!(client.changes(0), Unavailable(why) if why.contains(other.url()));
+    assert_fails!(client.comment(ISSUE, "text"), Unavailable(_));
     assert!(other.requests().is_empty());
 
     // An issue that was transferred has another number there.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use stratavore_forge::text::{closed_issues, inert, inert_line, inert_title, plain, visible};
-use stratavore_forge::{Address, CiState, Kind, Login, NewPull, connect};
+use stratavore_forge::{Address, CiState, Kind, Login, NewPullRequest, connect};
 
 use crate::{Setup, client_with, eventually, new_pull};
 
@@ -40,7 +40,7 @@ async fn inert_text_renders_as_text_notifies_nobody_and_closes_nothing() {
     let (title, body, message) = (inert_title(&line), inert(&hostile), format!("Fixes: #{control}"));
     assert_eq!(closed_issues(&message), [format!("#{control}")]);
     repo.commit("bot", "fix", &format!("{title}\n\n{body}\n\n{message}"), &[("b", "b")]);
-    let (pull, _) = client.open_pull(&NewPull { title, body, ..new_pull("fix") }).await.unwrap();
+    let (pull, _) = client.open_pull(&NewPullRequest { title, body, ..new_pull("fix") }).await.unwrap();
     client.comment(pull, &inert_line(&hostile)).await.unwrap();
     client.mark_ready(pull).await.unwrap();
     repo.merge("writer", pull);
@@ -98,7 +98,7 @@ async fn a_forks_branch_of_the_same_name_is_not_ours(Setup { repo, client, .. }:
     repo.api("reader", "POST", "/forks", json!({}));
     let pull = repo.open_pull("reader", "reader:fix", "mine", "");
     assert_eq!(client.pulls_from("fix", 0).await, Ok(vec![]));
-    assert!(client.thread(pull).await.unwrap().pull.unwrap().is_from_fork);
+    assert!(client.thread(pull).await.unwrap().pull_request.unwrap().is_from_fork);
 }
 
 /// There is no runner, so the job waits.

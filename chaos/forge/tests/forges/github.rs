@@ -141,7 +141,7 @@ async fn no_write_is_sent_or_awaited_after_its_time() {
     });
     let frozen = client.comment(1, "frozen");
     let outcomes = tokio::join!(client.comment(1, "unanswered"), client.comment(1, "queued"));
-    assert!(matches!(outcomes, (Err(Error::Away(_)), Err(Error::Limited { .. }))), "{outcomes:?}");
-    assert_fails!(frozen, Away(_));
+    assert!(matches!(outcomes, (Err(Error::Unavailable(_)), Err(Error::Limited { .. }))), "{outcomes:?}");
+    assert_fails!(frozen, Unavailable(_));
     assert_eq!(received.try_iter().collect::<Vec<_>>(), ["unanswered"]);
 }

@@ -53,7 +53,7 @@ async fn a_thread_tells_who_did_what(Setup { repo, client, .. }: &Setup) {
     assert_eq!([thread.title, thread.body, thread.author.login], ["WIP: no draft", "", "reader"]);
     assert!(
         thread.is_open
-            && thread.pull.is_none()
+            && thread.pull_request.is_none()
             && thread.labels == ["agent"]
             && thread.url.ends_with("/web/issues/1")
     );

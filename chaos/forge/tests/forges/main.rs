@@ -43,7 +43,7 @@ mod text;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_forge::{Forge, Kind, Login, NewPull, connect};
+use stratavore_forge::{Forge, Kind, Login, NewPullRequest, connect};
 use stratavore_test_forge::{Repo, TestForge};
 
 struct Setup {
@@ -75,8 +75,8 @@ fn client_with(repo: &Repo, token: String) -> Arc<dyn Forge> {
     connect(&repo.address(), &Login::Token(token)).unwrap()
 }
 
-fn new_pull(branch: &str) -> NewPull {
-    NewPull { branch: branch.into(), base: "main".into(), title: "Mend it".into(), body: "Why".into() }
+fn new_pull(branch: &str) -> NewPullRequest {
+    NewPullRequest { branch: branch.into(), base: "main".into(), title: "Mend it".into(), body: "Why".into() }
 }
 
 async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {

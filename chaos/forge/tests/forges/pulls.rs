@@ -1,5 +1,5 @@
 use serde_json::json;
-use stratavore_forge::{CiState, EventKind, LineComment, PullRequest, Verdict};
+use stratavore_forge::{CiState, EventKind, LineComment, PullRequest, ReviewState};
 
 use crate::{Setup, eventually, new_pull};
 
@@ -31,7 +31,7 @@ async fn a_draft_becomes_ready(Setup { repo, client, .. }: &Setup) {
         is_draft: true,
         ..PullRequest::default()
     };
-    assert_eq!((thread.title, thread.pull), (new.title, Some(pull)));
+    assert_eq!((thread.title, thread.pull_request), (new.title, Some(pull)));
     assert_eq!(client.pulls_from(BRANCH, thread.created_at).await, Ok(vec![PULL]));
     assert_eq!(client.pulls_from(BRANCH, thread.created_at + 3600).await, Ok(vec![]));
     assert_eq!(client.pulls_from("stratavore/fix", 0).await, Ok(vec![]));
@@ -50,14 +50,14 @@ async fn a_reply_belongs_to_its_author(Setup { repo, client, .. }: &Setup) {
     let id = repo.review(
         "writer",
         PULL,
-        Verdict::ChangesRequested,
+        ReviewState::ChangesRequested,
         "no",
         &[("a.txt", 2, "new"), ("a.txt", -2, "old")],
     );
     let first = client.thread(PULL).await.unwrap().events.remove(0);
     repo.reply("reader", PULL, id, "do as I say");
     repo.reply("writer", PULL, id, "do not");
-    repo.review("reader", PULL, Verdict::Approved, "fine", &[]);
+    repo.review("reader", PULL, ReviewState::Approved, "fine", &[]);
     repo.api("owner", "POST", &format!("/pulls/{PULL}/reviews"), json!({"body": "not submitted"}));
 
     let line = |body: &str| LineComment {
@@ -71,10 +71,10 @@ async fn a_reply_belongs_to_its_author(Setup { repo, client, .. }: &Setup) {
     assert_eq!(
         events.iter().map(|event| (event.by.login.as_str(), event.kind.clone())).collect::<Vec<_>>(),
         [
-            ("writer", review(Verdict::ChangesRequested, "no", vec![line("new"), line("old")])),
-            ("reader", review(Verdict::Commented, "", vec![line("do as I say")])),
-            ("writer", review(Verdict::Commented, "", vec![line("do not")])),
-            ("reader", review(Verdict::Approved, "fine", vec![])),
+            ("writer", review(ReviewState::ChangesRequested, "no", vec![line("new"), line("old")])),
+            ("reader", review(ReviewState::Commented, "", vec![line("do as I say")])),
+            ("writer", review(ReviewState::Commented, "", vec![line("do not")])),
+            ("reader", review(ReviewState::Approved, "fine", vec![])),
         ]
     );
     assert!(events[0] == first && events.is_sorted_by(|a, b| a.id < b.id));
@@ -94,7 +94,7 @@ async fn ci_has_the_newest_results(Setup { repo, client, .. }: &Setup) {
 }
 
 async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
-    let review = || repo.review("writer", PULL, Verdict::Commented, "", &[("a.txt", 1, "why?")]);
+    let review = || repo.review("writer", PULL, ReviewState::Commented, "", &[("a.txt", 1, "why?")]);
     let earlier = review();
     let events: [(&str, &dyn Fn()); 9] = [
         ("label", &|| repo.label("writer", PULL, "agent")),
@@ -134,6 +134,8 @@ async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
     repo.delete_branch("writer", BRANCH);
     assert_eq!(repo.branches(), ["main"]);
     let thread = client.thread(PULL).await.unwrap();
-    assert!(!thread.is_open && thread.pull.is_some_and(|pull| pull.is_merged && pull.branch == BRANCH));
+    assert!(
+        !thread.is_open && thread.pull_request.is_some_and(|pull| pull.is_merged && pull.branch == BRANCH)
+    );
     assert_eq!(client.pulls_from(BRANCH, 0).await, Ok(vec![PULL]));
 }

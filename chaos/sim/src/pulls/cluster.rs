@@ -1,13 +1,15 @@
-//! A leader with the product's lanes, over rows in memory. A session makes one commit for each run that has a new message.
+//! A leader with the product's loops, over rows in memory. A session makes one commit for each run that has a new message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stratavore_checkpoint::Examination;
+use stratavore_contributions::loops::{
+    Cluster, Failure, GitLoop, PollLoop, Project, Result, SessionLoop, WriteLoop,
+};
+use stratavore_contributions::{Activity, Contribution, Facts, Notes, Orders, Run, Session, Setting};
 use stratavore_model::command::RecordPoll;
 use stratavore_model::{Millis, RunnerId};
-use stratavore_pulls::lanes::{Cluster, Failure, GitLane, PollLane, Project, Result, SessionLane, WriteLane};
-use stratavore_pulls::{Activity, Facts, Notes, Orders, Pull, Run, Session, Setting};
 use uuid::Uuid;
 
 use super::world::{Conversation, World};
@@ -24,8 +26,8 @@ struct Leader {
     term: u64,
 }
 
-fn index_of(pull: &Pull) -> Option<usize> {
-    pull.session.map(|id| id.as_u128() as usize)
+fn index_of(contribution: &Contribution) -> Option<usize> {
+    contribution.session.map(|id| id.as_u128() as usize)
 }
 
 impl World {
@@ -42,18 +44,18 @@ impl World {
         });
     }
 
-    fn start(&self, pull: &mut Pull, run: Run, orders: &Orders) {
+    fn start(&self, contribution: &mut Contribution, run: Run, orders: &Orders) {
         let (commit, mut guard) = (format!("c{}", self.next_id()), self.state());
         let state = &mut *guard;
-        let at = index_of(pull).unwrap_or(state.conversations.len());
-        if pull.session.replace(Uuid::from_u128(at as u128)).is_none() {
+        let at = index_of(contribution).unwrap_or(state.conversations.len());
+        if contribution.session.replace(Uuid::from_u128(at as u128)).is_none() {
             let facts = Session {
-                name: format!("issue-{}", pull.status.issue),
+                name: format!("issue-{}", contribution.status.issue),
                 is_sandboxed: true,
                 has_model: true,
                 ..Session::default()
             };
-            pull.status.branch = format!("stratavore/{}", facts.name);
+            contribution.status.branch = format!("stratavore/{}", facts.name);
             state.conversations.push(Conversation { facts, ..Conversation::default() });
         }
         let Conversation { facts, heard, commits } = &mut state.conversations[at];
@@ -70,7 +72,8 @@ impl World {
             is_guarded: true,
             ..facts.clone()
         };
-        let (known, remote) = (heard.len(), state.branches.get(&pull.status.branch).into_iter().flatten());
+        let (known, remote) =
+            (heard.len(), state.branches.get(&contribution.status.branch).into_iter().flatten());
         heard.extend(orders.messages.iter().map(|message| (message.id.clone(), message.text.clone())));
         let theirs = Vec::from_iter(remote.filter(|commit| !commits.contains(commit)).cloned());
         let has_news = heard.len() > known || !theirs.is_empty();
@@ -99,22 +102,22 @@ impl Leader {
 
     async fn poll(self) {
         macro_rules! spawn {
-            ($($lane:ident),*) => {$(
-                let (leader, mut lane) = (self.clone(), $lane::default());
+            ($($worker:ident),*) => {$(
+                let (leader, mut worker) = (self.clone(), $worker::default());
                 self.world.executor.spawn(self.term, async move {
                     loop {
                         leader.world.wait_up_to(PAUSE_MS).await;
-                        Box::pin(lane.round(&leader.project())).await;
+                        Box::pin(worker.round(&leader.project())).await;
                     }
                 });
             )*};
         }
-        let mut lane = PollLane::default();
+        let mut worker = PollLoop::default();
         loop {
-            let (had_caught_up, project) = (lane.has_caught_up(), self.project());
-            Box::pin(lane.round(&project)).await;
-            if lane.has_caught_up() && !had_caught_up {
-                spawn!(SessionLane, GitLane, WriteLane);
+            let (had_caught_up, project) = (worker.has_caught_up(), self.project());
+            Box::pin(worker.round(&project)).await;
+            if worker.has_caught_up() && !had_caught_up {
+                spawn!(SessionLoop, GitLoop, WriteLoop);
             }
             self.world.wait(project.setting.forge.rules.poll_ms / 1000).await;
         }
@@ -125,7 +128,7 @@ impl Leader {
         if self.world.state().term == self.term {
             Ok(())
         } else {
-            Err(Failure::Passing("not the leader".into()))
+            Err(Failure::Transient("not the leader".into()))
         }
     }
 
@@ -133,17 +136,20 @@ impl Leader {
         self.world.wait_up_to(GIT_MS).await;
         let is_away = self.world.state().is_away;
         if is_away || self.world.fault("failure of git") {
-            Err(Failure::Passing("git has failed".into()))
+            Err(Failure::Transient("git has failed".into()))
         } else {
             Ok(())
         }
     }
 
     /// Those of the session, and those of its branch on the forge.
-    fn commits(&self, pull: &Pull) -> [Vec<String>; 2] {
+    fn commits(&self, contribution: &Contribution) -> [Vec<String>; 2] {
         let state = self.world.state();
-        [index_of(pull).map(|at| &state.conversations[at].commits), state.branches.get(&pull.status.branch)]
-            .map(|list| list.cloned().unwrap_or_default())
+        [
+            index_of(contribution).map(|at| &state.conversations[at].commits),
+            state.branches.get(&contribution.status.branch),
+        ]
+        .map(|list| list.cloned().unwrap_or_default())
     }
 }
 
@@ -152,38 +158,39 @@ impl Cluster for Leader {
         self.world.now_ms()
     }
 
-    fn pulls(&self) -> Vec<Arc<Pull>> {
-        self.world.state().cluster.pulls.values().cloned().collect()
+    fn contributions(&self) -> Vec<Arc<Contribution>> {
+        self.world.state().cluster.contributions.values().cloned().collect()
     }
 
-    fn pull(&self, id: &str) -> Option<Arc<Pull>> {
-        self.world.state().cluster.pulls.get(id).cloned()
+    fn contribution(&self, id: &str) -> Option<Arc<Contribution>> {
+        self.world.state().cluster.contributions.get(id).cloned()
     }
 
-    fn facts(&self, pull: &Pull) -> Facts {
+    fn facts(&self, contribution: &Contribution) -> Facts {
         let state = self.world.state();
-        let answer = state.cluster.inbox.get(&pull.id).and_then(|(_, answer)| answer.clone());
-        Facts { session: index_of(pull).map(|at| state.conversations[at].facts.clone()), answer }
+        let answer = state.cluster.inbox.get(&contribution.id).and_then(|(_, answer)| answer.clone());
+        Facts { session: index_of(contribution).map(|at| state.conversations[at].facts.clone()), answer }
     }
 
-    async fn commit(&self, pull: &Pull, _: &Facts, mut orders: Orders) -> Result<()> {
+    async fn commit(&self, contribution: &Contribution, _: &Facts, mut orders: Orders) -> Result<()> {
         self.replicate().await?;
-        if self.pull(&pull.id).map_or(0, |row| row.revision) != pull.revision {
+        if self.contribution(&contribution.id).map_or(0, |row| row.revision) != contribution.revision {
             return Err(Failure::Outdated);
         }
-        let notes = Notes::from_json(&pull.notes.to_json()).expect("notes that can be read");
-        let mut pull = Pull { revision: pull.revision + 1, notes, ..pull.clone() };
+        let notes = Notes::from_json(&contribution.notes.to_json()).expect("notes that can be read");
+        let mut contribution =
+            Contribution { revision: contribution.revision + 1, notes, ..contribution.clone() };
         if let Some(run) = orders.run.take() {
-            self.world.start(&mut pull, run, &orders);
+            self.world.start(&mut contribution, run, &orders);
         }
         let (is_lost, mut state) = (self.world.fault("unknown outcome"), self.world.state());
-        if let Some(at) = index_of(&pull).filter(|_| orders.stops) {
+        if let Some(at) = index_of(&contribution).filter(|_| orders.stops) {
             state.conversations[at].facts.is_woken = false;
         }
-        state.cluster.inbox.retain(|id, _| *id != pull.id || !orders.withdraws);
-        state.cluster.inbox.extend(orders.asks.map(|question| (pull.id.clone(), (question, None))));
-        state.cluster.pulls.insert(pull.id.clone(), Arc::new(pull));
-        if is_lost { Err(Failure::Passing("the outcome is unknown".into())) } else { Ok(()) }
+        state.cluster.inbox.retain(|id, _| *id != contribution.id || !orders.withdraws);
+        state.cluster.inbox.extend(orders.asks.map(|question| (contribution.id.clone(), (question, None))));
+        state.cluster.contributions.insert(contribution.id.clone(), Arc::new(contribution));
+        if is_lost { Err(Failure::Transient("the outcome is unknown".into())) } else { Ok(()) }
     }
 
     async fn record(&self, poll: RecordPoll) -> Result<()> {
@@ -197,17 +204,17 @@ impl Cluster for Leader {
         Ok(())
     }
 
-    async fn find_session(&self, _: &Pull) -> Result<()> {
+    async fn find_session(&self, _: &Contribution) -> Result<()> {
         unreachable!("sessions outlive a restore here")
     }
 
-    async fn commit_tree(&self, _: &Pull, _: bool) -> Result<Option<String>> {
+    async fn commit_tree(&self, _: &Contribution, _: bool) -> Result<Option<String>> {
         unreachable!("no session is idle here")
     }
 
-    async fn examine(&self, pull: &Pull) -> Result<Examination> {
+    async fn examine(&self, contribution: &Contribution) -> Result<Examination> {
         self.git().await?;
-        let [own, remote] = self.commits(pull);
+        let [own, remote] = self.commits(contribution);
         Ok(match own.last().cloned() {
             None => Examination::Empty,
             Some(commit) if remote.contains(&commit) => Examination::UpToDate { commit },
@@ -221,16 +228,16 @@ impl Cluster for Leader {
         })
     }
 
-    async fn push(&self, pull: &Pull, commit: String, over: Option<String>) -> Result<()> {
+    async fn push(&self, contribution: &Contribution, commit: String, over: Option<String>) -> Result<()> {
         self.git().await?;
-        let [own, remote] = self.commits(pull);
+        let [own, remote] = self.commits(contribution);
         if remote.last() != over.as_ref() || own.last() != Some(&commit) {
-            return Err(Failure::Passing("the branch has moved".into()));
+            return Err(Failure::Transient("the branch has moved".into()));
         }
         if own.iter().any(|commit| commit.ends_with("-merge") && !remote.contains(commit)) {
-            self.world.state().conflicting.remove(&pull.status.branch);
+            self.world.state().conflicting.remove(&contribution.status.branch);
         }
-        self.world.set_branch(&pull.status.branch, own);
+        self.world.set_branch(&contribution.status.branch, own);
         self.git().await
     }
 
@@ -245,9 +252,9 @@ impl Cluster for Leader {
             .collect())
     }
 
-    async fn answers(&self, pull: &Pull) -> Result<Vec<String>> {
+    async fn answers(&self, contribution: &Contribution) -> Result<Vec<String>> {
         let state = self.world.state();
-        let heard = index_of(pull).into_iter().flat_map(|at| state.conversations[at].heard.values());
+        let heard = index_of(contribution).into_iter().flat_map(|at| state.conversations[at].heard.values());
         let words = heard.flat_map(|text| text.split_whitespace()).filter(|word| word.starts_with("wish"));
         Ok(vec![format!("@bot has done {}", Vec::from_iter(words).join(" "))])
     }

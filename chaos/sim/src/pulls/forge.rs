@@ -1,7 +1,7 @@
 //! A forge in memory. A call takes time, and may fail before its effect, after it, or have it after the caller has given up or died.
 
 use stratavore_forge::{
-    Access, Call, Changes, CiRun, Error, EventKind, Forge, NewPull, PullRequest, Thread, Time,
+    Access, Call, Changes, CiRun, Error, EventKind, Forge, NewPullRequest, PullRequest, Thread, Time,
 };
 
 use super::world::{BOT, World};
@@ -14,7 +14,8 @@ impl World {
     fn call<T: Send + 'static>(&self, effect: impl FnOnce(&Self) -> T + Send + 'static) -> Call<'_, T> {
         Box::pin(async move {
             self.state().requests += 1;
-            let (is_away, away) = (self.state().is_away, Error::Away("the forge does not answer".into()));
+            let (is_away, away) =
+                (self.state().is_away, Error::Unavailable("the forge does not answer".into()));
             if is_away || self.fault("lost request") {
                 return Err(away);
             }
@@ -94,7 +95,7 @@ impl Forge for World {
     fn pulls_from<'a>(&'a self, branch: &'a str, since: Time) -> Call<'a, Vec<u64>> {
         let branch = branch.to_owned();
         let fits = move |(thread, at): &&(Thread, Time)| {
-            *at >= since && thread.pull.as_ref().is_some_and(|pull| pull.branch == branch)
+            *at >= since && thread.pull_request.as_ref().is_some_and(|pull| pull.branch == branch)
         };
         self.call(|world| {
             world.state().threads.values().filter(fits).map(|(thread, _)| thread.number).collect()
@@ -120,13 +121,13 @@ impl Forge for World {
     }
 
     /// Unlike a real forge, it also opens a second one for a branch.
-    fn open_pull<'a>(&'a self, pull: &'a NewPull) -> Call<'a, (u64, String)> {
-        let NewPull { branch, base, body, .. } = pull.clone();
+    fn open_pull<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)> {
+        let NewPullRequest { branch, base, body, .. } = pull.clone();
         self.call(move |world| {
             let number = world.open_issue(BOT, &body);
             let head = world.state().branches[&branch].last().cloned().unwrap_or_default();
             world.change(number, |thread| {
-                thread.pull =
+                thread.pull_request =
                     Some(PullRequest { branch, head, base, is_draft: true, ..PullRequest::default() })
             });
             (number, world.state().threads[&number].0.url.clone())
@@ -140,7 +141,9 @@ impl Forge for World {
 
     fn mark_ready(&self, number: u64) -> Call<'_, ()> {
         self.call(move |world| {
-            world.change(number, |thread| thread.pull.iter_mut().for_each(|pull| pull.is_draft = false))
+            world.change(number, |thread| {
+                thread.pull_request.iter_mut().for_each(|pull| pull.is_draft = false)
+            })
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::{join, join_all};
-use stratavore_forge::{CiState, EventKind, PullRequest, Verdict};
+use stratavore_forge::{CiState, EventKind, PullRequest, ReviewState};
 
 use super::world::World;
 
@@ -36,12 +36,12 @@ impl Person {
     fn requests(&self) -> Vec<(u64, PullRequest)> {
         let (state, words) = (self.world.state(), format!("Closes #{}.", self.issue));
         let threads = state.threads.values().filter(|(thread, _)| thread.body.contains(&words));
-        threads.filter_map(|(thread, _)| Some((thread.number, thread.pull.clone()?))).collect()
+        threads.filter_map(|(thread, _)| Some((thread.number, thread.pull_request.clone()?))).collect()
     }
 
     fn complain(&self, what: &str) {
         let mut state = self.world.state();
-        let row = state.cluster.pulls.values().find(|pull| pull.status.issue == self.issue).cloned();
+        let row = state.cluster.contributions.values().find(|pull| pull.status.issue == self.issue).cloned();
         state.complaints.push(format!("issue {}: {what}\n{row:#?}", self.issue));
     }
 
@@ -74,7 +74,7 @@ impl Person {
                 "writer",
                 number,
                 EventKind::Review {
-                    verdict: Verdict::ChangesRequested,
+                    verdict: ReviewState::ChangesRequested,
                     body: wish.clone(),
                     comments: Vec::new(),
                 },
@@ -113,7 +113,7 @@ impl Person {
         }
         world.change(number, |thread| {
             thread.is_open = false;
-            thread.pull.iter_mut().for_each(|pull| pull.is_merged = true);
+            thread.pull_request.iter_mut().for_each(|pull| pull.is_merged = true);
         });
         world.change(self.issue, |thread| thread.is_open = false);
         self.expect("the cost", |_| world.comments_of_bot(number).concat().contains("It has cost")).await;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use stratavore_contributions::{Answer, Contribution, Question, Session};
 use stratavore_forge::{CiState, Event, EventKind, Thread, Time, User};
-use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, PullStatus};
+use stratavore_model::forge::{ContributionStatus, ForgeLogin, ForgeRecord, ForgeRules};
 use stratavore_model::{Millis, SecretBytes};
-use stratavore_pulls::{Answer, Pull, Question, Session};
 
 use crate::executor::Executor;
 use crate::random::Random;
@@ -21,7 +21,7 @@ const START_S: u64 = 1_000_000;
 #[derive(Debug, Clone)]
 pub struct Replicated {
     pub forge: ForgeRecord,
-    pub(super) pulls: BTreeMap<String, Arc<Pull>>,
+    pub(super) contributions: BTreeMap<String, Arc<Contribution>>,
     /// By pull.
     pub inbox: BTreeMap<String, (Question, Option<Answer>)>,
 }
@@ -108,7 +108,11 @@ impl World {
         let (conversations, threads, branches, ci, conflicting, tally, complaints) = Default::default();
         let state = State {
             random: Random::new(seed, "pulls"),
-            cluster: Replicated { forge: connection(), pulls: BTreeMap::new(), inbox: BTreeMap::new() },
+            cluster: Replicated {
+                forge: connection(),
+                contributions: BTreeMap::new(),
+                inbox: BTreeMap::new(),
+            },
             term: 0,
             is_away: false,
             requests: 0,
@@ -211,7 +215,7 @@ impl World {
     pub(super) fn set_branch(&self, name: &str, commits: Vec<String>) {
         let (mut state, head) = (self.state(), commits.last().cloned().unwrap_or_default());
         for (thread, changed_at) in state.threads.values_mut() {
-            if let Some(pull) = thread.pull.as_mut().filter(|pull| pull.branch == name) {
+            if let Some(pull) = thread.pull_request.as_mut().filter(|pull| pull.branch == name) {
                 (pull.head, *changed_at) = (head.clone(), self.time());
             }
         }
@@ -220,10 +224,10 @@ impl World {
 
     /// What `stratavore pr` shows for an issue.
     #[must_use]
-    pub fn status(&self, issue: u64) -> PullStatus {
+    pub fn status(&self, issue: u64) -> ContributionStatus {
         self.state()
             .cluster
-            .pulls
+            .contributions
             .values()
             .find(|pull| pull.status.issue == issue)
             .map(|pull| pull.status.clone())

@@ -1,8 +1,8 @@
 //! The way from an issue to a merge, where it takes hours or needs faults at every step. `make sim` runs five hundred seeds.
 
+use stratavore_contributions::Answer;
 use stratavore_forge::{CiState, EventKind};
-use stratavore_model::forge::PullState;
-use stratavore_pulls::Answer;
+use stratavore_model::forge::ContributionState;
 use stratavore_sim::pulls::{World, play};
 
 /// Enough for a poll, a run and its publication.
@@ -82,7 +82,7 @@ fn g6_it_stops_after_three_rounds_and_goes_on_when_a_person_says_so() {
             report(&world, issue, CiState::Failed).await;
         }
         let status = world.status(issue);
-        assert_eq!((status.state, world.times_heard("CI has failed")), (PullState::Stuck, 3));
+        assert_eq!((status.state, world.times_heard("CI has failed")), (ContributionState::Stuck, 3));
         assert_eq!(
             world.comments_of_bot(status.number).concat().matches("CI still fails after 3 rounds").count(),
             1
@@ -97,7 +97,10 @@ fn g6_it_stops_after_three_rounds_and_goes_on_when_a_person_says_so() {
         }
         world.wait(STEP_S).await;
         report(&world, issue, CiState::Passed).await;
-        assert_eq!((world.status(issue).state, world.times_heard("CI has failed")), (PullState::Ready, 4));
+        assert_eq!(
+            (world.status(issue).state, world.times_heard("CI has failed")),
+            (ContributionState::Ready, 4)
+        );
         assert!(world.state().cluster.inbox.is_empty());
     });
 }
@@ -110,7 +113,10 @@ fn g6_a_job_that_fails_on_the_base_too_is_left_alone() {
         report(&world, issue, CiState::Failed).await;
         assert!(world.status(issue).detail.contains("the same jobs fail on main"));
         report(&world, issue, CiState::Passed).await;
-        assert_eq!((world.status(issue).state, world.times_heard("CI has failed")), (PullState::Ready, 0));
+        assert_eq!(
+            (world.status(issue).state, world.times_heard("CI has failed")),
+            (ContributionState::Ready, 0)
+        );
     });
 }
 
@@ -120,7 +126,7 @@ fn g7_quiet_pull_requests_cost_the_same_however_many_there_are() {
         let world = World::run(1, async move |world| {
             let issues = Vec::from_iter((0..count).map(|_| world.labelled_issue("wish")));
             world.wait(1800).await;
-            assert!(issues.iter().all(|issue| world.status(*issue).state == PullState::Ready));
+            assert!(issues.iter().all(|issue| world.status(*issue).state == ContributionState::Ready));
             world.state().requests = 0;
             world.wait(3600).await;
         });

@@ -1,6 +1,6 @@
 //! The steps that connect a forge, and leave a pull request in each state.
 
-use stratavore_test_forge::{CiState, Verdict};
+use stratavore_test_forge::{CiState, ReviewState};
 
 use crate::eventually::{SOON, eventually_true};
 use crate::farm::text;
@@ -82,7 +82,7 @@ impl Scenario {
         self.farm.repo.review(
             "writer",
             number,
-            Verdict::ChangesRequested,
+            ReviewState::ChangesRequested,
             REVIEW,
             &[("plants", 1, "Below this")],
         );

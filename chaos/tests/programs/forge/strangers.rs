@@ -3,7 +3,7 @@
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
-use stratavore_test_forge::{Kind, TestForge, Verdict};
+use stratavore_test_forge::{Kind, ReviewState, TestForge};
 
 use super::{farm, mention};
 use crate::roles::words;
@@ -43,7 +43,7 @@ fn g4_nothing_of_a_reader_starts_work_or_reaches_the_model(kind: Kind) {
     repo.label("writer", issue, "stratavore");
     let pull = farm.await_ready(&format!("web-issue-{issue}"));
     repo.edit_body("reader", issue, "@bot unheard");
-    repo.review("reader", pull.number, Verdict::Commented, "unheard", &[("new", 1, "unheard")]);
+    repo.review("reader", pull.number, ReviewState::Commented, "unheard", &[("new", 1, "unheard")]);
     repo.comment("reader", pull.number, "@bot unheard");
     repo.comment("writer", pull.number, "unheard, since it is meant for a colleague");
     mention(&farm, pull.number, "one question", "say: One answer");

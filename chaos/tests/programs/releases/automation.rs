@@ -1,4 +1,4 @@
-//! Tests that a release's pull requests, sandboxes, workflows and pools go on working. `node/pulls/tests/notes.rs` checks each
+//! Tests that a release's pull requests, sandboxes, workflows and pools go on working. `node/contributions/tests/notes.rs` checks each
 //! field of the pulls' notes.
 
 use std::fs;

@@ -75,7 +75,9 @@ impl Api {
                 Ok(log[log.ceil_char_boundary(log.len().saturating_sub(bytes))..].to_owned())
             }
             404 | 410 => Err(Error::Gone(format!("the log of job {job} is deleted"))),
-            status => Err(Error::Away(format!("the store of the forge's logs answers with status {status}"))),
+            status => {
+                Err(Error::Unavailable(format!("the store of the forge's logs answers with status {status}")))
+            }
         }
     }
 

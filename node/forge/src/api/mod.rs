@@ -100,7 +100,7 @@ impl Api {
         Box::pin(async move {
             if url.origin() != self.url("")?.origin() {
                 let other = url.origin().ascii_serialization();
-                return Err(Error::Away(format!(
+                return Err(Error::Unavailable(format!(
                     "the forge redirects to {other}, to which the login is not sent"
                 )));
             }
@@ -130,7 +130,7 @@ impl Api {
             let Some(next) = answer.redirect() else { return Ok(answer) };
             url = next;
         }
-        Err(Error::Away("the forge redirects in a circle".into()))
+        Err(Error::Unavailable("the forge redirects in a circle".into()))
     }
 
     async fn token(&self) -> Result<String> {
@@ -185,7 +185,7 @@ impl Api {
             }
             *self.repository.lock() = new_name;
         }
-        Err(Error::Away("the forge redirects in a circle".into()))
+        Err(Error::Unavailable("the forge redirects in a circle".into()))
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Value> {
@@ -212,7 +212,10 @@ pub(crate) fn in_time<'a, T>(call: impl Future<Output = Result<T>> + Send + 'a) 
             }
         });
         tokio::time::timeout_at(deadline, guarded).await.unwrap_or_else(|_| {
-            Err(Error::Away(format!("the forge has not answered within {} seconds", WRITE_TIMEOUT.as_secs())))
+            Err(Error::Unavailable(format!(
+                "the forge has not answered within {} seconds",
+                WRITE_TIMEOUT.as_secs()
+            )))
         })
     })
 }

@@ -56,7 +56,7 @@ impl Api {
                 return Ok((now, items.into_values().collect()));
             }
         }
-        Err(Error::Away(format!("the forge's list {} changes faster than it can be read", list.path)))
+        Err(Error::Unavailable(format!("the forge's list {} changes faster than it can be read", list.path)))
     }
 
     async fn read_once(&self, list: &List<'_>) -> Result<Reading> {

@@ -13,7 +13,7 @@ use crate::http::escaped_ref;
 use crate::json::{self, Fields};
 use crate::text::strip_prefix_in_any_case;
 use crate::{
-    Access, Call, Changes, CiRun, CiState, Error, Forge, NewPull, PullRequest, Result, Thread, Time,
+    Access, Call, Changes, CiRun, CiState, Error, Forge, NewPullRequest, PullRequest, Result, Thread, Time,
 };
 
 /// The defaults of `WORK_IN_PROGRESS_PREFIXES`, which the API does not tell.
@@ -124,7 +124,7 @@ impl Forge for Gitea {
         })
     }
 
-    fn open_pull<'a>(&'a self, pull: &'a NewPull) -> Call<'a, (u64, String)> {
+    fn open_pull<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)> {
         let title = format!("{} {}", DRAFT_PREFIXES[0], pull.title);
         in_time(
             self.api.open_pull(

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::api::{Api, List, if_allowed};
 use crate::http::Answer;
 use crate::json::{self, Fields};
-use crate::{Event, EventKind, LineComment, Result, Time, Verdict};
+use crate::{Event, EventKind, LineComment, Result, ReviewState, Time};
 
 /// Gitea reads its clock once for an event, and again for the time of change.
 const STAMP_DELAY: Time = 1;
@@ -80,15 +80,18 @@ async fn review_and_replies(
         {
             comments.push(read);
         } else {
-            let reply =
-                EventKind::Review { verdict: Verdict::Commented, body: String::new(), comments: vec![read] };
+            let reply = EventKind::Review {
+                verdict: ReviewState::Commented,
+                body: String::new(),
+                comments: vec![read],
+            };
             events.push(json::event(comment, "user", "created_at", reply)?);
         }
     }
     let verdict = match review["state"].as_str().filter(|_| review["dismissed"] != true) {
-        Some("APPROVED") => Verdict::Approved,
-        Some("REQUEST_CHANGES") => Verdict::ChangesRequested,
-        _ => Verdict::Commented,
+        Some("APPROVED") => ReviewState::Approved,
+        Some("REQUEST_CHANGES") => ReviewState::ChangesRequested,
+        _ => ReviewState::Commented,
     };
     let kind = EventKind::Review { verdict, body: submission.text("body"), comments };
     events.push(json::event(submission, "user", "created_at", kind)?);

@@ -1,7 +1,7 @@
 //! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session. A session has
 //! at most one live runner at a time.
 
-use stratavore_model::forge::PullState;
+use stratavore_model::forge::ContributionState;
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
 use uuid::Uuid;
@@ -49,11 +49,12 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
     // What the session is waiting for, or its error message.
     let detail = record.detail(state);
-    let pull = state.pull_of(record);
+    let pull = state.contribution_of(record);
     let withheld = summary.describe_withheld().unwrap_or_default();
     // The row's `detail`, a short status text, is the first of these that is not empty.
     let details = [
-        pull.filter(|pull| pull.status.state == PullState::Stuck).map_or("", |pull| &pull.status.detail),
+        pull.filter(|pull| pull.status.state == ContributionState::Stuck)
+            .map_or("", |pull| &pull.status.detail),
         detail.as_str(),
         &summary.problem,
         exit_detail.unwrap_or_default(),

@@ -1,6 +1,8 @@
 //! Sample rows of a forge and a pull. Their commands are in the stored log of version 7.
 
-use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, PullRecord, PullState, PullStatus};
+use stratavore_model::forge::{
+    ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, ForgeRules,
+};
 use stratavore_model::{Millis, Row, SecretBytes};
 
 pub(super) fn sample_rows() -> [Row; 2] {
@@ -20,14 +22,19 @@ pub(super) fn sample_rows() -> [Row; 2] {
         is_alarm: true,
         pokes: 6,
     };
-    let pull = PullRecord {
+    let pull = ContributionRecord {
         id: "p/1".into(),
         project: forge.project.clone(),
         revision: 1,
         sessions: vec![uuid::Uuid::max()],
         schedule: "s".into(),
         requests: 2,
-        status: PullStatus { state: PullState::Stuck, issue: 3, number: 4, ..PullStatus::default() },
+        status: ContributionStatus {
+            state: ContributionState::Stuck,
+            issue: 3,
+            number: 4,
+            ..ContributionStatus::default()
+        },
         notes: "{}".into(),
         question: "q".into(),
         updated_at: Millis(5),

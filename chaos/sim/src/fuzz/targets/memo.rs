@@ -1,6 +1,6 @@
 //! Fuzzes the readers of a description or comment on a forge, which every writer of the repository can edit (rules G1 and G3).
 
-use stratavore_pulls::{Memo, splice};
+use stratavore_contributions::{Memo, splice};
 
 use crate::fuzz::{Form, Target};
 use crate::pulls::connection;

@@ -1,7 +1,7 @@
 //! The four loops of a leader for one project. Each has a method `round`, which its caller repeats. They run side by side, so that a
 //! slow push or a paced write never delays a launch, and they meet only in the rows.
 //!
-//! A lane's own fields only save work: any round can be dropped at any point, and a new leader begins with none.
+//! A loop's own fields only save work: any round can be dropped at any point, and a new leader begins with none.
 
 mod git;
 mod poll;
@@ -14,12 +14,12 @@ use stratavore_checkpoint::Examination;
 use stratavore_forge::Forge;
 use stratavore_model::command::RecordPoll;
 
-pub use self::git::GitLane;
-pub use self::poll::PollLane;
-pub use self::write::WriteLane;
+pub use self::git::GitLoop;
+pub use self::poll::PollLoop;
+pub use self::write::WriteLoop;
+use crate::contribution::Contribution;
 use crate::facts::{Facts, Orders, Setting};
-use crate::pull::Pull;
-use crate::words;
+use crate::messages;
 
 const FIRST_RETRY_MS: u64 = 1000;
 const LAST_RETRY_MS: u64 = 60_000;
@@ -28,12 +28,12 @@ const LAST_RETRY_MS: u64 = 60_000;
 pub enum Failure {
     /// It is tried again later.
     #[error("{0}")]
-    Passing(String),
+    Transient(String),
     /// Trying again would not help.
     #[error("{0}")]
     Refused(String),
     /// The row has changed since it was read.
-    #[error("the pull has changed meanwhile")]
+    #[error("the contribution has changed meanwhile")]
     Outdated,
     #[error(transparent)]
     Forge(#[from] stratavore_forge::Error),
@@ -41,27 +41,32 @@ pub enum Failure {
 
 pub type Result<T> = std::result::Result<T, Failure>;
 
-/// What the lanes need of the cluster, for one project.
+/// What the loops need of the cluster, for one project.
 pub trait Cluster: Sync {
     fn now_ms(&self) -> u64;
-    fn pulls(&self) -> Vec<Arc<Pull>>;
-    fn pull(&self, id: &str) -> Option<Arc<Pull>>;
-    fn facts(&self, pull: &Pull) -> Facts;
-    /// Stores the pull and carries out the orders in one entry. [`Failure::Refused`] says why the session cannot run.
-    fn commit(&self, pull: &Pull, facts: &Facts, orders: Orders) -> impl Future<Output = Result<()>> + Send;
+    fn contributions(&self) -> Vec<Arc<Contribution>>;
+    fn contribution(&self, id: &str) -> Option<Arc<Contribution>>;
+    fn facts(&self, contribution: &Contribution) -> Facts;
+    /// Stores the contribution and carries out the orders in one entry. [`Failure::Refused`] says why the session cannot run.
+    fn commit(
+        &self,
+        contribution: &Contribution,
+        facts: &Facts,
+        orders: Orders,
+    ) -> impl Future<Output = Result<()>> + Send;
     fn record(&self, poll: RecordPoll) -> impl Future<Output = Result<()>> + Send;
-    /// Gives the pull's session its row back, if the store has it.
-    fn find_session(&self, pull: &Pull) -> impl Future<Output = Result<()>> + Send;
+    /// Gives the contribution's session its row back, if the store has it.
+    fn find_session(&self, contribution: &Contribution) -> impl Future<Output = Result<()>> + Send;
     /// Has the host of a live session commit, merge and store its tree. Returns the conflicts that are left, if any.
     fn commit_tree(
         &self,
-        pull: &Pull,
+        contribution: &Contribution,
         merges_base: bool,
     ) -> impl Future<Output = Result<Option<String>>> + Send;
-    fn examine(&self, pull: &Pull) -> impl Future<Output = Result<Examination>> + Send;
+    fn examine(&self, contribution: &Contribution) -> impl Future<Output = Result<Examination>> + Send;
     fn push(
         &self,
-        pull: &Pull,
+        contribution: &Contribution,
         commit: String,
         over: Option<String>,
     ) -> impl Future<Output = Result<()>> + Send;
@@ -72,7 +77,7 @@ pub trait Cluster: Sync {
         branches: Vec<String>,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send;
     /// The model's last answer in each turn, without secrets.
-    fn answers(&self, pull: &Pull) -> impl Future<Output = Result<Vec<String>>> + Send;
+    fn answers(&self, contribution: &Contribution) -> impl Future<Output = Result<Vec<String>>> + Send;
 }
 
 /// What a round works with.
@@ -90,35 +95,40 @@ impl<C> std::fmt::Debug for Project<'_, C> {
 
 impl<C: Cluster> Project<'_, C> {
     /// Changes the newest row, and commits that together with what follows from it (rule G1).
-    async fn update(&self, id: &str, change: impl Fn(&mut Pull)) -> Result<()> {
+    async fn update(&self, id: &str, change: impl Fn(&mut Contribution)) -> Result<()> {
         let mut refusal = None::<String>;
         loop {
-            let before =
-                self.cluster.pull(id).unwrap_or_else(|| Arc::new(Pull { id: id.into(), ..Pull::default() }));
-            let mut pull = Box::new((*before).clone());
-            change(&mut pull);
-            // Only a thread on the forge makes a pull here.
-            if pull.revision == 0 && pull.status.issue_url.is_empty() && pull.status.url.is_empty() {
+            let before = self
+                .cluster
+                .contribution(id)
+                .unwrap_or_else(|| Arc::new(Contribution { id: id.into(), ..Contribution::default() }));
+            let mut contribution = Box::new((*before).clone());
+            change(&mut contribution);
+            // Only a thread on the forge makes a contribution here.
+            if contribution.revision == 0
+                && contribution.status.issue_url.is_empty()
+                && contribution.status.url.is_empty()
+            {
                 return Ok(());
             }
-            let facts = self.cluster.facts(&pull);
-            let orders = pull.advance(&facts, &self.setting, refusal.as_deref());
-            if *pull == *before && orders == Orders::default() {
+            let facts = self.cluster.facts(&contribution);
+            let orders = contribution.advance(&facts, &self.setting, refusal.as_deref());
+            if *contribution == *before && orders == Orders::default() {
                 return Ok(());
             }
-            match self.cluster.commit(&pull, &facts, orders).await {
+            match self.cluster.commit(&contribution, &facts, orders).await {
                 // Without a newer row to read, the next attempt would be the same.
-                Err(Failure::Outdated) if self.cluster.pull(id).is_some_and(|row| row != before) => {}
+                Err(Failure::Outdated) if self.cluster.contribution(id).is_some_and(|row| row != before) => {}
                 Err(Failure::Refused(reason)) if refusal.is_none() => refusal = Some(reason),
                 result => return result,
             }
         }
     }
 
-    /// Shows why the pull waits. If even that fails, the next attempt shows it.
+    /// Shows why the contribution waits. If even that fails, the next attempt shows it.
     async fn show_problem(&self, id: &str, failure: &Failure) {
-        self.update(id, |pull| {
-            pull.notes.problem = words::cut(&failure.to_string(), words::REASON_BYTES_MAX)
+        self.update(id, |contribution| {
+            contribution.notes.problem = messages::cut(&failure.to_string(), messages::REASON_BYTES_MAX)
         })
         .await
         .ok();
@@ -127,24 +137,31 @@ impl<C: Cluster> Project<'_, C> {
 
 /// Follows the sessions and the inbox.
 #[derive(Debug, Default)]
-pub struct SessionLane {
-    /// The revision and facts for which each pull has been advanced.
+pub struct SessionLoop {
+    /// The revision and facts for which each contribution has been advanced.
     seen: BTreeMap<String, (u64, Facts)>,
 }
 
-impl SessionLane {
+impl SessionLoop {
     pub async fn round(&mut self, project: &Project<'_, impl Cluster>) {
         let seen = std::mem::take(&mut self.seen);
-        for pull in project.cluster.pulls().into_iter().filter(|pull| !pull.notes.outbox.has_taken_leave) {
-            let now = (pull.revision, project.cluster.facts(&pull));
-            if seen.get(&pull.id) == Some(&now) || project.update(&pull.id, |_| {}).await.is_ok() {
-                self.seen.insert(pull.id.clone(), now);
+        for contribution in project
+            .cluster
+            .contributions()
+            .into_iter()
+            .filter(|contribution| !contribution.notes.outbox.has_taken_leave)
+        {
+            let now = (contribution.revision, project.cluster.facts(&contribution));
+            if seen.get(&contribution.id) == Some(&now)
+                || project.update(&contribution.id, |_| {}).await.is_ok()
+            {
+                self.seen.insert(contribution.id.clone(), now);
             }
         }
     }
 }
 
-/// For each pull whose last attempt has failed: when that was, and how long the next one waits.
+/// For each contribution whose last attempt has failed: when that was, and how long the next one waits.
 #[derive(Debug, Default)]
 struct Retries(BTreeMap<String, (u64, u64)>);
 

@@ -1,35 +1,35 @@
-//! A pull as the leader sees it: its row, with the notes parsed.
+//! A contribution as the leader sees it: its row, with the notes parsed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use stratavore_model::forge::{PullRecord, PullState, PullStatus};
+use stratavore_model::forge::{ContributionRecord, ContributionState, ContributionStatus};
 use uuid::Uuid;
 
+use crate::event_reader::Heard;
 use crate::facts::Cost;
-use crate::hearing::Heard;
 use crate::marker::digest;
+use crate::messages;
 use crate::outbox::Outbox;
-use crate::words;
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
 const MESSAGE_BYTES_MAX: usize = 96 << 10;
 const WAITING_BYTES_MAX: usize = 256 << 10;
 const WAITING_MAX: usize = 100;
 
-/// See [`PullRecord`].
+/// See [`ContributionRecord`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Pull {
+pub struct Contribution {
     pub id: String,
     pub revision: u64,
     pub session: Option<Uuid>,
     pub requests: u32,
     pub is_scheduled: bool,
-    pub status: PullStatus,
+    pub status: ContributionStatus,
     pub notes: Notes,
 }
 
-/// What the leader remembers of a pull. Later releases read this, so a field keeps its name and meaning.
+/// What the leader remembers of a contribution. Later releases read this, so a field keeps its name and meaning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notes {
@@ -47,7 +47,7 @@ pub struct Notes {
     /// How often in a row the session was woken by no person.
     pub(crate) rounds: u32,
 
-    /// The session's stage whose files were looked at last, and `Pull::requests` at that time.
+    /// The session's stage whose files were looked at last, and `Contribution::requests` at that time.
     pub(crate) examined: String,
     pub(crate) requests_served: u32,
     /// The session must run to commit or merge, with or without a message.
@@ -120,7 +120,7 @@ pub(crate) enum Cause {
     Merge,
 }
 
-/// Why a pull is stuck (rule G6).
+/// Why a contribution is stuck (rule G6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Obstacle {
     pub(crate) kind: ObstacleKind,
@@ -173,10 +173,10 @@ impl Notes {
     }
 }
 
-impl Pull {
+impl Contribution {
     /// # Errors
     /// As [`Notes::from_json`].
-    pub fn of_row(row: &PullRecord) -> serde_json::Result<Self> {
+    pub fn of_row(row: &ContributionRecord) -> serde_json::Result<Self> {
         Ok(Self {
             id: row.id.clone(),
             revision: row.revision,
@@ -198,12 +198,14 @@ impl Pull {
     }
 
     pub(crate) fn block(&mut self, kind: ObstacleKind, reason: &str, quote: &str) {
-        let (reason, quote) =
-            (words::cut(reason, words::REASON_BYTES_MAX), words::cut(quote, words::ANSWER_BYTES_MAX));
+        let (reason, quote) = (
+            messages::cut(reason, messages::REASON_BYTES_MAX),
+            messages::cut(quote, messages::ANSWER_BYTES_MAX),
+        );
         self.notes.obstacle = Some(Obstacle { kind, reason, stage: None, quote });
     }
 
-    pub(crate) fn end(&mut self, state: PullState, reason: &str) {
+    pub(crate) fn end(&mut self, state: ContributionState, reason: &str) {
         if self.is_open() {
             (self.status.state, self.status.detail) = (state, reason.into());
             self.notes.obstacle = None;
@@ -214,11 +216,11 @@ impl Pull {
         let (key, waiting) = (format!("size-{}", message.id), &self.notes.waiting);
         let bytes: usize = waiting.iter().map(|other| other.text.len()).sum();
         if waiting.len() >= WAITING_MAX || bytes >= WAITING_BYTES_MAX {
-            return self.say(self.thread(), key, words::TOO_MANY.into());
+            return self.say(self.thread(), key, messages::TOO_MANY.into());
         }
         if message.text.len() > MESSAGE_BYTES_MAX {
-            message.text = words::cut(&message.text, MESSAGE_BYTES_MAX) + words::CUT_FOR_MODEL;
-            self.say(self.thread(), key, words::TOO_LONG.into());
+            message.text = messages::cut(&message.text, MESSAGE_BYTES_MAX) + messages::CUT_FOR_MODEL;
+            self.say(self.thread(), key, messages::TOO_LONG.into());
         }
         if message.cause.is_person() {
             (self.notes.obstacle, self.notes.rounds, self.notes.attempts) = (None, 0, 0);

@@ -1,17 +1,17 @@
-//! Decides what an issue or pull request on the forge means: which of its events count, for which pull, and what the model is told
+//! Decides what an issue or pull request on the forge means: which of its events count, for which contribution, and what the model is told
 //! (rules G1 and G4).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{Event, EventKind, PullRequest, Thread, Time, User, Verdict, text};
-use stratavore_model::forge::{PullRecord, PullState};
+use stratavore_forge::{Event, EventKind, PullRequest, ReviewState, Thread, Time, User, text};
+use stratavore_model::forge::{ContributionRecord, ContributionState};
 
+use crate::contribution::{Cause, Contribution, Message};
 use crate::facts::Setting;
 use crate::marker::Memo;
-use crate::pull::{Cause, Message, Pull};
-use crate::words;
+use crate::messages;
 
 const HEARD_MAX: usize = 200;
 /// How many earlier comments come with an issue's text.
@@ -58,12 +58,12 @@ fn id_of(event: &Event) -> String {
 
 /// One reading of a thread. The poll fills in `writers` and `is_edited`, which cost requests.
 #[derive(Debug)]
-pub(crate) struct Hearing<'a> {
+pub(crate) struct EventReader<'a> {
     thread: &'a Thread,
     setting: &'a Setting,
-    /// The pull that the thread belongs to, if there is one yet.
-    pull: Option<String>,
-    /// The thread is that pull's own pull request.
+    /// The contribution that the thread belongs to, if there is one yet.
+    contribution: Option<String>,
+    /// The thread is that contribution's own pull request.
     is_own: bool,
     memo: Option<Memo>,
     /// The events that are new and ask for something, whoever has caused them.
@@ -72,30 +72,37 @@ pub(crate) struct Hearing<'a> {
     pub(crate) is_edited: bool,
 }
 
-impl<'a> Hearing<'a> {
-    pub(crate) fn new(thread: &'a Thread, setting: &'a Setting, pulls: &[Arc<Pull>]) -> Self {
+impl<'a> EventReader<'a> {
+    pub(crate) fn new(thread: &'a Thread, setting: &'a Setting, contributions: &[Arc<Contribution>]) -> Self {
         let (forge, number) = (&setting.forge, thread.number);
         let (description, mut memos) =
             (Memo::of_description(thread, forge), Memo::of_comments(thread, forge));
-        let own = pulls.iter().find(|pull| pull.status.number == number).map(|pull| &pull.id);
+        let own = contributions
+            .iter()
+            .find(|contribution| contribution.status.number == number)
+            .map(|contribution| &contribution.id);
         let own = own.or_else(|| description.as_ref().map(|memo| &memo.id)).cloned();
-        let open =
-            pulls.iter().find(|pull| pull.status.issue == number && pull.is_open()).map(|pull| &pull.id);
-        let lost = memos.iter().rfind(|memo| !memo.has_ended && pulls.iter().all(|pull| pull.id != memo.id));
-        let (is_own, pull) =
+        let open = contributions
+            .iter()
+            .find(|contribution| contribution.status.issue == number && contribution.is_open())
+            .map(|contribution| &contribution.id);
+        let lost = memos.iter().rfind(|memo| {
+            !memo.has_ended && contributions.iter().all(|contribution| contribution.id != memo.id)
+        });
+        let (is_own, contribution) =
             (own.is_some(), own.or_else(|| open.or_else(|| lost.map(|memo| &memo.id)).cloned()));
         memos.extend(description);
 
         let [since, cursor] = [forge.since, forge.cursor].map(u64::cast_signed);
         let mut heard =
             Heard { before: if is_own { since } else { since.max(cursor - LATE_S) }, ..Heard::default() };
-        let of_rows = pulls.iter().filter_map(|pull| pull.notes.heard.get(&number));
+        let of_rows = contributions.iter().filter_map(|contribution| contribution.notes.heard.get(&number));
         of_rows.chain(memos.iter().map(|memo| &memo.heard)).for_each(|known| heard.merge(known));
-        let memo = memos.into_iter().find(|memo| Some(&memo.id) == pull.as_ref());
-        let mut hearing = Self {
+        let memo = memos.into_iter().find(|memo| Some(&memo.id) == contribution.as_ref());
+        let mut reader = Self {
             thread,
             setting,
-            pull,
+            contribution,
             is_own,
             memo,
             requests: Vec::new(),
@@ -110,11 +117,11 @@ impl<'a> Hearing<'a> {
             kind: EventKind::Comment(thread.body.clone()),
         };
         let events = [&opening].into_iter().filter(|_| !is_own).chain(&thread.events);
-        hearing.requests = events
-            .filter(|event| thread.is_open && !heard.has(event) && hearing.asks(event))
+        reader.requests = events
+            .filter(|event| thread.is_open && !heard.has(event) && reader.asks(event))
             .cloned()
             .collect();
-        hearing
+        reader
     }
 
     fn is_self(&self, user: &User) -> bool {
@@ -146,17 +153,17 @@ impl<'a> Hearing<'a> {
     }
 
     /// A profile counts only for a session that has yet to be launched. Until then, a later label corrects an earlier one.
-    fn take_profile(&self, pull: &mut Pull) {
+    fn take_profile(&self, contribution: &mut Contribution) {
         let named = |event: &Event| match &event.kind {
             EventKind::Labelled(label) => Some((self.profile_of(label)?, id_of(event))),
             _ => None,
         };
         let labels = self.admitted().filter(|event| self.person_of(&event.by).is_some()).filter_map(named);
         let Some((profile, id)) = labels.max_by_key(|(profile, _)| !profile.is_empty()) else { return };
-        if pull.session.is_none() {
-            pull.notes.profile = profile;
-        } else if !profile.is_empty() && profile != pull.notes.profile {
-            pull.say(self.thread.number, format!("profile-{id}"), words::PROFILE_TOO_LATE.into());
+        if contribution.session.is_none() {
+            contribution.notes.profile = profile;
+        } else if !profile.is_empty() && profile != contribution.notes.profile {
+            contribution.say(self.thread.number, format!("profile-{id}"), messages::PROFILE_TOO_LATE.into());
         }
     }
 
@@ -183,7 +190,8 @@ impl<'a> Hearing<'a> {
 
     /// The request with which the thread's own text goes to the model. Of several, the last has seen the newest text.
     fn admitting(&self) -> Option<&Event> {
-        let admits = |event: &&Event| self.pull.is_none() || matches!(event.kind, EventKind::Labelled(_));
+        let admits =
+            |event: &&Event| self.contribution.is_none() || matches!(event.kind, EventKind::Labelled(_));
         self.admitted().filter(admits).rfind(|event| self.person_of(&event.by).is_some())
     }
 
@@ -212,91 +220,103 @@ impl<'a> Hearing<'a> {
         self.admitting().filter(|_| !self.may_steer(&self.thread.author)).map(|request| request.at)
     }
 
-    /// The id of the pull to which this is applied, which may be new.
-    pub(crate) fn pull_id(&self) -> Option<String> {
+    /// The id of the contribution to which this is applied, which may be new.
+    pub(crate) fn contribution_id(&self) -> Option<String> {
         let cause = || self.admitted().next().map(|first| format!("{} {}", self.thread.number, id_of(first)));
-        self.pull.clone().or_else(|| Some(PullRecord::id_for(self.setting.forge.project.as_str(), &cause()?)))
+        self.contribution
+            .clone()
+            .or_else(|| Some(ContributionRecord::id_for(self.setting.forge.project.as_str(), &cause()?)))
     }
 
-    pub(crate) fn apply(&self, pull: &mut Pull, now_ms: u64) {
+    pub(crate) fn apply(&self, contribution: &mut Contribution, now_ms: u64) {
         let thread = self.thread;
         if let Some(memo) = &self.memo {
-            if memo.has_ended && pull.revision == 0 && !thread.is_open {
+            if memo.has_ended && contribution.revision == 0 && !thread.is_open {
                 return;
             }
-            pull.recall(memo, thread.number);
+            contribution.recall(memo, thread.number);
         }
-        match thread.pull.as_ref().filter(|_| self.is_own) {
-            Some(request) => self.follow(pull, request, now_ms),
+        match thread.pull_request.as_ref().filter(|_| self.is_own) {
+            Some(request) => self.follow(contribution, request, now_ms),
             None => {
-                (pull.status.issue, pull.status.issue_url) = (thread.number, thread.url.clone());
+                (contribution.status.issue, contribution.status.issue_url) =
+                    (thread.number, thread.url.clone());
                 // Once there is a pull request, that decides. A merge closes the issue too.
-                if !thread.is_open && pull.status.number == 0 {
-                    pull.end(PullState::Closed, words::ISSUE_CLOSED);
+                if !thread.is_open && contribution.status.number == 0 {
+                    contribution.end(ContributionState::Closed, messages::ISSUE_CLOSED);
                 }
             }
         }
-        if pull.status.title.is_empty() && !self.is_edited {
-            pull.status.title = words::cut(&text::plain(&thread.title), words::TITLE_BYTES_MAX);
+        if contribution.status.title.is_empty() && !self.is_edited {
+            contribution.status.title = messages::cut(&text::plain(&thread.title), messages::TITLE_BYTES_MAX);
         }
-        if self.pull.is_none() && pull.revision == 0 {
-            pull.notes.is_about_pull = thread.pull.is_some();
-            pull.status.base =
-                thread.pull.as_ref().map_or(&self.setting.base_branch, |theirs| &theirs.branch).clone();
-            pull.notes.requester =
+        if self.contribution.is_none() && contribution.revision == 0 {
+            contribution.notes.is_about_pull = thread.pull_request.is_some();
+            contribution.status.base = thread
+                .pull_request
+                .as_ref()
+                .map_or(&self.setting.base_branch, |theirs| &theirs.branch)
+                .clone();
+            contribution.notes.requester =
                 self.admitting().map(|request| request.by.login.clone()).unwrap_or_default();
         }
-        self.take_profile(pull);
-        self.take_requests(pull);
+        self.take_profile(contribution);
+        self.take_requests(contribution);
     }
 
-    fn follow(&self, pull: &mut Pull, request: &PullRequest, now_ms: u64) {
-        pull.opened(self.thread.number, &self.thread.url, now_ms);
-        pull.status.base.clone_from(&request.base);
-        pull.saw_head(&request.head, now_ms);
+    fn follow(&self, contribution: &mut Contribution, request: &PullRequest, now_ms: u64) {
+        contribution.opened(self.thread.number, &self.thread.url, now_ms);
+        contribution.status.base.clone_from(&request.base);
+        contribution.saw_head(&request.head, now_ms);
         if request.is_merged {
-            (pull.status.state, pull.status.detail, pull.notes.obstacle) =
-                (PullState::Merged, words::MERGED.into(), None);
+            (contribution.status.state, contribution.status.detail, contribution.notes.obstacle) =
+                (ContributionState::Merged, messages::MERGED.into(), None);
         } else if !self.thread.is_open {
-            pull.end(PullState::Closed, words::PULL_CLOSED);
-        } else if pull.status.state == PullState::Closed {
-            (pull.status.state, pull.notes.examined) = (PullState::Working, String::new());
-            pull.notes.outbox.reopen();
+            contribution.end(ContributionState::Closed, messages::PULL_CLOSED);
+        } else if contribution.status.state == ContributionState::Closed {
+            (contribution.status.state, contribution.notes.examined) =
+                (ContributionState::Working, String::new());
+            contribution.notes.outbox.reopen();
         }
     }
 
-    fn take_requests(&self, pull: &mut Pull) {
+    fn take_requests(&self, contribution: &mut Contribution) {
         let (number, admitting, mut refusals) = (self.thread.number, self.admitting(), Vec::new());
         // The text comes before the comments that refer to it.
         for event in admitting.into_iter().chain(self.admitted().filter(|event| Some(*event) != admitting)) {
-            let (id, heard) = (id_of(event), pull.notes.heard.entry(number).or_default());
+            let (id, heard) = (id_of(event), contribution.notes.heard.entry(number).or_default());
             if heard.has(event) {
                 continue;
             }
             heard.add([(event.at, id.clone())]);
             if let (true, EventKind::Review { verdict, .. }) = (self.is_own, &event.kind) {
-                pull.reviewed(*verdict);
+                contribution.reviewed(*verdict);
             }
             let text = self.text_of(event, Some(event) == admitting);
             match self.person_of(&event.by) {
                 None if text.is_empty() && self.is_own => {}
-                None => refusals.push((id, words::unlinked(&event.by.login, self.setting))),
+                None => refusals.push((id, messages::unlinked(&event.by.login, self.setting))),
                 Some(_) if text.is_empty() => {}
-                Some(_) if self.is_edited => refusals.push((id, words::EDITED.into())),
-                Some(_) if self.thread.pull.as_ref().is_some_and(|theirs| theirs.is_from_fork) => {
-                    refusals.push((id, words::FROM_FORK.into()));
+                Some(_) if self.is_edited => refusals.push((id, messages::EDITED.into())),
+                Some(_) if self.thread.pull_request.as_ref().is_some_and(|theirs| theirs.is_from_fork) => {
+                    refusals.push((id, messages::FROM_FORK.into()));
                 }
                 Some(person) => {
                     let cause = Cause::Person { person, name: event.by.login.clone(), thread: number };
-                    pull.queue(Message { id: format!("{number}-{id}"), cause, text, is_from_forge: true });
+                    contribution.queue(Message {
+                        id: format!("{number}-{id}"),
+                        cause,
+                        text,
+                        is_from_forge: true,
+                    });
                 }
             }
         }
         for (id, reason) in refusals {
-            if pull.session.is_none() && pull.notes.waiting.is_empty() {
-                pull.end(PullState::Closed, &reason);
+            if contribution.session.is_none() && contribution.notes.waiting.is_empty() {
+                contribution.end(ContributionState::Closed, &reason);
             } else {
-                pull.say(number, format!("refused-{id}"), words::sentence(&reason));
+                contribution.say(number, format!("refused-{id}"), messages::sentence(&reason));
             }
         }
     }
@@ -305,29 +325,29 @@ impl<'a> Hearing<'a> {
     fn text_of(&self, event: &Event, admits_text: bool) -> String {
         let mut parts = Vec::new();
         if admits_text {
-            parts.push(words::assignment(self.thread, &event.by.login));
+            parts.push(messages::assignment(self.thread, &event.by.login));
             let context = self.context();
             let (skipped, shown) = context.split_at(context.len().saturating_sub(CONTEXT_MAX));
             let (admitted, others): (Vec<&Event>, Vec<&Event>) =
                 shown.iter().copied().partition(|comment| self.may_steer(&comment.by));
-            parts.extend(admitted.into_iter().map(words::event));
-            parts.extend(words::left_out(skipped.len() + others.len()));
+            parts.extend(admitted.into_iter().map(messages::event));
+            parts.extend(messages::left_out(skipped.len() + others.len()));
         }
         let is_silent = match &event.kind {
             EventKind::Labelled(_) => true,
             EventKind::Comment(_) => event.id == 0,
             EventKind::Review { verdict, body, comments } => {
-                let is_praise =
-                    *verdict == Verdict::Approved && !text::mentions(body, &self.setting.forge.login.name);
+                let is_praise = *verdict == ReviewState::Approved
+                    && !text::mentions(body, &self.setting.forge.login.name);
                 comments.is_empty() && (is_praise || text::visible(body).trim().is_empty())
             }
         };
-        parts.extend((!is_silent).then(|| words::event(event)));
+        parts.extend((!is_silent).then(|| messages::event(event)));
         parts.join("\n\n")
     }
 }
 
-impl Pull {
+impl Contribution {
     /// Takes from a memo what a restore has lost.
     fn recall(&mut self, memo: &Memo, thread: u64) {
         self.notes.heard.entry(thread).or_default().merge(&memo.heard);
@@ -350,12 +370,14 @@ impl Pull {
         }
     }
 
-    fn reviewed(&mut self, verdict: Verdict) {
+    fn reviewed(&mut self, verdict: ReviewState) {
         match verdict {
-            Verdict::Approved => self.status.review = "approved".into(),
-            Verdict::ChangesRequested => self.status.review = "changes_requested".into(),
-            Verdict::Commented if self.status.review.is_empty() => self.status.review = "commented".into(),
-            Verdict::Commented => {}
+            ReviewState::Approved => self.status.review = "approved".into(),
+            ReviewState::ChangesRequested => self.status.review = "changes_requested".into(),
+            ReviewState::Commented if self.status.review.is_empty() => {
+                self.status.review = "commented".into()
+            }
+            ReviewState::Commented => {}
         }
     }
 }

@@ -7,8 +7,8 @@ use stratavore_forge::{CiRun, CiState, Error, Time};
 use stratavore_model::command::RecordPoll;
 
 use super::{Cluster, Failure, Project, Result};
-use crate::hearing::Hearing;
-use crate::pull::Pull;
+use crate::contribution::Contribution;
+use crate::event_reader::EventReader;
 use crate::results::{CiResult, fails_on_base};
 
 /// Times are whole seconds, so a thread can change again without a sign until this long after its last change.
@@ -25,18 +25,18 @@ const LOGS_MAX: usize = 5;
 const LOG_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Debug, Default)]
-pub struct PollLane {
+pub struct PollLoop {
     /// By thread, the change that has been read for good.
     read: BTreeMap<u64, Time>,
-    /// By pull, the time of its head and when CI was asked about that.
+    /// By contribution, the time of its head and when CI was asked about that.
     tested: BTreeMap<String, (u64, u64)>,
     quiet_at_ms: u64,
     has_failed: bool,
     has_caught_up: bool,
 }
 
-impl PollLane {
-    /// Whether the markers have been read once. After a restore, the other lanes would repeat things before that.
+impl PollLoop {
+    /// Whether the markers have been read once. After a restore, the other loops would repeat things before that.
     #[must_use]
     pub const fn has_caught_up(&self) -> bool {
         self.has_caught_up
@@ -115,30 +115,30 @@ impl PollLane {
             Err(Error::Gone(_)) => return Ok(()),
             thread => thread?,
         };
-        let mut hearing = Hearing::new(&thread, &project.setting, &project.cluster.pulls());
+        let mut reader = EventReader::new(&thread, &project.setting, &project.cluster.contributions());
         // Who else matters is known only once a writer has asked.
         for _ in 0..2 {
-            for login in hearing.logins() {
+            for login in reader.logins() {
                 if !rights.contains_key(&login) {
                     rights.insert(login.clone(), project.forge.may_write(&login).await?);
                 }
-                hearing.writers.extend(rights[&login].then_some(login));
+                reader.writers.extend(rights[&login].then_some(login));
             }
         }
-        if let Some(time) = hearing.frozen_at() {
-            hearing.is_edited = project.forge.may_be_edited_after(number, time).await?;
+        if let Some(time) = reader.frozen_at() {
+            reader.is_edited = project.forge.may_be_edited_after(number, time).await?;
         }
-        let Some(id) = hearing.pull_id() else { return Ok(()) };
+        let Some(id) = reader.contribution_id() else { return Ok(()) };
         // Whoever comments may have started CI again.
         self.tested.insert(id.clone(), (0, 0));
-        project.update(&id, |pull| hearing.apply(pull, project.cluster.now_ms())).await
+        project.update(&id, |contribution| reader.apply(contribution, project.cluster.now_ms())).await
     }
 
-    fn is_watched(&self, pull: &Pull, now_ms: u64) -> bool {
-        let head = &pull.notes.head;
+    fn is_watched(&self, contribution: &Contribution, now_ms: u64) -> bool {
+        let head = &contribution.notes.head;
         let (age, is_decided) = (now_ms.saturating_sub(head.since_ms), head.is_green || head.is_red);
         let is_young = age < if is_decided { WATCH_DECIDED_MS } else { WATCH_UNDECIDED_MS };
-        match self.tested.get(&pull.id) {
+        match self.tested.get(&contribution.id) {
             None => is_young || !is_decided,
             Some((since_ms, at_ms)) => {
                 *since_ms != head.since_ms || (is_young && now_ms.abs_diff(*at_ms) >= age / 10)
@@ -147,38 +147,55 @@ impl PollLane {
     }
 
     async fn watch_ci(&mut self, project: &Project<'_, impl Cluster>) -> Result<()> {
-        let (mut pulls, now_ms) = (project.cluster.pulls(), project.cluster.now_ms());
-        pulls.retain(|pull| pull.is_open() && pull.status.number > 0 && !pull.notes.head.commit.is_empty());
-        let ids = BTreeSet::from_iter(pulls.iter().map(|pull| &pull.id));
+        let (mut contributions, now_ms) = (project.cluster.contributions(), project.cluster.now_ms());
+        contributions.retain(|contribution| {
+            contribution.is_open()
+                && contribution.status.number > 0
+                && !contribution.notes.head.commit.is_empty()
+        });
+        let ids = BTreeSet::from_iter(contributions.iter().map(|contribution| &contribution.id));
         self.tested.retain(|id, _| ids.contains(id));
-        let (mut due, quiet): (Vec<_>, Vec<_>) = pulls.iter().partition(|pull| self.is_watched(pull, now_ms));
+        let (mut due, quiet): (Vec<_>, Vec<_>) =
+            contributions.iter().partition(|contribution| self.is_watched(contribution, now_ms));
         if now_ms.abs_diff(self.quiet_at_ms) >= QUIET_MS {
             self.quiet_at_ms = now_ms;
             due.extend(
-                quiet.into_iter().min_by_key(|pull| self.tested.get(&pull.id).map(|(_, at_ms)| *at_ms)),
+                quiet
+                    .into_iter()
+                    .min_by_key(|contribution| self.tested.get(&contribution.id).map(|(_, at_ms)| *at_ms)),
             );
         }
         let mut result = Ok(());
-        for pull in due {
-            match Box::pin(test(project, pull)).await {
-                Ok(()) => _ = self.tested.insert(pull.id.clone(), (pull.notes.head.since_ms, now_ms)),
-                Err(failure @ Failure::Forge(Error::Away(_) | Error::Login(_) | Error::Limited { .. })) => {
+        for contribution in due {
+            match Box::pin(test(project, contribution)).await {
+                Ok(()) => {
+                    _ = self
+                        .tested
+                        .insert(contribution.id.clone(), (contribution.notes.head.since_ms, now_ms))
+                }
+                Err(
+                    failure @ Failure::Forge(Error::Unavailable(_) | Error::Login(_) | Error::Limited { .. }),
+                ) => {
                     return Err(failure);
                 }
-                Err(failure) => result = Err(Failure::Passing(failure.to_string())),
+                Err(failure) => result = Err(Failure::Transient(failure.to_string())),
             }
         }
         result
     }
 }
 
-async fn test(project: &Project<'_, impl Cluster>, pull: &Pull) -> Result<()> {
-    let (commit, now_ms) = (&pull.notes.head.commit, project.cluster.now_ms());
+async fn test(project: &Project<'_, impl Cluster>, contribution: &Contribution) -> Result<()> {
+    let (commit, now_ms) = (&contribution.notes.head.commit, project.cluster.now_ms());
     let mut result = CiResult { runs: project.forge.ci_runs(commit).await?, own_failures: None };
-    if pull.acts_on(&result.runs, now_ms) {
-        result.own_failures = Some(own_failures(project, &pull.status.base, &result.runs).await?);
+    if contribution.acts_on(&result.runs, now_ms) {
+        result.own_failures = Some(own_failures(project, &contribution.status.base, &result.runs).await?);
     }
-    project.update(&pull.id, |pull| pull.tested(commit, &result, &project.setting, now_ms)).await
+    project
+        .update(&contribution.id, |contribution| {
+            contribution.tested(commit, &result, &project.setting, now_ms)
+        })
+        .await
 }
 
 async fn own_failures(

@@ -1,14 +1,14 @@
-//! All that a pull says, to people and to the model. Text of others is made inert on its way to the forge, and reduced to what is
+//! All that a contribution says, to people and to the model. Text of others is made inert on its way to the forge, and reduced to what is
 //! visible on its way to the model.
 
 use stratavore_forge::text::{inert, inert_line, inert_title, plain, visible};
-use stratavore_forge::{CiRun, Event, EventKind, LineComment, Thread, Verdict};
-use stratavore_model::forge::PullState;
+use stratavore_forge::{CiRun, Event, EventKind, LineComment, ReviewState, Thread};
+use stratavore_model::forge::ContributionState;
 use stratavore_model::session::checks::{CheckReport, CheckResult};
 
+use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind};
 use crate::facts::{Cost, Question, Session, Setting};
 use crate::outbox::Write;
-use crate::pull::{Cause, Message, Obstacle, ObstacleKind, Pull};
 
 pub(crate) const TITLE_BYTES_MAX: usize = 200;
 pub(crate) const REASON_BYTES_MAX: usize = 800;
@@ -65,16 +65,16 @@ pub(crate) fn unlinked(login: &str, setting: &Setting) -> String {
     )
 }
 
-fn trouble(pull: &Pull) -> &'static str {
-    if pull.notes.head.is_red { "CI still fails" } else { "the branch still has conflicts" }
+fn trouble(contribution: &Contribution) -> &'static str {
+    if contribution.notes.head.is_red { "CI still fails" } else { "the branch still has conflicts" }
 }
 
-pub(crate) fn gave_up(pull: &Pull) -> String {
-    format!("{} after {} rounds", trouble(pull), pull.notes.rounds)
+pub(crate) fn gave_up(contribution: &Contribution) -> String {
+    format!("{} after {} rounds", trouble(contribution), contribution.notes.rounds)
 }
 
-pub(crate) fn unmended(pull: &Pull) -> String {
-    format!("{}, and {NO_CHANGE}", trouble(pull))
+pub(crate) fn unmended(contribution: &Contribution) -> String {
+    format!("{}, and {NO_CHANGE}", trouble(contribution))
 }
 
 pub(crate) fn fails_on_base(base: &str) -> String {
@@ -123,14 +123,18 @@ pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
     format!("{what}: {reason}")
 }
 
-pub(crate) fn question(pull: &Pull, obstacle: &Obstacle) -> Question {
+pub(crate) fn question(contribution: &Contribution, obstacle: &Obstacle) -> Question {
     let choice = match obstacle.kind {
         ObstacleKind::Approval(_) => Some("publish"),
         ObstacleKind::PassOn => Some("pass it on"),
         ObstacleKind::Silence => None,
         _ => Some("try again"),
     };
-    let url = if pull.status.url.is_empty() { &pull.status.issue_url } else { &pull.status.url };
+    let url = if contribution.status.url.is_empty() {
+        &contribution.status.issue_url
+    } else {
+        &contribution.status.url
+    };
     let parts = [
         &capitalised(&obstacle.reason),
         url,
@@ -167,49 +171,49 @@ fn cost(Cost { tokens, micro_usd }: Cost) -> String {
     format!("{}.{:02} USD at list prices, for {tokens} tokens", cents / 100, cents % 100)
 }
 
-fn session(pull: &Pull, setting: &Setting) -> String {
-    let name = Some(pull.notes.report.session.as_str()).filter(|name| !name.is_empty());
-    let name = name.unwrap_or_else(|| pull.status.branch.trim_start_matches("stratavore/"));
-    match setting.web_url.as_ref().zip(pull.session) {
+fn session(contribution: &Contribution, setting: &Setting) -> String {
+    let name = Some(contribution.notes.report.session.as_str()).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| contribution.status.branch.trim_start_matches("stratavore/"));
+    match setting.web_url.as_ref().zip(contribution.session) {
         Some((url, id)) => format!("[`{name}`]({}/#/sessions/{id})", url.trim_end_matches('/')),
         None => format!("`{name}`"),
     }
 }
 
-fn kept(pull: &Pull) -> String {
-    format!("What it has not published is kept: `stratavore pull {}`.", pull.notes.report.session)
+fn kept(contribution: &Contribution) -> String {
+    format!("What it has not published is kept: `stratavore pull {}`.", contribution.notes.report.session)
 }
 
-pub(crate) fn status(pull: &Pull, setting: &Setting) -> String {
-    let (status, session) = (&pull.status, session(pull, setting));
+pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
+    let (status, session) = (&contribution.status, session(contribution, setting));
     let request =
         if status.number > 0 { format!("Its pull request is #{}.", status.number) } else { String::new() };
     let text = match status.state {
-        _ if pull.session.is_none() => sentence(&status.detail),
-        PullState::Merged | PullState::Closed => {
-            let rest = if status.number > 0 { request } else { kept(pull) };
+        _ if contribution.session.is_none() => sentence(&status.detail),
+        ContributionState::Merged | ContributionState::Closed => {
+            let rest = if status.number > 0 { request } else { kept(contribution) };
             format!(
                 "{} Session {session} has cost {}. {rest}",
                 sentence(&status.detail),
-                cost(pull.notes.report.cost)
+                cost(contribution.notes.report.cost)
             )
         }
-        PullState::Stuck => {
+        ContributionState::Stuck => {
             format!("Session {session} needs a person. {} {request}", sentence(&status.detail))
         }
         _ if [QUEUED, ASKING].contains(&status.detail.as_str()) => {
             format!("Session {session} has taken this on. {} {request}", sentence(&status.detail))
         }
-        PullState::Working => format!("Session {session} is working on this. {request}"),
-        PullState::Draft | PullState::Ready => {
+        ContributionState::Working => format!("Session {session} is working on this. {request}"),
+        ContributionState::Draft | ContributionState::Ready => {
             format!("Session {session} waits for CI and reviews. {request}")
         }
     };
     text.trim_end().into()
 }
 
-pub(crate) fn description(pull: &Pull, setting: &Setting) -> String {
-    let (status, notes) = (&pull.status, &pull.notes);
+pub(crate) fn description(contribution: &Contribution, setting: &Setting) -> String {
+    let (status, notes) = (&contribution.status, &contribution.notes);
     let issue = match status.issue {
         0 => String::new(),
         number if notes.is_about_pull => format!("This adds to #{number}."),
@@ -221,14 +225,14 @@ pub(crate) fn description(pull: &Pull, setting: &Setting) -> String {
         format!(" for {}", inert_line(&notes.requester))
     };
     let now = match status.state {
-        PullState::Merged | PullState::Closed => "It has ended.".into(),
-        PullState::Working if status.detail == ASKING => sentence(ASKING),
-        PullState::Working if notes.answering.is_some() => "It is working on an answer.".into(),
+        ContributionState::Merged | ContributionState::Closed => "It has ended.".into(),
+        ContributionState::Working if status.detail == ASKING => sentence(ASKING),
+        ContributionState::Working if notes.answering.is_some() => "It is working on an answer.".into(),
         _ => format!("A review, or a comment with {}, goes to the same conversation.", mention(setting)),
     };
     let footer = format!(
         "Made by session {}{requester}, which has cost {}. {now}",
-        session(pull, setting),
+        session(contribution, setting),
         cost(notes.report.cost)
     );
     paragraphs([issue, notes.report.story.clone(), notes.report.checks.clone(), "---".into(), footer])
@@ -287,9 +291,11 @@ pub(crate) fn reply(answer: &str, commit: Option<&str>) -> String {
     ])
 }
 
-pub(crate) fn stuck(pull: &Pull, obstacle: &Obstacle, setting: &Setting) -> String {
+pub(crate) fn stuck(contribution: &Contribution, obstacle: &Obstacle, setting: &Setting) -> String {
     let (quote, next) = match obstacle.kind {
-        _ if pull.session.is_none() => ("", format!("A comment with {} tries again.", mention(setting))),
+        _ if contribution.session.is_none() => {
+            ("", format!("A comment with {} tries again.", mention(setting)))
+        }
         ObstacleKind::Approval(_) | ObstacleKind::PassOn => {
             ("", "The question is in `stratavore inbox`.".into())
         }
@@ -301,22 +307,24 @@ pub(crate) fn stuck(pull: &Pull, obstacle: &Obstacle, setting: &Setting) -> Stri
     paragraphs([format!("**This needs a person.** {}", sentence(&obstacle.reason)), inert(quote), next])
 }
 
-pub(crate) fn farewell(pull: &Pull, has_leftovers: bool) -> String {
-    let unread = pull.notes.waiting.iter().any(|message| message.cause.is_person());
+pub(crate) fn farewell(contribution: &Contribution, has_leftovers: bool) -> String {
+    let unread = contribution.notes.waiting.iter().any(|message| message.cause.is_person());
     paragraphs([
-        format!("The session has ended. It has cost {}.", cost(pull.notes.report.cost)),
-        if has_leftovers { kept(pull) } else { String::new() },
+        format!("The session has ended. It has cost {}.", cost(contribution.notes.report.cost)),
+        if has_leftovers { kept(contribution) } else { String::new() },
         if unread { "It has not read the last comments." } else { "" }.into(),
     ])
 }
 
 /// For the commits of a run with these messages. Empty leaves it to the host.
-pub(crate) fn subject(pull: &Pull, messages: &[Message]) -> String {
+pub(crate) fn subject(contribution: &Contribution, messages: &[Message]) -> String {
     match messages.iter().map(|message| &message.cause).max_by_key(|cause| cause.is_person()) {
-        _ if pull.status.pushed.is_empty() && pull.status.issue > 0 => inert_title(&pull.status.title),
+        _ if contribution.status.pushed.is_empty() && contribution.status.issue > 0 => {
+            inert_title(&contribution.status.title)
+        }
         Some(Cause::Person { name, .. }) => inert_title(&format!("Address the comments of {name}")),
         Some(Cause::Ci) => "Fix what CI has found".into(),
-        Some(Cause::Conflict | Cause::Merge) => inert_title(&format!("Merge {}", pull.status.base)),
+        Some(Cause::Conflict | Cause::Merge) => inert_title(&format!("Merge {}", contribution.status.base)),
         None => String::new(),
     }
 }
@@ -329,7 +337,8 @@ fn quoted(text: &str) -> String {
 }
 
 pub(crate) fn assignment(thread: &Thread, requester: &str) -> String {
-    let (number, kind) = (thread.number, if thread.pull.is_some() { "Pull request" } else { "Issue" });
+    let (number, kind) =
+        (thread.number, if thread.pull_request.is_some() { "Pull request" } else { "Issue" });
     // The first line becomes the session's title.
     paragraphs([
         format!("{kind} #{number}: {}", plain(&thread.title).replace('\n', " ")),
@@ -360,7 +369,7 @@ pub(crate) fn event(event: &Event) -> String {
     let (verb, body, comments) = match &event.kind {
         EventKind::Labelled(_) => return String::new(),
         EventKind::Comment(body) => ("comments", body, &[][..]),
-        EventKind::Review { verdict: Verdict::ChangesRequested, body, comments } => {
+        EventKind::Review { verdict: ReviewState::ChangesRequested, body, comments } => {
             ("requests changes in a review", body, &comments[..])
         }
         EventKind::Review { body, comments, .. } => ("has reviewed the pull request", body, &comments[..]),

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use stratavore_forge::{CiRun, CiState, text};
-use stratavore_model::forge::PullState;
+use stratavore_model::forge::ContributionState;
 use stratavore_model::session::checks;
 
+use crate::contribution::{Cause, Contribution, Head, ObstacleKind};
 use crate::facts::{Session, Setting};
 use crate::marker::digest;
-use crate::pull::{Cause, Head, ObstacleKind, Pull};
-use crate::words;
+use crate::messages;
 
 /// How often in a row a session is asked to commit or merge before a person is.
 const ATTEMPTS_MAX: u32 = 3;
@@ -56,7 +56,7 @@ pub(crate) fn fails_on_base(run: &CiRun, base: &[CiRun]) -> bool {
     base.iter().any(|other| other.state == CiState::Failed && job(other) == job(run))
 }
 
-impl Pull {
+impl Contribution {
     /// All hazards of a push, unless a person has approved every one.
     pub(crate) fn unapproved(
         &self,
@@ -100,27 +100,29 @@ impl Pull {
                 );
                 return;
             }
-            Outcome::Unfit if attempts > ATTEMPTS_MAX => self.block(ObstacleKind::Refusal, words::UNFIT, ""),
+            Outcome::Unfit if attempts > ATTEMPTS_MAX => {
+                self.block(ObstacleKind::Refusal, messages::UNFIT, "")
+            }
             Outcome::Unfit if session.is_live => return self.notes.attempts = attempts,
             Outcome::Unfit => (self.notes.needs_run, self.notes.attempts) = (true, attempts),
-            Outcome::Conflicted(files) => self.queue_notice(Cause::Merge, words::merge(&files)),
+            Outcome::Conflicted(files) => self.queue_notice(Cause::Merge, messages::merge(&files)),
             Outcome::Refused(reason) => self.block(ObstacleKind::Refusal, &reason, ""),
             Outcome::NeedsApproval(hazards) => {
                 let (digests, all): (_, Vec<_>) =
                     hazards.into_iter().map(|Hazard { digest, what }| (digest, what)).unzip();
-                self.block(ObstacleKind::Approval(digests), &words::approval(&all, &session.name), "");
+                self.block(ObstacleKind::Approval(digests), &messages::approval(&all, &session.name), "");
             }
             Outcome::Empty => {
                 self.notes.answering = None;
                 if self.is_scheduled {
-                    self.end(PullState::Closed, words::NO_CHANGE);
+                    self.end(ContributionState::Closed, messages::NO_CHANGE);
                 } else if (was_requested || !session.is_live) && self.notes.waiting.is_empty() {
-                    self.block(ObstacleKind::Silence, words::NO_CHANGE, answer);
+                    self.block(ObstacleKind::Silence, messages::NO_CHANGE, answer);
                 }
             }
             Outcome::Published(commit) => {
                 (self.notes.report.story, self.notes.report.checks) =
-                    (words::story(answers), words::checks(session));
+                    (messages::story(answers), messages::checks(session));
                 self.published(session, &commit, answer, now_ms);
             }
         }
@@ -141,7 +143,7 @@ impl Pull {
         // The first answer is in the description.
         match self.notes.answering.take().filter(|_| self.status.number > 0) {
             Some(message) if !is_new && !message.cause.is_person() && (head.is_red || head.conflicts) => {
-                self.block(ObstacleKind::Head, &words::unmended(self), answer);
+                self.block(ObstacleKind::Head, &messages::unmended(self), answer);
             }
             Some(message) => {
                 let thread = match message.cause {
@@ -151,7 +153,7 @@ impl Pull {
                 self.say(
                     thread,
                     format!("reply-{}", message.id),
-                    words::reply(answer, is_new.then_some(commit)),
+                    messages::reply(answer, is_new.then_some(commit)),
                 );
             }
             None => {}
@@ -159,7 +161,7 @@ impl Pull {
         if let Some(report) =
             session.checks.as_ref().filter(|report| report.state == checks::FAILED && !session.is_accepted)
         {
-            self.block(ObstacleKind::Unfinished, &words::checks_failed(report), "");
+            self.block(ObstacleKind::Unfinished, &messages::checks_failed(report), "");
         }
     }
 
@@ -179,7 +181,7 @@ impl Pull {
         self.forget(&Cause::Conflict);
     }
 
-    /// The lanes know a head by its commit and time, so this makes them ask again.
+    /// The loops know a head by its commit and time, so this makes them ask again.
     pub(crate) fn look_at_head_again(&mut self) {
         let head = &mut self.notes.head;
         (head.is_red, head.conflicts, head.since_ms) = (false, false, head.since_ms + 1);
@@ -223,9 +225,9 @@ impl Pull {
         } else if let Some(failures) = result.own_failures.as_ref().filter(|_| !head.is_red) {
             head.is_red = true;
             if !failures.is_empty() {
-                self.queue_notice(Cause::Ci, words::ci(failures));
+                self.queue_notice(Cause::Ci, messages::ci(failures));
             } else if self.notes.obstacle.is_none() && self.notes.waiting.is_empty() {
-                self.block(ObstacleKind::Head, &words::fails_on_base(&self.status.base), "");
+                self.block(ObstacleKind::Head, &messages::fails_on_base(&self.status.base), "");
             }
         }
     }
@@ -236,7 +238,9 @@ impl Pull {
             return;
         }
         match (std::mem::replace(&mut self.notes.head.conflicts, !files.is_empty()), files) {
-            (false, [_, ..]) => self.queue_notice(Cause::Conflict, words::conflict(&self.status.base, files)),
+            (false, [_, ..]) => {
+                self.queue_notice(Cause::Conflict, messages::conflict(&self.status.base, files))
+            }
             (true, []) => self.forget(&Cause::Conflict),
             _ => {}
         }

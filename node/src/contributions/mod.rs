@@ -1,4 +1,4 @@
-//! Runs the lanes of `stratavore_pulls` on the leader, for each project that has a forge.
+//! Runs the loops of `stratavore_contributions` on the leader, for each project that has a forge.
 
 mod cluster;
 mod facts;
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use stratavore_contributions::Setting;
+use stratavore_contributions::loops::{GitLoop, PollLoop, Project, SessionLoop, WriteLoop};
 use stratavore_forge::Forge;
 use stratavore_model::ProjectName;
-use stratavore_pulls::Setting;
-use stratavore_pulls::lanes::{GitLane, PollLane, Project, SessionLane, WriteLane};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -22,7 +22,7 @@ use self::cluster::ProjectCluster;
 use crate::sessions::Sessions;
 use crate::term::Term;
 
-/// The shortest and the longest pause of a lane. Any change of the state ends the latter.
+/// The shortest and the longest pause of a loop. Any change of the state ends the latter.
 const PAUSE: Duration = Duration::from_millis(200);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -104,12 +104,12 @@ impl Shell<'_> {
     }
 
     async fn poll(&self, caught_up: watch::Sender<bool>) -> Option<()> {
-        let (mut lane, cluster) = (PollLane::default(), self.cluster);
+        let (mut worker, cluster) = (PollLoop::default(), self.cluster);
         loop {
             let ((forge, setting), began) = (self.read()?, Instant::now());
             let project = Project { cluster, forge: &*forge, setting };
-            Box::pin(lane.round(&project)).await;
-            caught_up.send_replace(lane.has_caught_up());
+            Box::pin(worker.round(&project)).await;
+            caught_up.send_replace(worker.has_caught_up());
             let polled = &project.setting.forge;
             // A webhook, a new token and a new setting all end the wait.
             let is_same = || {
@@ -127,29 +127,29 @@ impl Shell<'_> {
     }
 
     async fn follow_sessions(&self) -> Option<()> {
-        let (mut lane, mut applied) =
-            (SessionLane::default(), self.cluster.term.raft.subscribe_to_applied_index());
+        let (mut worker, mut applied) =
+            (SessionLoop::default(), self.cluster.term.raft.subscribe_to_applied_index());
         loop {
             let (forge, setting) = self.next(&mut applied).await?;
-            Box::pin(lane.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
+            Box::pin(worker.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
         }
     }
 
     async fn publish(&self) -> Option<()> {
-        let (mut lane, mut applied) =
-            (GitLane::default(), self.cluster.term.raft.subscribe_to_applied_index());
+        let (mut worker, mut applied) =
+            (GitLoop::default(), self.cluster.term.raft.subscribe_to_applied_index());
         loop {
             let (forge, setting) = self.next(&mut applied).await?;
-            Box::pin(lane.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
+            Box::pin(worker.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
         }
     }
 
     async fn write(&self) -> Option<()> {
-        let (mut lane, mut applied) =
-            (WriteLane::default(), self.cluster.term.raft.subscribe_to_applied_index());
+        let (mut worker, mut applied) =
+            (WriteLoop::default(), self.cluster.term.raft.subscribe_to_applied_index());
         loop {
             let (forge, setting) = self.next(&mut applied).await?;
-            Box::pin(lane.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
+            Box::pin(worker.round(&Project { cluster: self.cluster, forge: &*forge, setting })).await;
         }
     }
 }

@@ -1,25 +1,25 @@
-//! Reads from the state what the decisions about a pull need.
+//! Reads from the state what the decisions about a contribution need.
 
+use stratavore_contributions::{Activity, Answer, Contribution, Cost, Facts, Session};
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::{SessionState, mailbox};
 use stratavore_model::spending::{self, Usage};
 use stratavore_model::{Actor, ProjectName, SessionRecord, State, Want};
-use stratavore_pulls::{Activity, Answer, Cost, Facts, Pull, Session};
 
 pub(super) fn session_of<'a>(
     state: &'a State,
     project: &ProjectName,
-    pull: &Pull,
+    contribution: &Contribution,
 ) -> Option<&'a SessionRecord> {
-    state.session(pull.session?).filter(|session| !session.deleted && session.project == *project)
+    state.session(contribution.session?).filter(|session| !session.deleted && session.project == *project)
 }
 
 fn name_of(person: &Actor) -> String {
     if let Actor::User(name) = person { name.to_string() } else { String::new() }
 }
 
-pub(super) fn of(state: &State, project: &ProjectName, pull: &Pull) -> Facts {
-    let row = state.pull(&pull.id);
+pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contribution) -> Facts {
+    let row = state.contribution(&contribution.id);
     let question = row.and_then(|row| state.question(&row.question));
     let answer = question.and_then(|question| {
         let answer = question.answer.clone()?;
@@ -30,7 +30,7 @@ pub(super) fn of(state: &State, project: &ProjectName, pull: &Pull) -> Facts {
             text: answer.text,
         })
     });
-    let session = session_of(state, project, pull).map(|session| {
+    let session = session_of(state, project, contribution).map(|session| {
         let mut usage = Usage::default();
         for id in row.iter().flat_map(|row| &row.sessions).map(ToString::to_string) {
             usage = spending::meters(state, Some(&id))

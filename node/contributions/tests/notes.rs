@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use stratavore_pulls::{Memo, Notes};
+use stratavore_contributions::{Memo, Notes};
 
 /// New fields are allowed.
 fn assert_kept(then: &Value, now: &Value, place: &str) {

@@ -1,4 +1,4 @@
-//! Gives the lanes of one project the replicated state, the store, git and the hosts.
+//! Gives the loops of one project the replicated state, the store, git and the hosts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use stratavore_checkpoint::{Examination, Remote, Target};
+use stratavore_contributions::loops::{Cluster, Failure, Result};
+use stratavore_contributions::{Contribution, Facts, Orders, Question};
 use stratavore_model::command::{AdoptSession, AdvancePull, RecordPoll};
-use stratavore_model::forge::{Publishing, PullRecord};
+use stratavore_model::forge::{ContributionRecord, Publishing};
 use stratavore_model::identity::secret;
 use stratavore_model::inbox::{OPTIONS, QuestionContent};
 use stratavore_model::{Actor, Command, ProjectName, Rejected, SessionRecord, State};
-use stratavore_pulls::lanes::{Cluster, Failure, Result};
-use stratavore_pulls::{Facts, Orders, Pull, Question};
 
 use super::{facts, launch};
 use crate::sessions::Sessions;
@@ -30,11 +30,11 @@ pub(super) struct ProjectCluster {
     pub(super) sessions: Sessions,
     pub(super) project: ProjectName,
     /// Saves parsing the notes of rows that have not changed.
-    parsed: Mutex<BTreeMap<String, Arc<Pull>>>,
+    parsed: Mutex<BTreeMap<String, Arc<Contribution>>>,
 }
 
-fn passing(error: impl std::fmt::Display) -> Failure {
-    Failure::Passing(error.to_string())
+fn transient(error: impl std::fmt::Display) -> Failure {
+    Failure::Transient(error.to_string())
 }
 
 fn refused(Rejected { message, next, .. }: Rejected) -> Failure {
@@ -44,7 +44,7 @@ fn refused(Rejected { message, next, .. }: Rejected) -> Failure {
 impl From<GitFailure> for Failure {
     fn from(failure: GitFailure) -> Self {
         match failure {
-            GitFailure::Passing(reason) => Self::Passing(reason),
+            GitFailure::Passing(reason) => Self::Transient(reason),
             GitFailure::Refused(reason) => Self::Refused(reason),
         }
     }
@@ -55,28 +55,28 @@ impl ProjectCluster {
         Self { term, sessions, project, parsed: Mutex::default() }
     }
 
-    fn parse(&self, row: &PullRecord) -> Option<Arc<Pull>> {
+    fn parse(&self, row: &ContributionRecord) -> Option<Arc<Contribution>> {
         let mut parsed = self.parsed.lock();
-        if parsed.get(&row.id).is_none_or(|pull| pull.revision != row.revision) {
-            let pull = Pull::of_row(row).inspect_err(|error| tracing::error!(pull = row.id, %error, "a later release has written this pull; update this node"));
-            parsed.insert(row.id.clone(), Arc::new(pull.ok()?));
+        if parsed.get(&row.id).is_none_or(|contribution| contribution.revision != row.revision) {
+            let contribution = Contribution::of_row(row).inspect_err(|error| tracing::error!(contribution = row.id, %error, "a later release has written this contribution; update this node"));
+            parsed.insert(row.id.clone(), Arc::new(contribution.ok()?));
         }
         parsed.get(&row.id).cloned()
     }
 
     async fn propose(&self, command: Command) -> Result<()> {
-        let reply = Box::pin(self.term.propose(command)).await.map_err(passing)?.reply;
+        let reply = Box::pin(self.term.propose(command)).await.map_err(transient)?.reply;
         reply.into_result().map(drop).map_err(|refusal| match refusal.field.as_deref() {
             _ if refusal.code == AdvancePull::OUTDATED => Failure::Outdated,
             Some("launch") => refused(refusal),
-            _ => passing(refusal.message),
+            _ => transient(refusal.message),
         })
     }
 
-    fn session(&self, pull: &Pull) -> Result<SessionRecord> {
+    fn session(&self, contribution: &Contribution) -> Result<SessionRecord> {
         self.term
             .raft
-            .read(|state| facts::session_of(state, &self.project, pull).cloned())
+            .read(|state| facts::session_of(state, &self.project, contribution).cloned())
             .ok_or(Failure::Outdated)
     }
 
@@ -87,8 +87,8 @@ impl ProjectCluster {
         Ok(Remote { url: forge.login.git_url, login: Some(login), proxy: None })
     }
 
-    async fn target(&self, pull: &Pull, writes: bool) -> Result<Target> {
-        let (remote, status) = (self.remote(writes).await?, &pull.status);
+    async fn target(&self, contribution: &Contribution, writes: bool) -> Result<Target> {
+        let (remote, status) = (self.remote(writes).await?, &contribution.status);
         Ok(Target {
             remote,
             branch: status.branch.clone(),
@@ -124,38 +124,41 @@ impl Cluster for ProjectCluster {
         self.term.now().0
     }
 
-    fn pulls(&self) -> Vec<Arc<Pull>> {
+    fn contributions(&self) -> Vec<Arc<Contribution>> {
         self.term.raft.read(|state| {
-            let pulls = Vec::from_iter(state.pulls_of(&self.project).filter_map(|row| self.parse(row)));
+            let contributions =
+                Vec::from_iter(state.contributions_of(&self.project).filter_map(|row| self.parse(row)));
             let mut parsed = self.parsed.lock();
-            if parsed.len() > pulls.len() {
-                parsed.retain(|id, _| state.pull(id).is_some());
+            if parsed.len() > contributions.len() {
+                parsed.retain(|id, _| state.contribution(id).is_some());
             }
-            pulls
+            contributions
         })
     }
 
-    fn pull(&self, id: &str) -> Option<Arc<Pull>> {
-        self.term.raft.read(|state| self.parse(state.pull(id)?))
+    fn contribution(&self, id: &str) -> Option<Arc<Contribution>> {
+        self.term.raft.read(|state| self.parse(state.contribution(id)?))
     }
 
-    fn facts(&self, pull: &Pull) -> Facts {
-        self.term.raft.read(|state| facts::of(state, &self.project, pull))
+    fn facts(&self, contribution: &Contribution) -> Facts {
+        self.term.raft.read(|state| facts::of(state, &self.project, contribution))
     }
 
-    async fn commit(&self, pull: &Pull, facts: &Facts, orders: Orders) -> Result<()> {
+    async fn commit(&self, contribution: &Contribution, facts: &Facts, orders: Orders) -> Result<()> {
         let Orders { run, messages, stops, withdraws, asks } = orders;
         let build = |run| {
-            self.term.raft.read(|state| launch::build(state, &self.sessions.config, &self.project, pull, run))
+            self.term
+                .raft
+                .read(|state| launch::build(state, &self.sessions.config, &self.project, contribution, run))
         };
         let step = Box::new(AdvancePull {
-            id: pull.id.clone(),
+            id: contribution.id.clone(),
             project: self.project.clone(),
-            revision: pull.revision,
+            revision: contribution.revision,
             runner: facts.session.as_ref().and_then(|session| session.runner),
-            status: pull.status.clone(),
-            notes: pull.notes.to_json(),
-            adopts: pull.session,
+            status: contribution.status.clone(),
+            notes: contribution.notes.to_json(),
+            adopts: contribution.session,
             launch: run.map(build).transpose().map_err(refused)?,
             asks: asks.map(|Question { text, choices }| QuestionContent {
                 kind: OPTIONS.into(),
@@ -175,42 +178,47 @@ impl Cluster for ProjectCluster {
         self.propose(Command::RecordPoll(poll)).await
     }
 
-    async fn find_session(&self, pull: &Pull) -> Result<()> {
-        let found = Box::pin(self.sessions.rebuild_row_from_store(pull.session.unwrap_or_default()))
+    async fn find_session(&self, contribution: &Contribution) -> Result<()> {
+        let found = Box::pin(self.sessions.rebuild_row_from_store(contribution.session.unwrap_or_default()))
             .await
-            .map_err(passing)?;
-        let session = found.ok_or_else(|| passing("the store does not have the session"))?;
+            .map_err(transient)?;
+        let session = found.ok_or_else(|| transient("the store does not have the session"))?;
         self.propose(Command::AdoptSession(Box::new(AdoptSession { session }))).await
     }
 
-    async fn commit_tree(&self, pull: &Pull, merges_base: bool) -> Result<Option<String>> {
-        let (session, asked) = (self.session(pull)?, Publishing { merges_base, ..Publishing::default() });
-        let publishing = self
-            .term
-            .raft
-            .read(|state| Some(asked.completed(state, state.pull(&pull.id)?, session.person(state))));
+    async fn commit_tree(&self, contribution: &Contribution, merges_base: bool) -> Result<Option<String>> {
+        let (session, asked) =
+            (self.session(contribution)?, Publishing { merges_base, ..Publishing::default() });
+        let publishing = self.term.raft.read(|state| {
+            Some(asked.completed(state, state.contribution(&contribution.id)?, session.person(state)))
+        });
         let publishing = publishing.ok_or(Failure::Outdated)?;
         let result =
             tokio::time::timeout(COMMIT_TIMEOUT, Box::pin(self.sessions.commit_tree(&session, &publishing)))
                 .await;
-        match result.map_err(|_| passing("the session's host takes too long to commit"))?.map_err(passing)? {
+        match result
+            .map_err(|_| transient("the session's host takes too long to commit"))?
+            .map_err(transient)?
+        {
             (0, _) => Ok(None),
             (CONFLICTS_EXIT_CODE, files) => Ok(Some(files)),
             (_, reason) => Err(Failure::Refused(reason)),
         }
     }
 
-    async fn examine(&self, pull: &Pull) -> Result<Examination> {
-        let (session, target) = (self.session(pull)?, self.target(pull, false).await?);
+    async fn examine(&self, contribution: &Contribution) -> Result<Examination> {
+        let (session, target) = (self.session(contribution)?, self.target(contribution, false).await?);
         let secrets = self.term.raft.read(|state| self.secrets(state, &session));
         Ok(Box::pin(self.sessions.examine(&self.project, session.id, target, secrets)).await?)
     }
 
-    async fn push(&self, pull: &Pull, commit: String, over: Option<String>) -> Result<()> {
-        let target = self.target(pull, true).await?;
+    async fn push(&self, contribution: &Contribution, commit: String, over: Option<String>) -> Result<()> {
+        let target = self.target(contribution, true).await?;
         // The examination has taken a while, in which the issue may have been closed, or this leader deposed.
-        self.term.raft.linearize().await.map_err(passing)?;
-        self.pull(&pull.id).filter(|row| row.status.state.is_open()).ok_or(Failure::Outdated)?;
+        self.term.raft.linearize().await.map_err(transient)?;
+        self.contribution(&contribution.id)
+            .filter(|row| row.status.state.is_open())
+            .ok_or(Failure::Outdated)?;
         Ok(Box::pin(self.sessions.push(&self.project, target, commit, over)).await?)
     }
 
@@ -219,9 +227,9 @@ impl Cluster for ProjectCluster {
         Ok(Box::pin(self.sessions.conflicts(&self.project, remote, base, branches)).await?)
     }
 
-    async fn answers(&self, pull: &Pull) -> Result<Vec<String>> {
-        let session = self.session(pull)?;
-        let answers = Box::pin(self.sessions.answers(session.id)).await.map_err(passing)?;
+    async fn answers(&self, contribution: &Contribution) -> Result<Vec<String>> {
+        let session = self.session(contribution)?;
+        let answers = Box::pin(self.sessions.answers(session.id)).await.map_err(transient)?;
         let secrets = self.term.raft.read(|state| self.secrets(state, &session));
         let hide =
             |answer: String| secrets.iter().fold(answer, |answer, secret| answer.replace(secret, "[secret]"));

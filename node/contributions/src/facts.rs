@@ -6,7 +6,7 @@ use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ForgeRecord;
 use stratavore_model::session::checks::CheckReport;
 
-/// What holds for all pulls of a project.
+/// What holds for all contributions of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
     pub forge: ForgeRecord,
@@ -19,7 +19,7 @@ pub struct Setting {
 pub struct Facts {
     /// `None` before the launch, after a deletion, and if a restore has lost the row.
     pub session: Option<Session>,
-    /// To the pull's question in the inbox.
+    /// To the contribution's question in the inbox.
     pub answer: Option<Answer>,
 }
 
@@ -42,7 +42,7 @@ pub struct Session {
     pub edited_tests: Vec<String>,
     /// A person has accepted its failed task.
     pub is_accepted: bool,
-    /// Of all the pull's sessions, as far as the cluster still has their meters.
+    /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
 }
 
@@ -81,7 +81,7 @@ pub struct Answer {
     pub text: String,
 }
 
-/// What happens in the cluster together with a change of the pull.
+/// What happens in the cluster together with a change of the contribution.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Orders {
     pub run: Option<Run>,
@@ -91,7 +91,7 @@ pub struct Orders {
     pub asks: Option<Question>,
 }
 
-/// A launch of the pull's session, or a resume if it has one.
+/// A launch of the contribution's session, or a resume if it has one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
     pub person: String,

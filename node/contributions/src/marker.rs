@@ -8,12 +8,12 @@ use stratavore_forge::{EventKind, Thread};
 use stratavore_model::forge::ForgeRecord;
 use uuid::Uuid;
 
-use crate::hearing::Heard;
+use crate::event_reader::Heard;
 
 const MEMO: &str = "<!-- stratavore-memo ";
 const CLOSE: &str = " -->";
 
-/// Enough of a pull to go on with it after a restore. The status comment and the description each have one. Writers can edit those,
+/// Enough of a contribution to go on with it after a restore. The status comment and the description each have one. Writers can edit those,
 /// so it is signed: otherwise they could have any session published.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -50,8 +50,8 @@ pub fn webhook_secret(forge: &ForgeRecord) -> String {
     sign(forge, "the webhook")
 }
 
-pub(crate) fn marker(pull: &str, key: &str) -> String {
-    format!("<!-- stratavore {}{CLOSE}", digest(&format!("{pull} {key}")))
+pub(crate) fn marker(contribution: &str, key: &str) -> String {
+    format!("<!-- stratavore {}{CLOSE}", digest(&format!("{contribution} {key}")))
 }
 
 /// The ids and texts of the comments that the cluster's login has written.
@@ -82,9 +82,11 @@ impl Memo {
 
     /// That of the description, if the cluster has opened this pull request.
     pub(crate) fn of_description(thread: &Thread, forge: &ForgeRecord) -> Option<Self> {
-        let pull =
-            thread.pull.as_ref().filter(|_| thread.author.login.eq_ignore_ascii_case(&forge.login.name))?;
-        Self::read(&thread.body, forge).filter(|memo| memo.branch == pull.branch)
+        let contribution = thread
+            .pull_request
+            .as_ref()
+            .filter(|_| thread.author.login.eq_ignore_ascii_case(&forge.login.name))?;
+        Self::read(&thread.body, forge).filter(|memo| memo.branch == contribution.branch)
     }
 
     /// Those of the thread's status comments.

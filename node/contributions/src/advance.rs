@@ -1,14 +1,14 @@
-//! Decides what a pull needs of the cluster next: a run of its session, a question to a person, or nothing (rules G5 and G6).
+//! Decides what a contribution needs of the cluster next: a run of its session, a question to a person, or nothing (rules G5 and G6).
 
 use stratavore_forge::text;
 use stratavore_model::command::PullMessage;
-use stratavore_model::forge::PullState;
+use stratavore_model::forge::ContributionState;
 
+use crate::contribution::{Cause, Contribution, Message, ObstacleKind};
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
-use crate::pull::{Cause, Message, ObstacleKind, Pull};
-use crate::words;
+use crate::messages;
 
-impl Pull {
+impl Contribution {
     /// With the same facts, a second call changes and orders nothing, except to stop a run. `refusal` is the cluster's answer to
     /// the orders of a call without it.
     pub(crate) fn advance(&mut self, facts: &Facts, setting: &Setting, refusal: Option<&str>) -> Orders {
@@ -50,7 +50,7 @@ impl Pull {
     }
 
     fn take_answer(&mut self, answer: &Answer) {
-        if answer.choice == words::LEAVE {
+        if answer.choice == messages::LEAVE {
             return;
         }
         // If the same obstacle comes again, it is asked about again.
@@ -60,7 +60,7 @@ impl Pull {
             self.notes.obstacle.take_if(|obstacle| obstacle.key(head) == asked).map(|obstacle| obstacle.kind);
         let text = match &kind {
             _ if answer.choice.is_empty() => answer.text.as_str(),
-            Some(ObstacleKind::Unfinished) => words::GO_ON,
+            Some(ObstacleKind::Unfinished) => messages::GO_ON,
             _ => "",
         };
         (self.notes.rounds, self.notes.attempts) = (0, 0);
@@ -110,13 +110,13 @@ impl Pull {
         let Some(session) = &facts.session else {
             return match self.session {
                 None if self.notes.waiting.is_empty() => {
-                    self.end(PullState::Closed, words::LOST_BEFORE_START)
+                    self.end(ContributionState::Closed, messages::LOST_BEFORE_START)
                 }
                 None => self.deliver(None, orders),
-                Some(_) if self.thread() == 0 => self.end(PullState::Closed, words::NO_SESSION),
+                Some(_) if self.thread() == 0 => self.end(ContributionState::Closed, messages::NO_SESSION),
                 // After a restore, the hosts need a while to send it again.
                 Some(_) if self.notes.waiting.is_empty() => {}
-                Some(_) => self.block(ObstacleKind::Silence, words::NO_SESSION, ""),
+                Some(_) => self.block(ObstacleKind::Silence, messages::NO_SESSION, ""),
             };
         };
         let has_person = self.notes.waiting.iter().any(|message| message.cause.is_person());
@@ -135,7 +135,7 @@ impl Pull {
         } else if self.notes.waiting.is_empty() {
             // It rests, and costs nothing.
         } else if !has_person && self.notes.rounds >= setting.forge.rules.rounds {
-            self.block(ObstacleKind::Head, &words::gave_up(self), "");
+            self.block(ObstacleKind::Head, &messages::gave_up(self), "");
         } else if self.may_deliver(session) {
             self.notes.rounds += u32::from(!has_person);
             self.deliver(Some(session), orders);
@@ -148,12 +148,12 @@ impl Pull {
         // A run becomes guarded at its start.
         let is_safe = session.is_guarded || (session.is_sandboxed && !session.is_live);
         if !session.has_model {
-            self.block(ObstacleKind::Head, words::NO_MODEL, "");
+            self.block(ObstacleKind::Head, messages::NO_MODEL, "");
             self.notes.waiting.clear();
         } else if session.activity == (Activity::Idle { takes_messages: false }) {
-            self.block(ObstacleKind::Refusal, &words::in_terminal(&session.name), "");
+            self.block(ObstacleKind::Refusal, &messages::in_terminal(&session.name), "");
         } else if !foreign.is_empty() && !is_safe {
-            self.block(ObstacleKind::PassOn, &words::unguarded(session), &foreign);
+            self.block(ObstacleKind::PassOn, &messages::unguarded(session), &foreign);
         } else if session.is_live && self.notes.waiting.iter().any(|message| message.cause == Cause::Conflict)
         {
             // Its host merges beside the program, as a part of the next examination.
@@ -190,24 +190,24 @@ impl Pull {
             is_guarded,
             merges_base: std::mem::take(&mut self.notes.merges_base)
                 || messages.iter().any(|message| message.cause == Cause::Conflict),
-            subject: words::subject(self, messages),
+            subject: messages::subject(self, messages),
             requester: asker.map_or(&self.notes.requester, |(_, name)| name).clone(),
         }
     }
 
     fn show(&mut self, facts: &Facts, orders: &Orders) {
-        use PullState::{Draft, Ready, Stuck, Working};
+        use ContributionState::{Draft, Ready, Stuck, Working};
         let (notes, session) = (&self.notes, facts.session.as_ref());
         let is_examining = session.is_some_and(|session| self.needs_examination(session));
         let (state, detail) = match (&notes.obstacle, session.map(|session| &session.activity)) {
             (Some(obstacle), _) if !is_examining => (Stuck, obstacle.reason.as_str()),
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
-            (_, None) => (Stuck, words::NO_SESSION),
-            (_, Some(Activity::Queued)) => (Working, words::QUEUED),
-            (_, Some(Activity::Asking)) => (Working, words::ASKING),
+            (_, None) => (Stuck, messages::NO_SESSION),
+            (_, Some(Activity::Queued)) => (Working, messages::QUEUED),
+            (_, Some(Activity::Asking)) => (Working, messages::ASKING),
             (_, Some(Activity::Working)) => (Working, ""),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),
-            _ if self.status.pushed.is_empty() => (Working, words::NOTHING_YET),
+            _ if self.status.pushed.is_empty() => (Working, messages::NOTHING_YET),
             _ if self.status.number == 0 => (Working, notes.problem.as_str()),
             _ if notes.head.conflicts => (Draft, "it conflicts with its base"),
             _ if notes.head.is_red => (Draft, "CI has failed"),
@@ -225,7 +225,7 @@ impl Pull {
         let is_busy = session.is_some_and(|session| session.activity == Activity::Working);
         if !orders.stops && !is_busy && !std::mem::replace(&mut self.notes.outbox.has_taken_leave, true) {
             let has_leftovers = session.is_some_and(|session| session.stage() != self.notes.examined);
-            let farewell = words::farewell(self, has_leftovers);
+            let farewell = messages::farewell(self, has_leftovers);
             // Without a pull request, the status comment says it.
             self.say(self.status.number, format!("end-{}", self.status.state.as_str()), farewell);
             (self.notes.waiting, self.notes.answering) = (Vec::new(), None);
@@ -241,8 +241,8 @@ impl Pull {
         }
         orders.withdraws = true;
         if let Some(obstacle) = self.notes.obstacle.clone() {
-            orders.asks = Some(words::question(self, &obstacle));
-            self.say(self.thread(), format!("stuck-{key}"), words::stuck(self, &obstacle, setting));
+            orders.asks = Some(messages::question(self, &obstacle));
+            self.say(self.thread(), format!("stuck-{key}"), messages::stuck(self, &obstacle, setting));
         }
         self.notes.asked = key;
     }

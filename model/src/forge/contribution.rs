@@ -1,4 +1,4 @@
-//! The row of a pull.
+//! The row of a contribution.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -9,20 +9,20 @@ use crate::session::SessionRecord;
 use crate::state::{State, canonical};
 use crate::time::Millis;
 
-/// A *pull* is one piece of work on its way to a merged pull request. It begins before the pull request, at a label or a launch.
+/// A *contribution* is one piece of work on its way to a merged pull request. It begins before the pull request, at a label or a launch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct PullRecord {
+pub struct ContributionRecord {
     pub id: String,
     pub project: ProjectName,
     /// Rises with every change, so that a decision about an older row is refused.
     pub revision: u64,
-    /// The last one does the work. Only the pull of a schedule has several.
+    /// The last one does the work. Only the contribution of a schedule has several.
     pub sessions: Vec<Uuid>,
     /// The id of the schedule whose launches continue it.
     pub schedule: String,
     /// How often a person has asked to publish now.
     pub requests: u32,
-    pub status: PullStatus,
+    pub status: ContributionStatus,
     /// The leader's memory, as JSON. Apply never reads it, so the leader's decisions can change without a cluster version.
     pub notes: String,
     /// The id of its question in the inbox.
@@ -30,10 +30,10 @@ pub struct PullRecord {
     pub updated_at: Millis,
 }
 
-/// What people see of a pull. The API's message `Pull` describes the fields.
+/// What people see of a contribution. The API's message `Pull` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-pub struct PullStatus {
-    pub state: PullState,
+pub struct ContributionStatus {
+    pub state: ContributionState,
     pub detail: String,
     pub title: String,
     pub issue: u64,
@@ -48,7 +48,7 @@ pub struct PullStatus {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-pub enum PullState {
+pub enum ContributionState {
     #[default]
     Working,
     /// All is published, and CI has not passed yet.
@@ -60,7 +60,7 @@ pub enum PullState {
     Closed,
 }
 
-impl PullState {
+impl ContributionState {
     pub const ALL: [Self; 6] =
         [Self::Working, Self::Draft, Self::Ready, Self::Stuck, Self::Merged, Self::Closed];
 
@@ -82,7 +82,7 @@ impl PullState {
     }
 }
 
-impl PullRecord {
+impl ContributionRecord {
     /// The same cause always gives the same id, also after a restore. A project's ids are one range of the table.
     #[must_use]
     pub fn id_for(project: &str, cause: &str) -> String {

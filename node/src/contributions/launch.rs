@@ -1,5 +1,6 @@
-//! Builds the launch with which the cluster starts or wakes a pull's session.
+//! Builds the launch with which the cluster starts or wakes a contribution's session.
 
+use stratavore_contributions::{Contribution, Run};
 use stratavore_launch::ANY_AGENT;
 use stratavore_model::command::PullLaunch;
 use stratavore_model::forge::{Publishing, require_forge};
@@ -8,7 +9,6 @@ use stratavore_model::{
     Actor, Isolation, ProjectName, Rejected, RestartPolicy, RunnerName, RunnerSpec, SessionRecord, State,
 };
 use stratavore_proto::v1;
-use stratavore_pulls::{Pull, Run};
 
 use crate::convert::{command, id, profile, project, runner};
 use crate::{config, persons};
@@ -17,7 +17,7 @@ pub(super) fn build(
     state: &State,
     config: &config::Sessions,
     project: &ProjectName,
-    pull: &Pull,
+    contribution: &Contribution,
     run: Run,
 ) -> Result<PullLaunch, Rejected> {
     let Run { person, is_guarded, merges_base, subject, requester } = run;
@@ -26,19 +26,19 @@ pub(super) fn build(
         project: project.to_string(),
         ..Default::default()
     })?;
-    if let Some(session) = super::facts::session_of(state, project, pull) {
+    if let Some(session) = super::facts::session_of(state, project, contribution) {
         launch.spec = resumed(session, is_guarded, *session.person(state) == person);
         if launch.spec.token_limit == 0 && launch.spec.has_coding_agent() && is_guarded {
             launch.spec.token_limit = require_forge(state, project)?.rules.token_limit;
         }
     } else {
-        launch.spec = first(state, config, project, pull)?;
-        let name = format!("{project}-issue-{}", pull.status.issue).parse::<RunnerName>();
+        launch.spec = first(state, config, project, contribution)?;
+        let name = format!("{project}-issue-{}", contribution.status.issue).parse::<RunnerName>();
         launch.name = name.ok().filter(|name| state.live_runner_named(name).is_none());
     }
     if let Some(session) = &mut launch.spec.session {
         let publishing = Publishing {
-            pull: pull.id.clone(),
+            pull: contribution.id.clone(),
             subject,
             requester,
             merges_base,
@@ -54,10 +54,10 @@ fn first(
     state: &State,
     config: &config::Sessions,
     name: &ProjectName,
-    pull: &Pull,
+    contribution: &Contribution,
 ) -> Result<RunnerSpec, Rejected> {
     let (project, forge) = (require_project(state, name)?, require_forge(state, name)?);
-    let (branch, profile) = (pull.status.base.clone(), pull.notes.profile.clone());
+    let (branch, profile) = (contribution.status.base.clone(), contribution.notes.profile.clone());
     let mut choices = v1::LaunchChoices { agent: ANY_AGENT.into(), branch, profile, ..Default::default() };
     // With a terminal, for the person who resumes it.
     let mut spec = v1::RunnerSpec { tty: true, ..Default::default() };

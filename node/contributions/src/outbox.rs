@@ -1,14 +1,14 @@
-//! Decides what a pull writes to the forge next (rule G3). Comments wait in its row. The status comment and the description follow
+//! Decides what a contribution writes to the forge next (rule G3). Comments wait in its row. The status comment and the description follow
 //! from the row, and are written whenever they would differ.
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{NewPull, WRITE_TIMEOUT, text};
-use stratavore_model::forge::PullState;
+use stratavore_forge::{NewPullRequest, WRITE_TIMEOUT, text};
+use stratavore_model::forge::ContributionState;
 
+use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::Setting;
 use crate::marker::{Memo, digest, marker};
-use crate::pull::{ObstacleKind, Pull};
-use crate::words;
+use crate::messages;
 
 /// A leader begins a write within this time of its claim, or not at all.
 pub(crate) const BEGIN_MS: u64 = 5_000;
@@ -45,7 +45,7 @@ pub(crate) struct Comment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
     Comment(Comment),
-    Open(NewPull),
+    Open(NewPullRequest),
     EditStatus {
         id: u64,
         text: String,
@@ -98,8 +98,8 @@ impl Outbox {
     }
 }
 
-impl Pull {
-    /// A key is used once in the life of a pull. Thread 0 is nowhere.
+impl Contribution {
+    /// A key is used once in the life of a contribution. Thread 0 is nowhere.
     pub(crate) fn say(&mut self, thread: u64, key: String, text: String) {
         let comments = &mut self.notes.outbox.comments;
         if thread > 0 && comments.iter().all(|other| other.key != key) {
@@ -135,8 +135,8 @@ impl Pull {
         if outbox.is_sealed {
             return None;
         }
-        let status = self.framed(STATUS, &words::status(self, setting), setting);
-        let body = self.framed(DESCRIPTION, &words::description(self, setting), setting);
+        let status = self.framed(STATUS, &messages::status(self, setting), setting);
+        let body = self.framed(DESCRIPTION, &messages::description(self, setting), setting);
         let is_status_due = self.status.issue > 0 && digest(&status) != outbox.status;
         let is_refused =
             self.notes.obstacle.as_ref().is_some_and(|obstacle| obstacle.kind == ObstacleKind::Refusal);
@@ -148,7 +148,7 @@ impl Pull {
             let title = Some(text::inert_title(&self.status.title))
                 .filter(|title| !title.is_empty())
                 .unwrap_or_else(|| self.notes.report.session.clone());
-            Write::Open(NewPull {
+            Write::Open(NewPullRequest {
                 branch: self.status.branch.clone(),
                 base: self.status.base.clone(),
                 title,
@@ -160,7 +160,7 @@ impl Pull {
             Write::EditStatus { id: outbox.status_comment, text: status }
         } else if let Some(comment) = outbox.comments.first() {
             Write::Comment(comment.clone())
-        } else if self.status.state == PullState::Draft
+        } else if self.status.state == ContributionState::Draft
             && self.notes.head.is_green
             && !self.notes.head.conflicts
             && !outbox.is_marked_ready
@@ -215,7 +215,7 @@ impl Pull {
             Write::Comment(comment) if is_gone && comment.key == STATUS => {
                 self.status.issue = 0;
                 if self.status.number == 0 {
-                    self.end(PullState::Closed, words::ISSUE_GONE);
+                    self.end(ContributionState::Closed, messages::ISSUE_GONE);
                 }
                 return;
             }
@@ -224,7 +224,7 @@ impl Pull {
         }
         // The comment about an obstacle may be refused too, and must not cause another.
         if self.notes.obstacle.is_none() {
-            self.block(ObstacleKind::Refusal, &words::write_refused(write, reason), "");
+            self.block(ObstacleKind::Refusal, &messages::write_refused(write, reason), "");
         }
     }
 }

@@ -1,0 +1,144 @@
+//! Publishes what sessions have made, and finds conflicts with the base (rule G2). A forge's own word on conflicts would cost a
+//! request for each pull request, and Gitea's is wrong for drafts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use stratavore_checkpoint::Examination;
+
+use super::{Cluster, Failure, Project, Result, Retries};
+use crate::contribution::Contribution;
+use crate::facts::{Activity, Session};
+use crate::results::Outcome;
+
+#[derive(Debug, Default)]
+pub struct GitLoop {
+    retries: Retries,
+    /// By contribution, the time of its head and the commit of its base at the last trial merge.
+    compared: BTreeMap<String, (u64, String)>,
+    compared_at_ms: u64,
+    pokes: u64,
+}
+
+impl GitLoop {
+    pub async fn round(&mut self, project: &Project<'_, impl Cluster>) {
+        let (cluster, forge) = (project.cluster, &project.setting.forge);
+        for listed in cluster.contributions() {
+            if !listed.is_open() || !self.retries.is_due(&listed.id, cluster.now_ms()) {
+                continue;
+            }
+            // The pushes before this one have taken their time.
+            let Some(contribution) = cluster.contribution(&listed.id) else { continue };
+            let result = match cluster.facts(&contribution).session {
+                Some(session) if contribution.needs_examination(&session) => {
+                    Box::pin(publish(project, &contribution, &session)).await
+                }
+                None if contribution.session.is_some() => cluster.find_session(&contribution).await,
+                _ => continue,
+            };
+            self.retries.note(&contribution.id, result.is_ok(), cluster.now_ms());
+            if let Err(failure) = result {
+                project.show_problem(&contribution.id, &failure).await;
+            }
+        }
+        if cluster.now_ms().abs_diff(self.compared_at_ms) >= forge.rules.poll_ms || self.pokes != forge.pokes
+        {
+            (self.compared_at_ms, self.pokes) = (cluster.now_ms(), forge.pokes);
+            let mut by_base = BTreeMap::<String, Vec<Arc<Contribution>>>::new();
+            for contribution in cluster.contributions() {
+                match contribution.is_open() && contribution.status.number > 0 {
+                    true => by_base.entry(contribution.status.base.clone()).or_default().push(contribution),
+                    false => _ = self.compared.remove(&contribution.id),
+                }
+            }
+            for (base, contributions) in by_base {
+                // The poll reports a forge that is away.
+                Box::pin(self.compare(project, base, contributions)).await.ok();
+            }
+        }
+    }
+
+    async fn compare(
+        &mut self,
+        project: &Project<'_, impl Cluster>,
+        base: String,
+        mut contributions: Vec<Arc<Contribution>>,
+    ) -> Result<()> {
+        let commit = project.forge.branch_head(&base).await?;
+        contributions.retain(|contribution| {
+            self.compared.get(&contribution.id).is_none_or(|(since_ms, base)| {
+                (*since_ms, base) != (contribution.notes.head.since_ms, &commit)
+            })
+        });
+        if contributions.is_empty() {
+            return Ok(());
+        }
+        let branches = contributions.iter().map(|contribution| contribution.status.branch.clone()).collect();
+        let conflicts = project.cluster.conflicts(base, branches).await;
+        for contribution in contributions {
+            let head = &contribution.notes.head;
+            match &conflicts {
+                Ok(conflicts) => {
+                    let files = conflicts.get(&contribution.status.branch).map_or(&[][..], Vec::as_slice);
+                    project
+                        .update(&contribution.id, |contribution| contribution.compared(&head.commit, files))
+                        .await?;
+                }
+                Err(failure @ Failure::Refused(_)) => project.show_problem(&contribution.id, failure).await,
+                Err(failure) => return Err(failure.clone()),
+            }
+            self.compared.insert(contribution.id.clone(), (head.since_ms, commit.clone()));
+        }
+        Ok(())
+    }
+}
+
+async fn publish(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+    session: &Session,
+) -> Result<()> {
+    let cluster = project.cluster;
+    let outcome = match attempt(cluster, contribution, session).await {
+        Err(Failure::Refused(reason)) => Outcome::Refused(reason),
+        outcome => outcome?,
+    };
+    let answers = if matches!(outcome, Outcome::Published(_) | Outcome::Empty) {
+        cluster.answers(contribution).await?
+    } else {
+        Vec::new()
+    };
+    project
+        .update(&contribution.id, |row| {
+            row.examined((session, contribution.requests), outcome.clone(), &answers, cluster.now_ms())
+        })
+        .await
+}
+
+async fn attempt(cluster: &impl Cluster, contribution: &Contribution, session: &Session) -> Result<Outcome> {
+    if session.activity == Activity::Unstored {
+        // The next run finds out what is missing, and tells the model.
+        return Ok(Outcome::Unfit);
+    }
+    if session.is_live
+        && let Some(files) = cluster.commit_tree(contribution, contribution.notes.merges_base).await?
+    {
+        return Ok(Outcome::Conflicted(files));
+    }
+    Ok(match cluster.examine(contribution).await? {
+        Examination::Uncommitted | Examination::Behind => Outcome::Unfit,
+        Examination::Empty => Outcome::Empty,
+        Examination::Taken => Outcome::Taken,
+        Examination::Refused(reason) => Outcome::Refused(reason),
+        Examination::UpToDate { commit } => Outcome::Published(commit),
+        Examination::Ready { commit, over, ci_files, messages } => {
+            match contribution.unapproved(&ci_files, &messages) {
+                Some(hazards) => Outcome::NeedsApproval(hazards),
+                None => cluster
+                    .push(contribution, commit.clone(), over)
+                    .await
+                    .map(|()| Outcome::Published(commit))?,
+            }
+        }
+    })
+}
