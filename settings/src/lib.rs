@@ -4,6 +4,7 @@
 //! A value comes from the first of: flag, environment variable `STRATAVORE_SECTION__KEY`, configuration file, default. This crate
 //! depends on no other crate of the project: the type that the caller asks for defines what may be configured.
 
+pub mod address;
 pub mod agent;
 pub mod amount;
 pub mod backoff;

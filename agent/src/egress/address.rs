@@ -1,60 +1,10 @@
 //! Decides which addresses the egress proxy connects to, whatever name has led to them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
+
+use stratavore_settings::address::{Scope, canonical, is_in_network, is_public, scope};
 
 use crate::link::http_proxy::split_port;
-use crate::link::route::is_in_network;
-
-/// The networks of companies and homes.
-const LAN: [&str; 5] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
-/// The host itself, its link, the services that clouds give their machines, and what is no single machine.
-const SPECIAL: [&str; 13] = [
-    "0.0.0.0/8",
-    "127.0.0.0/8",
-    "169.254.0.0/16",
-    "168.63.129.16",
-    "100.100.100.200",
-    "192.0.0.0/24",
-    "198.18.0.0/15",
-    "224.0.0.0/3",
-    "fd00:ec2::/32",
-    "fd20:ce::254",
-    // Teredo and 6to4, which lead to IPv4 addresses.
-    "2001::/32",
-    "2002::/16",
-    "64:ff9b:1::/48",
-];
-
-#[derive(Debug, PartialEq, Eq)]
-enum Scope {
-    Public,
-    Lan,
-    Special,
-}
-
-fn canonical(ip: IpAddr) -> IpAddr {
-    match ip.to_canonical() {
-        // NAT64.
-        IpAddr::V6(v6) if is_in_network(ip, "64:ff9b::/96") => {
-            Ipv4Addr::from_bits(v6.to_bits() as u32).into()
-        }
-        ip => ip,
-    }
-}
-
-fn scope(ip: IpAddr) -> Scope {
-    let ip = canonical(ip);
-    let is_in = |networks: &[&str]| networks.iter().any(|network| is_in_network(ip, network));
-    if is_in(&SPECIAL) {
-        Scope::Special
-    } else if is_in(&LAN) {
-        Scope::Lan
-    } else if ip.is_ipv4() || is_in(&["2000::/3"]) {
-        Scope::Public
-    } else {
-        Scope::Special
-    }
-}
 
 /// `listed` is the setting `egress_private`.
 fn is_listed(address: SocketAddr, listed: &str) -> bool {
@@ -73,11 +23,9 @@ pub(super) enum Reach {
 }
 
 pub(super) fn may_reach(address: SocketAddr, listed: &str, reach: Reach) -> bool {
-    // A public address of this host leads past its firewall.
-    let is_own = || UdpSocket::bind((canonical(address.ip()), 0)).is_ok();
     is_listed(address, listed)
         || match scope(address.ip()) {
-            Scope::Public => !is_own(),
+            Scope::Public => is_public(address.ip()),
             Scope::Lan => reach == Reach::PublicAndLan,
             Scope::Special => false,
         }

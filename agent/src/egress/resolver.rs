@@ -20,7 +20,7 @@ const KEPT_MAX: usize = 4096;
 const TTL_SECONDS: u32 = 60;
 
 pub(super) fn is_reserved(address: Ipv4Addr) -> bool {
-    crate::link::route::is_in_network(address.into(), RANGE)
+    stratavore_settings::address::is_in_network(address.into(), RANGE)
 }
 
 /// Its size is bounded, however many names are looked up.
