@@ -1,6 +1,6 @@
 //! The row of a contribution.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use uuid::Uuid;
 
 use crate::apply::tx::Tx;
@@ -43,8 +43,8 @@ pub struct ContributionStatus {
     pub branch: String,
     pub base: String,
     pub pushed: String,
-    pub ci: String,
-    pub review: String,
+    pub ci: CiSummary,
+    pub review: ReviewSummary,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
@@ -58,11 +58,13 @@ pub enum ContributionState {
     Stuck,
     Merged,
     Closed,
+    /// It has answered without a change, or was stopped, and waits for nothing. Since version 8.
+    Resting,
 }
 
 impl ContributionState {
-    pub const ALL: [Self; 6] =
-        [Self::Working, Self::Draft, Self::Ready, Self::Stuck, Self::Merged, Self::Closed];
+    pub const ALL: [Self; 7] =
+        [Self::Working, Self::Draft, Self::Ready, Self::Stuck, Self::Merged, Self::Closed, Self::Resting];
 
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -73,12 +75,94 @@ impl ContributionState {
             Self::Stuck => "stuck",
             Self::Merged => "merged",
             Self::Closed => "closed",
+            Self::Resting => "resting",
         }
     }
 
     #[must_use]
     pub const fn is_open(self) -> bool {
         !matches!(self, Self::Merged | Self::Closed)
+    }
+}
+
+/// What the jobs of CI say together about the newest commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum CiSummary {
+    #[default]
+    NoResult,
+    Pending,
+    Passed,
+    Failed,
+    /// Only jobs have failed that also fail on the base.
+    FailsOnBase,
+    /// A job was cancelled, or waits for a person to allow it.
+    Cancelled,
+    Overdue,
+    Unreadable,
+}
+
+impl CiSummary {
+    pub const ALL: [Self; 8] = [
+        Self::NoResult,
+        Self::Pending,
+        Self::Passed,
+        Self::Failed,
+        Self::FailsOnBase,
+        Self::Cancelled,
+        Self::Overdue,
+        Self::Unreadable,
+    ];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoResult => "",
+            Self::Pending => "pending",
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::FailsOnBase => "fails_on_base",
+            Self::Cancelled => "cancelled",
+            Self::Overdue => "overdue",
+            Self::Unreadable => "unreadable",
+        }
+    }
+}
+
+/// As the word that version 7 has hashed.
+impl Serialize for CiSummary {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
+}
+
+/// The newest judgement of a writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ReviewSummary {
+    #[default]
+    NoReview,
+    Commented,
+    ChangesRequested,
+    Approved,
+}
+
+impl ReviewSummary {
+    pub const ALL: [Self; 4] = [Self::NoReview, Self::Commented, Self::ChangesRequested, Self::Approved];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoReview => "",
+            Self::Commented => "commented",
+            Self::ChangesRequested => "changes_requested",
+            Self::Approved => "approved",
+        }
+    }
+}
+
+/// As the word that version 7 has hashed.
+impl Serialize for ReviewSummary {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
     }
 }
 

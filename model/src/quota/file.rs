@@ -114,15 +114,20 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         spec.publishing().is_some_and(|run| run.woken)
             && budgets(tx.state(), Some(&format!("session:{}", session.id))).next().is_none()
     };
-    if spec.token_limit > 0 && (!session.resumes || needs_one()) {
-        // `--token-limit` gives a new session one budget for its whole life. The session is stopped when that is used up.
+    let tokens = (spec.token_limit > 0 && (!session.resumes || needs_one())).then_some(spec.token_limit);
+    let of_forge = tx.state().forge(&runner.project).and_then(|forge| forge.rules.micro_usd_limit);
+    let dollars = of_forge.filter(|_| spec.is_guarded() && needs_one());
+    for (unit, amount) in [(Unit::Tokens, tokens), (Unit::MicroUsd, dollars)] {
+        let Some(amount) = amount else { continue };
+        // This gives a new session one budget for its whole life. The session is stopped when that is used up.
         let budget = Budget {
             scope: format!("session:{}", session.id),
             period: Period::Total,
+            unit,
             action: Action::Stop,
             window: Window::TOTAL,
             // The remaining fields are the same as in the file's budget.
-            ..new_file_budget(tx, runner, spec.token_limit)
+            ..new_file_budget(tx, runner, amount)
         };
         store_budget(tx, budget);
     }

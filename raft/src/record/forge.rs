@@ -12,7 +12,10 @@ message!(forge::ForgeRecord as ForgeRow {
     project, login, rules, bot, secret_key, since, cursor, problem, failing_since: failing_since_ms, is_alarm, pokes
 });
 message!(forge::ForgeLogin as ForgeLogin { kind, api_url, repository, git_url, default_branch, name, app_id, secret_value });
-message!(forge::ForgeRules as ForgeRules { label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots });
+message!(forge::ForgeRules as ForgeRules {
+    label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots, micro_usd_limit, ci_timeout_ms, ignored_jobs,
+    branch_prefix, reviewers, labels, open_max, signs_off, skips_hooks, pushes_to_author, wants_second_approval, signing_key
+});
 message!(forge::ContributionRecord as PullRow {
     id, project, revision, sessions, schedule, requests, status, notes, question, updated_at: updated_at_ms
 });
@@ -21,6 +24,12 @@ message!(forge::ContributionStatus as PullStatus {
 });
 scalar!(forge::ContributionState as String: |state: &Self| state.as_str().to_owned(), |word: String| {
     Self::ALL.into_iter().find(|state| state.as_str() == word).ok_or(RecordError::Unknown("state of a pull"))
+});
+scalar!(forge::CiSummary as String: |summary: &Self| summary.as_str().to_owned(), |word: String| {
+    Self::ALL.into_iter().find(|summary| summary.as_str() == word).ok_or(RecordError::Unknown("result of CI"))
+});
+scalar!(forge::ReviewSummary as String: |summary: &Self| summary.as_str().to_owned(), |word: String| {
+    Self::ALL.into_iter().find(|summary| summary.as_str() == word).ok_or(RecordError::Unknown("result of a review"))
 });
 message!(forge::Publishing as Publishing {
     pull, url, branch, base, pushed, subject, requester, merges_base, woken, settings_branch

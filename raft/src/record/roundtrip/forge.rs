@@ -12,7 +12,13 @@ pub(super) fn sample_rows() -> [Row; 2] {
     let forge = ForgeRecord {
         project: "p".parse().unwrap(),
         login: ForgeLogin { kind, api_url, repository, git_url, default_branch, name, app_id, secret_value },
-        rules: ForgeRules { links: [("l".into(), "u".into())].into(), ..ForgeRules::default() },
+        rules: ForgeRules {
+            links: [("l".into(), "u".into())].into(),
+            micro_usd_limit: Some(7),
+            signing_key: Some(SecretBytes::new(vec![8])),
+            reviewers: vec!["r".into()],
+            ..ForgeRules::default()
+        },
         bot: "b".parse().unwrap(),
         secret_key: SecretBytes::new(vec![2]),
         since: 3,
