@@ -19,6 +19,7 @@
 
 mod beside;
 mod changed_texts;
+pub mod commit;
 mod config;
 mod databases;
 mod error;
@@ -72,7 +73,9 @@ pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
 pub use test_changes::TestChanges;
 pub use vault::{Vault, would_leave_out};
-pub use workbench::{Conflicts, Contender, Examination, Pairing, Target, Workbench, find_keys};
+pub use workbench::{
+    Conflicts, Contender, Examination, Ownership, Pairing, Push, Signer, Target, Workbench, find_keys,
+};
 pub use worktree::{clone_for_sandbox, clone_work_tree, remote_urls, switch_to_new_branch};
 
 /// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.

@@ -7,6 +7,7 @@ pub mod conversation;
 pub mod memory;
 pub mod names;
 pub mod progress;
+pub mod publishing;
 mod record;
 pub mod remote;
 pub mod trees;

@@ -55,6 +55,8 @@ pub enum Record {
     Verdict(Box<Verdict>),
     /// Of a task's last checkpoint.
     TestChanges(Box<TestChanges>),
+    /// Of a session whose work is published.
+    Report(Box<crate::publishing::TurnReport>),
     /// Only in journal 0, after the checkpoint with the files of `first`.
     Handover(Box<Handover>),
 }

@@ -1,12 +1,15 @@
 //! Decides whether a checkpoint can be pushed, and over what.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::leaks::Search;
+use super::signing::{self, Signer, read_commit};
 use super::work::{ABSENT, Stage, Work, differences};
 use super::{Workbench, contains, has_commit, merge_base};
+use crate::commit::SEEN_REF;
 use crate::error::Result;
-use crate::git::{lossy_string, split_at_nul};
+use crate::git::lossy_string;
 use crate::state::RepositoryState;
 use crate::store::{Store, list_tree_files};
 use crate::{Checkpoint, Remote};
@@ -27,6 +30,44 @@ pub struct Target {
     pub base: String,
     /// What the cluster pushed last. Empty before the first push.
     pub pushed: String,
+    pub ownership: Ownership,
+    /// The session keeps to the tip of the base, which may be rewritten under it.
+    pub follows_base: bool,
+    pub signer: Option<Arc<dyn Signer>>,
+}
+
+/// Whose the target's branch is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ownership {
+    /// `commits` are those that the cluster has pushed there, by its own record. Only they may be replaced.
+    Cluster { prefix: String, commits: Vec<String> },
+    /// It only ever moves forward.
+    Person,
+}
+
+impl Default for Ownership {
+    fn default() -> Self {
+        Self::Cluster { prefix: "stratavore/".into(), commits: Vec::new() }
+    }
+}
+
+/// A push that has passed the examination.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Push {
+    pub commit: String,
+    /// The session's HEAD. It differs from `commit` if that is signed.
+    pub source: String,
+    /// The head of the remote's branch.
+    pub over: Option<String>,
+    /// `commit` does not contain `over`.
+    pub is_rewrite: bool,
+    /// The path and blob id of each CI definition that the push changes. The id of a deleted one is empty.
+    pub ci_files: Vec<(String, String)>,
+    /// How those differ from the base's.
+    pub ci_diff: String,
+    /// The ids of the new commits, the oldest first, like `messages`.
+    pub commits: Vec<String>,
+    pub messages: Vec<String>,
 }
 
 /// How a checkpoint stands to its [`Target`].
@@ -37,22 +78,18 @@ pub enum Examination {
     /// The remote has no branch of ours, and HEAD changes nothing.
     Empty,
     /// The branch contains HEAD, or HEAD is what was pushed last.
-    UpToDate { commit: String },
+    UpToDate {
+        commit: String,
+    },
     /// A push would undo what a person has done to the branch.
     Behind,
     /// Nothing has been pushed, and an unrelated branch has the name.
     Taken,
     /// The cause and the next step.
     Refused(String),
-    Ready {
-        commit: String,
-        /// The head of the remote's branch.
-        over: Option<String>,
-        /// The path and blob id of each CI definition that the push changes. The id of a deleted one is empty.
-        ci_files: Vec<(String, String)>,
-        /// Of the new commits, the oldest first.
-        messages: Vec<String>,
-    },
+    /// The session has rewritten published commits, which cannot be replaced for this reason.
+    RewriteRefused(&'static str),
+    Ready(Push),
 }
 
 impl Workbench {
@@ -100,36 +137,143 @@ impl Workbench {
         if head == target.pushed {
             return Ok(Examination::UpToDate { commit: head.into() });
         }
-        if (target.pushed.is_empty() || over.is_none()) && differences(&store, &[&fork, head])?.is_empty() {
+        let is_empty = differences(&store, &[&fork, head])?.is_empty();
+        if (target.pushed.is_empty() || over.is_none()) && is_empty {
             return Ok(Examination::Empty);
         }
-        if let Some(over) = over
-            && let Some(obstacle) = compare_with_branch(&store, head, base, over, &target.pushed)?
+        let seen =
+            state.refs.iter().find(|(name, _)| name.0 == SEEN_REF.as_bytes()).map(|(_, id)| id.as_str());
+        // What a person has taken off their branch is not the session's work.
+        if let Some(seen) = seen.filter(|_| target.follows_base)
+            && !contains(&store, base, seen)?
         {
-            return Ok(obstacle);
+            return Ok(if seen == head { Examination::Empty } else { Examination::Behind });
         }
+        Comparison { store: &store, target, source: head, base, fork: &fork, over, seen }.run(&search)
+    }
+}
 
-        let list_new = |arguments| store.git(arguments).args([head, "--not", base]).args(over).args(["--"]);
-        let commits = list_new("rev-list --reverse --topo-order").run_to_string()?;
-        if commits.lines().count() > COMMITS_MAX {
-            return refuse(&format!(
+/// A session's HEAD, which has all its work, beside the remote's branches.
+struct Comparison<'a> {
+    store: &'a Store,
+    target: &'a Target,
+    source: &'a str,
+    base: &'a str,
+    fork: &'a str,
+    over: Option<&'a str>,
+    /// See [`SEEN_REF`].
+    seen: Option<&'a str>,
+}
+
+impl Comparison<'_> {
+    fn list_new(&self, arguments: &str, head: &str) -> Result<String> {
+        self.store
+            .git(arguments)
+            .args([head, "--not", self.base])
+            .args(self.over)
+            .args(["--"])
+            .run_to_string()
+    }
+
+    fn run(&self, search: &Search<'_>) -> Result<Examination> {
+        const IN_ORDER: &str = "rev-list --reverse --topo-order";
+        let Self { store, target, source, fork, over, .. } = *self;
+        let unsigned = self.list_new(IN_ORDER, source)?;
+        if unsigned.lines().count() > COMMITS_MAX {
+            return Ok(Examination::Refused(format!(
                 "the session has over {COMMITS_MAX} commits that {} lacks; squash them, or choose another base branch",
                 target.base
-            ));
+            )));
+        }
+        let signed =
+            target.signer.as_deref().map(|signer| signing::sign(store, &unsigned, signer, &target.branch));
+        let head =
+            signed.transpose()?.and_then(|mut ids| ids.remove(source)).unwrap_or_else(|| source.into());
+        if head == target.pushed {
+            return Ok(Examination::UpToDate { commit: head });
+        }
+        let commits = self.list_new(IN_ORDER, &head)?;
+        if let Some(obstacle) = self.find_obstacle(&head, &commits)? {
+            return Ok(obstacle);
         }
         if let Some(why) =
-            search.run(&commits, &list_new("rev-list --objects --no-object-names").run_to_string()?)?
+            search.run(&commits, &self.list_new("rev-list --objects --no-object-names", &head)?)?
         {
-            return refuse(&why);
+            return Ok(Examination::Refused(why));
         }
-        let messages = list_new("log -z --reverse --topo-order --format=%B").run()?;
-        Ok(Examination::Ready {
-            commit: head.into(),
+        let messages = self.list_new("log -z --reverse --topo-order --format=%B", &head)?;
+        let ci_files = changed_ci_files(store, &head, fork, &search.published)?;
+        let ci_diff = store
+            .git("diff-tree -p --text")
+            .env("GIT_LITERAL_PATHSPECS", "1")
+            .args([fork, &head, "--"])
+            .args(ci_files.iter().map(|(path, _)| path));
+        Ok(Examination::Ready(Push {
+            source: source.into(),
             over: over.map(Into::into),
-            ci_files: changed_ci_files(&store, head, &fork, &search.published)?,
-            messages: split_at_nul(&messages).map(|message| lossy_string(message.trim_ascii())).collect(),
-        })
+            is_rewrite: !over.map_or(Ok(true), |over| contains(store, &head, over))?,
+            ci_diff: if ci_files.is_empty() { String::new() } else { ci_diff.run_to_string()? },
+            ci_files,
+            commits: commits.lines().map(Into::into).collect(),
+            messages: messages.split_terminator('\0').map(|message| message.trim().into()).collect(),
+            commit: head,
+        }))
     }
+
+    fn find_obstacle(&self, head: &str, commits: &str) -> Result<Option<Examination>> {
+        let Self { store, target, base, .. } = *self;
+        if target.ownership == Ownership::Person {
+            return self.compare_with_persons_branch(head, commits);
+        }
+        let Some(over) = self.over else { return Ok(None) };
+        let obstacle = compare_with_branch(store, head, base, over, &target.pushed)?;
+        let Some(seen) = self.seen.filter(|_| obstacle.is_some() && !target.pushed.is_empty()) else {
+            return Ok(obstacle);
+        };
+        // An earlier leader may have pushed the rewrite.
+        let is_pushed = contains(store, over, head)? && !contains(store, over, seen)?;
+        if is_pushed || contains(store, self.source, seen)? {
+            return Ok(obstacle);
+        }
+        if contains(store, base, head)? {
+            return Ok(Some(Examination::RewriteRefused("that would leave it without a commit")));
+        }
+        Ok(why_not_replace(store, target, over, &[head, base])?.map(Examination::RewriteRefused))
+    }
+
+    fn compare_with_persons_branch(&self, head: &str, commits: &str) -> Result<Option<Examination>> {
+        let store = self.store;
+        let Some(over) = self.over else {
+            return Ok(Some(Examination::Refused(format!("the branch {} was deleted", self.target.branch))));
+        };
+        if contains(store, over, head)? {
+            return Ok(Some(Examination::UpToDate { commit: head.into() }));
+        }
+        let mut is_behind = !contains(store, head, over)?;
+        for id in commits.lines() {
+            // The person has taken it off their branch.
+            is_behind |= !read_commit(store, id)?.is_of_session();
+        }
+        Ok(is_behind.then_some(Examination::Behind))
+    }
+}
+
+/// Why the cluster must not take the commits off the branch at `over` that are in none of `kept`.
+pub(super) fn why_not_replace(
+    store: &Store,
+    target: &Target,
+    over: &str,
+    kept: &[&str],
+) -> Result<Option<&'static str>> {
+    let Ownership::Cluster { commits, .. } = &target.ownership else {
+        return Ok(Some("it is a person's branch"));
+    };
+    if over != target.pushed {
+        return Ok(Some("somebody else has pushed to it"));
+    }
+    let dropped = store.git("rev-list").args([over, "--not"]).args(kept).args(["--"]).run_to_string()?;
+    let are_own = dropped.lines().all(|id| commits.iter().any(|own| own == id));
+    Ok((!are_own).then_some("it has commits that are not on record as the cluster's own"))
 }
 
 fn is_unfinished(state: &RepositoryState) -> bool {

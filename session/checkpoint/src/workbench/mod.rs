@@ -7,15 +7,17 @@ mod examine;
 mod keys;
 mod leaks;
 mod overlaps;
+mod signing;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-pub use examine::{Examination, Target};
+pub use examine::{Examination, Ownership, Push, Target};
 pub use keys::find as find_keys;
 pub use overlaps::{Conflicts, Contender, Pairing};
+pub use signing::Signer;
 pub(crate) use work::{Stage, Work};
 
 use crate::error::{Error, Result, damaged_error};
@@ -24,7 +26,6 @@ use crate::store::{Format, Store};
 use crate::survey::{Listing, digest};
 use crate::{Checkpoint, Pack, PackDir, Remote, Vault};
 
-const BRANCH_PREFIX: &str = "stratavore/";
 /// Each checkpoint adds a pack. Above this number, the small ones are joined.
 const PACKS_MAX: usize = 64;
 /// Tells the remote which history has come from the store already.
@@ -33,7 +34,8 @@ const KNOWN_REF: &str = "refs/known";
 const DAMAGE: [&str; 6] =
     ["corrupt", "bad object", "bad tree", ".lock'", "unresolved delta", "did not send all necessary"];
 /// What a server says when it rejects a push that it may take next time.
-const PASSING_REJECTIONS: [&str; 6] = [
+const PASSING_REJECTIONS: [&str; 7] = [
+    "added to a merge queue",
     "cannot lock ref",
     "failed to update ref",
     "incorrect old value",
@@ -136,21 +138,33 @@ impl Workbench {
         Ok(heads.lines().any(|head| head == commit))
     }
 
-    /// Moves the target's branch forward to an examined commit, if the remote still has it at `over`.
+    /// Moves the target's branch to an examined commit, if the remote still has it at `over`.
     pub fn push(&self, target: &Target, commit: &str, over: Option<&str>) -> Result<()> {
         let Target { remote, branch, .. } = target;
         let refused = |why: &str| Error::PushRefused { branch: branch.clone(), why: why.into() };
         let (store, name) = (self.store(commit)?, format!("refs/heads/{branch}"));
-        if !branch.starts_with(BRANCH_PREFIX) || store.git("check-ref-format").args([&name]).run().is_err() {
-            return Err(refused("the cluster pushes only to valid names below stratavore/"));
+        let is_allowed = match &target.ownership {
+            // The project may have changed its prefix since the first push.
+            Ownership::Cluster { prefix, .. } => branch.starts_with(prefix) || !target.pushed.is_empty(),
+            Ownership::Person => over.is_some(),
+        };
+        if !is_allowed || *branch == target.base || store.git("check-ref-format").args([&name]).run().is_err()
+        {
+            return Err(refused("the cluster makes only branches with valid names below its prefix"));
         }
         for id in over.into_iter().chain([commit]) {
             if !has_commit(&store, id)? {
                 return Err(Error::PushOutdated { branch: branch.clone() });
             }
         }
-        if !over.map_or(Ok(true), |over| contains(&store, commit, over))? {
-            return Err(refused("that would drop commits from it"));
+        if let Some(over) = over
+            && !contains(&store, commit, over)?
+        {
+            let base = self.fetch(remote, &[&target.base])?.remove(&target.base);
+            let kept = Vec::from_iter(base.as_deref().into_iter().chain([commit]));
+            if let Some(why) = examine::why_not_replace(&store, target, over, &kept)? {
+                return Err(refused(&format!("that would drop commits from it, and {why}")));
+            }
         }
 
         let git = remote

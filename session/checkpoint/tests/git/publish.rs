@@ -1,6 +1,6 @@
 //! What a node pushes, and what it refuses to (rule G2).
 
-use stratavore_checkpoint::{Error, Examination, Remote, Target, Workbench};
+use stratavore_checkpoint::{Error, Examination, Ownership, Push, Remote, Target, Workbench};
 use stratavore_needs as needs;
 
 use crate::world::{SECRET, SMALL, World};
@@ -20,7 +20,7 @@ impl Scene {
         world.take("a");
         let remote = Remote { url: world.at("remote").display().to_string(), ..Remote::default() };
         let target =
-            Target { remote, branch: "stratavore/s".into(), base: "main".into(), pushed: String::new() };
+            Target { remote, branch: "stratavore/s".into(), base: "main".into(), ..Target::default() };
         Self { bench: Workbench::create(&world.at("bench")).unwrap(), world, target }
     }
 
@@ -36,7 +36,7 @@ impl Scene {
     #[track_caller]
     fn ready(&mut self, script: &str) -> (String, Option<String>) {
         match self.after(script) {
-            Examination::Ready { commit, over, .. } => (commit, over),
+            Examination::Ready(Push { commit, over, .. }) => (commit, over),
             other => panic!("{script}: {other:?}"),
         }
     }
@@ -203,7 +203,7 @@ fn g2_only_the_sessions_own_changes_of_ci_are_named() {
     let found = scene.after(
         "echo 2 | tee .github/workflows/ci.yml .github/CODEOWNERS; save one; rm Jenkinsfile; save two",
     );
-    let Examination::Ready { ci_files, messages, .. } = found else { panic!("{found:?}") };
+    let Examination::Ready(Push { ci_files, messages, .. }) = found else { panic!("{found:?}") };
     let blob = scene.world.sh("a", "git rev-parse HEAD:.github/workflows/ci.yml");
     assert_eq!(ci_files, [(".github/workflows/ci.yml".into(), blob), ("Jenkinsfile".into(), String::new())]);
     assert_eq!(messages, ["one", "two"]);
@@ -213,7 +213,7 @@ fn g2_only_the_sessions_own_changes_of_ci_are_named() {
         scene.bench.conflicts(&scene.target.remote, "main", &["stratavore/s".into(), "gone".into()]);
     assert_eq!(conflicts.unwrap(), [("stratavore/s".into(), vec!["f".into()])].into());
     let found = scene.after("git pull -q --no-rebase -X ours ../remote main");
-    assert!(matches!(&found, Examination::Ready { ci_files, .. } if ci_files.is_empty()), "{found:?}");
+    assert!(matches!(&found, Examination::Ready(Push { ci_files, .. }) if ci_files.is_empty()), "{found:?}");
 }
 
 #[test]
@@ -225,4 +225,40 @@ fn g2_many_checkpoints_leave_few_packs() {
     }
     assert!(scene.world.sh("bench", "find . -name '*.pack'").lines().count() < 10);
     scene.publish("save all");
+}
+
+#[test]
+fn g2_only_recorded_commits_are_replaced_and_only_by_a_session_that_has_had_them() {
+    const SEE: &str = "git update-ref refs/stratavore/seen HEAD";
+    const REWORD: &str = "git reset -q --soft HEAD~; save better";
+    for (is_recorded, before, is_pushed_to, expected) in [
+        (true, SEE, false, "is_rewrite: true"),
+        (false, SEE, false, "not on record"),
+        (true, SEE, true, "somebody else"),
+        (true, ":", false, "Behind"),
+    ] {
+        let mut scene = Scene::new(":");
+        let first = scene.publish("echo 2 >f; save second");
+        scene.target.ownership = Ownership::Cluster {
+            prefix: "stratavore/".into(),
+            commits: Vec::from_iter(is_recorded.then_some(first)),
+        };
+        if is_pushed_to {
+            scene.person("stratavore/s", "touch theirs; save theirs");
+        }
+        let found = scene.after(&format!("{before}; {REWORD}"));
+        assert!(format!("{found:?}").contains(expected), "{found:?}");
+        if let Examination::Ready(Push { commit, over, .. }) = found {
+            let persons = Target { ownership: Ownership::Person, ..scene.target.clone() };
+            assert!(matches!(
+                scene.bench.push(&persons, &commit, over.as_deref()),
+                Err(Error::PushRefused { .. })
+            ));
+            scene.person("stratavore/s", "touch late; save late");
+            assert!(matches!(
+                scene.bench.push(&scene.target, &commit, over.as_deref()),
+                Err(Error::PushOutdated { .. })
+            ));
+        }
+    }
 }

@@ -1,0 +1,139 @@
+//! What the leader and a session whose work is published tell each other (rule G2).
+
+use serde::{Deserialize, Serialize};
+
+/// Where a coding agent leaves its [`Statement`]. It is at the top of the tree, since every agent may write there.
+pub const STATEMENT_FILE: &str = ".stratavore-result.json";
+/// Where a guarded session finds the thread, its attachments and the logs of CI.
+pub const FORGE_DIR: &str = "/run/stratavore/forge";
+
+/// Begins the reason for a run that has ended without its commit. Another run would not help.
+pub const NOT_COMMITTED: &str = "the work cannot be committed";
+
+/// How a turn has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TurnKind {
+    Change,
+    Answer,
+    Question,
+    Review,
+}
+
+/// A *statement* is what a coding agent says that it has made. Every part may be missing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Statement {
+    pub kind: Option<TurnKind>,
+    pub title: Option<String>,
+    pub description: Option<String>,
+    pub commit_message: Option<String>,
+    pub closes_issue: Option<bool>,
+    pub rerun_ci: Option<bool>,
+    pub replies: Vec<ThreadReply>,
+    pub comments: Vec<LineRemark>,
+    /// Paths within the session.
+    pub screenshots: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ThreadReply {
+    /// The id of the review thread's first comment.
+    pub thread: u64,
+    pub body: String,
+    #[serde(default)]
+    pub resolve: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LineRemark {
+    pub path: String,
+    pub start_line: Option<u64>,
+    pub line: u64,
+    pub body: String,
+    /// The entry point sets this, if the lines are in the diff of that commit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+}
+
+impl Statement {
+    /// What `later` states takes the place of the earlier, and the rest stays.
+    pub fn update(&mut self, later: Self) {
+        self.kind = later.kind.or(self.kind);
+        self.title = later.title.or_else(|| self.title.take());
+        self.description = later.description.or_else(|| self.description.take());
+        self.commit_message = later.commit_message.or_else(|| self.commit_message.take());
+        self.closes_issue = later.closes_issue.or(self.closes_issue);
+        self.rerun_ci = later.rerun_ci.or(self.rerun_ci);
+        self.replies.retain(|old| later.replies.iter().all(|new| new.thread != old.thread));
+        self.replies.extend(later.replies);
+        if !later.comments.is_empty() {
+            self.comments = later.comments;
+        }
+        if !later.screenshots.is_empty() {
+            self.screenshots = later.screenshots;
+        }
+    }
+
+    #[must_use]
+    pub fn may_be_change(&self) -> bool {
+        self.kind.is_none_or(|kind| kind == TurnKind::Change)
+    }
+}
+
+/// A statement, with what the session's entry point adds. A model can forge all of it, so it decides nothing but words.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TurnReport {
+    /// New for each version.
+    pub id: String,
+    /// The id of the contribution for which it was made.
+    pub contribution: String,
+    pub statement: Statement,
+    pub images: Vec<Image>,
+    /// What people should know, such as an attachment that has not arrived.
+    pub notes: Vec<String>,
+    /// Files have changed in a turn that is no change, and are not to be published yet.
+    pub is_held_back: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Image {
+    pub name: String,
+    pub base64: String,
+}
+
+/// The usual ending of a file with this content, if that is an image.
+#[must_use]
+pub fn image_extension(content: &[u8]) -> Option<&'static str> {
+    match content {
+        [0x89, b'P', b'N', b'G', ..] => Some("png"),
+        [0xff, 0xd8, 0xff, ..] => Some("jpg"),
+        [b'G', b'I', b'F', b'8', ..] => Some("gif"),
+        _ => (content.starts_with(b"RIFF") && content.get(8..12) == Some(b"WEBP")).then_some("webp"),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    pub name: String,
+    pub email: String,
+}
+
+/// How a run merges and commits. The default is what a leader of release 0.3.0 expects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CommitRules {
+    /// The bot's account. `None` if the forge has not answered.
+    pub author: Option<Author>,
+    pub signs_off: bool,
+    pub runs_hooks: bool,
+    /// Otherwise a rewrite of published commits is turned into a further commit.
+    pub may_rewrite: bool,
+    /// The session's own id of the commit that was pushed last, which signing has changed.
+    pub pushed_from: Option<String>,
+    /// The session has no branch on the forge yet, and keeps to the tip of its base.
+    pub follows_base: bool,
+    /// If the base is somebody's pull request, the branch into which that goes.
+    pub target: Option<String>,
+}
