@@ -173,6 +173,14 @@ impl RunDir {
         serde_json::from_slice(&fs::read(self.0.join(name)).ok()?).ok()
     }
 
+    /// Makes an empty directory that can be read inside.
+    pub(crate) fn show_new_dir(&self, name: &str) -> io::Result<PathBuf> {
+        let dir = self.shown().join(name);
+        force_remove_dir(&dir)?;
+        create_dir_with_mode(&self.shown(), 0o755)?;
+        create_dir_with_mode(&dir, 0o755).map(|()| dir)
+    }
+
     /// Writes a file that can be read inside, whatever the umask is.
     pub(super) fn show_file(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
         let path = self.shown().join(name);

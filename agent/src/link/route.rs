@@ -142,7 +142,7 @@ fn is_exempt(address: &str, no_proxy: &str) -> bool {
     let covers = |entry: &str| {
         let (pattern, only_port) = split_port(entry);
         let covers_host = match ip {
-            Some(ip) => is_in_network(ip, pattern),
+            Some(ip) => stratavore_settings::address::is_in_network(ip, pattern),
             None => is_in_domain(host, pattern),
         };
         entry == "*" || (covers_host && (only_port.is_none() || only_port == port))
@@ -155,21 +155,6 @@ fn is_exempt(address: &str, no_proxy: &str) -> bool {
 fn is_in_domain(host: &str, domain: &str) -> bool {
     let rest = host.trim_end_matches('.').strip_suffix(domain.trim_matches(['*', '.']));
     rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-}
-
-/// `network` is an address, or `ADDRESS/BITS`.
-pub(crate) fn is_in_network(ip: IpAddr, network: &str) -> bool {
-    let (base, bits) = network.split_once('/').unwrap_or((network, "128"));
-    let Ok(bits) = bits.parse::<u32>() else { return false };
-    match (ip, base.parse::<IpAddr>()) {
-        (IpAddr::V4(ip), Ok(IpAddr::V4(base))) => {
-            (ip.to_bits() ^ base.to_bits()).leading_zeros() >= bits.min(32)
-        }
-        (IpAddr::V6(ip), Ok(IpAddr::V6(base))) => {
-            (ip.to_bits() ^ base.to_bits()).leading_zeros() >= bits.min(128)
-        }
-        _ => false,
-    }
 }
 
 #[cfg(test)]

@@ -92,6 +92,11 @@ impl GatewayClient {
 
     /// Makes one attempt, as soon as there is a connection.
     pub(super) async fn call_once(&self, call: Call) -> Result<HostAnswer, Error> {
+        self.call_for_stream(call).await.map(|(answer, _)| answer)
+    }
+
+    /// Like [`Self::call_once`], and also returns the stream, on which further answers follow.
+    pub(super) async fn call_for_stream(&self, call: Call) -> Result<(HostAnswer, Answers), Error> {
         let call = HostCall {
             session: self.session.clone(),
             // The message carries the incarnation and the log index separately.
@@ -104,11 +109,11 @@ impl GatewayClient {
             .run_until_cancelled(Box::pin(self.exchange(&call)))
             .await
             .ok_or(Error::RunnerEnded)?;
-        let mut answer = answer.ok_or_else(|| Error::Transient("no node answers".into()))?;
+        let (mut answer, rest) = answer.ok_or_else(|| Error::Transient("no node answers".into()))?;
         if let Some(call) = &call.call {
             answer.move_old_fields_to_value(call);
         }
-        let Some(error) = answer.error.take() else { return Ok(answer) };
+        let Some(error) = answer.error.take() else { return Ok((answer, rest)) };
         Err(match error.code.as_str() {
             // On the wire, "passing" means transient.
             "passing" => Error::Transient(error.message),
@@ -118,7 +123,7 @@ impl GatewayClient {
     }
 
     /// Waits for a connection, sends the call and reads the answer. Returns `None` if any of that fails.
-    async fn exchange(&self, call: &HostCall) -> Option<HostAnswer> {
+    async fn exchange(&self, call: &HostCall) -> Option<(HostAnswer, Answers)> {
         let mut connection_watch = self.connection_watch.clone();
         let is_open = |current: &Option<quinn::Connection>| {
             current.as_ref().is_some_and(|connection| connection.close_reason().is_none())
@@ -127,9 +132,12 @@ impl GatewayClient {
         let (mut send, recv) = connection.open_bi().await.ok()?;
         frame::write(&mut send, call).await.ok()?;
         send.finish().ok()?;
-        FrameReader::new(recv).next().await.ok()?
+        let mut answers = FrameReader::new(recv);
+        Some((answers.next().await.ok()??, answers))
     }
 }
+
+type Answers = FrameReader<quinn::RecvStream>;
 
 /// Lets the crate `stratavore_journal`, which uploads and downloads session data, reach the store through the gateway.
 impl Remote for GatewayClient {

@@ -17,6 +17,7 @@ mod egress;
 pub mod entrypoint;
 pub mod environments;
 mod exec;
+mod forge;
 mod gateway;
 mod journal;
 mod mail;

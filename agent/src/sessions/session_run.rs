@@ -319,7 +319,13 @@ impl SessionRun {
                 .then(|| super::terms::read_verdict(session_dir, secrets).ok());
             let verdict = verdict.flatten().filter(|verdict| *verdict != journal.verdict);
             journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
-            let caught_up = journal.catch_up(session_dir, plan, secrets);
+            let report = super::forge::read_report(run, journal.report_id.as_deref());
+            let mut caught_up = journal.catch_up(session_dir, plan, secrets);
+            // After the transcript, since its place says to which turn it belongs.
+            if let Some(report) = report {
+                caught_up = caught_up
+                    .and_then(|asking| journal.append([Record::Report(report.into())]).map(|()| asking));
+            }
             let shown = match journal.reader.activity(&status) {
                 Activity::Unknown => (SessionState::Running, String::new(), 0),
                 Activity::Working => (SessionState::Working, String::new(), 0),

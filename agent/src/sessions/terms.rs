@@ -17,7 +17,7 @@ use super::owner::Access;
 use super::project_history::{ProjectHistory, QUICK_CHECK};
 use super::start_log::{Phase, Progress};
 use super::work::{CommitOrder, Git, Publishing, VERDICT_FILE, Work};
-use super::{Error, Exec, GatewayClient, RunPlan, SessionDir, SessionRun, run_blocking};
+use super::{Error, Exec, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
 use crate::isolation::sandbox::{AGENT_HOME, workspace};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -60,11 +60,15 @@ async fn fetch(
     // Any other branch would only make the checkpoints larger.
     tips.retain(|name, _| {
         [&publishing.branch, &publishing.base, &publishing.settings_branch].contains(&name)
+            || publishing.rules.target.as_ref() == Some(name)
     });
     let (dir, tree, given) = (dir.clone(), plan.start.tree.clone(), tips.clone());
     run_blocking(move || dir.owner.receive(tree, dir.shared_history(), given)).await?;
     publishing.branch_tip = tips.get(&publishing.branch).filter(|_| !publishing.pushed.is_empty()).cloned();
-    publishing.base_tip = tips.get(&publishing.base).filter(|_| publishing.merges_base).cloned();
+    publishing.base_tip = tips
+        .get(&publishing.base)
+        .filter(|_| publishing.merges_base || publishing.rules.follows_base)
+        .cloned();
     Ok(tips.remove(&publishing.settings_branch))
 }
 
@@ -85,6 +89,17 @@ pub(super) async fn settle(
     let mut trusted = Vec::from_iter(earlier.as_ref().and_then(|terms| terms.settings_commit.clone()));
     if let Some(publishing) = &mut work.publishing {
         check_owns_tree(dir, plan)?;
+        if let Some(rules) = forge::commit_rules(progress.gateway).await? {
+            publishing.omissions = Vec::from_iter(rules.author.is_none().then(|| {
+                "the forge has not named the bot's account, so new commits may belong to nobody".into()
+            }));
+            publishing.rules = rules;
+            if let Some(run_dir) = dir.run_dir(plan).filter(|_| is_guarded) {
+                publishing.omissions.extend(
+                    progress.time(Phase::Repository, forge::fetch_files(progress.gateway, &run_dir)).await?,
+                );
+            }
+        }
         // An uploaded tree may not know the base.
         if !publishing.pushed.is_empty() || publishing.merges_base || is_guarded || plan.repository.is_none()
         {
@@ -97,9 +112,12 @@ pub(super) async fn settle(
                 .ok_or(Error::RunnerEnded)?
             {
                 Ok(tip) => trusted = tip.into_iter().chain(trusted).collect(),
-                Err(error) => progress.warn(format!("new commits were not fetched, because {error}")),
+                Err(error) => {
+                    publishing.omissions.push(format!("new commits were not fetched, because {error}"))
+                }
             }
         }
+        publishing.omissions.iter().for_each(|text| progress.warn(text.clone()));
         // Until its first guarded run, a session has read nothing that would make it forge this.
         if trusted.is_empty() {
             trusted.push(format!("refs/remotes/origin/{}", publishing.settings_branch));
@@ -231,6 +249,7 @@ impl SessionRun {
         check_owns_tree(session_dir, plan)?;
         let (guard, mut note) =
             (sessions.lock_of(&format!("commit of {}", session_dir.session)).lock_owned().await, None);
+        publishing.rules = forge::commit_rules(gateway).await?.unwrap_or_default();
         if !publishing.pushed.is_empty() || publishing.merges_base {
             let fetched =
                 Box::pin(fetch(&Progress::unseen(sessions, gateway), (session_dir, plan), &mut publishing))

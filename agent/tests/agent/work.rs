@@ -104,7 +104,7 @@ impl World {
 }
 
 #[test]
-fn g2_commits_name_the_session_run_no_hooks_and_leave_private_files_out() {
+fn g2_commits_name_the_session_and_leave_private_files_out() {
     let world = World::new("printf '.env\\n*.pem\\n' >.gitignore");
     world.session("mkdir keys; touch .env keys/x.pem");
     world.begin();
@@ -376,4 +376,31 @@ fn a_subject_stays_text() {
         harmless_subject("Fixes #1, GH-2\n@ann [skip ci] http://f/a/b/issues/3"),
         "Fixes 1, GH 2 ann (skip ci) http f/a/b/issues/3"
     );
+}
+
+#[test]
+fn g2_hooks_may_mend_files_and_messages_and_one_that_refuses_or_hangs_stops_the_commit() {
+    for (hook, script, expected) in [
+        ("pre-commit", "grep -q neat a || { echo neat >a; exit 1; }", Ok("+neat")),
+        ("commit-msg", "echo Change-Id: 1 >>$1", Ok("web-1 Change-Id: 1")),
+        ("pre-commit", "echo never; exit 3", Err("exited with 3: never")),
+        ("commit-msg", "sleep 999", Err("did not end")),
+    ] {
+        let mut world = World::new(":");
+        world.work.publishing.as_mut().unwrap().rules.runs_hooks = true;
+        world.work.terms.checks.timeout = script.starts_with("sleep").then_some(Duration::from_millis(200));
+        world.session(&format!(
+            "mkdir -p .git/hooks; echo '{script}' >.git/hooks/{hook}; chmod +x .git/hooks/{hook}; echo 2 >a"
+        ));
+        match expected {
+            Ok(words) => {
+                world.publish();
+                assert!(world.session("git show").contains(words), "{script}");
+            }
+            Err(why) => {
+                world.refuses(why);
+                assert_eq!(world.session("git log -1 --format=%s; cat a"), "pushed 2");
+            }
+        }
+    }
 }

@@ -24,6 +24,9 @@ pub struct History {
     pub first_checkpoint: Option<Checkpoint>,
     pub test_changes: TestChanges,
     pub strays: Strays,
+    /// Of the last report, like the message for a commit that is still due.
+    pub report_id: Option<String>,
+    pub commit_message: Option<String>,
     pub newest_checkpoint: Option<CheckpointRecord>,
     /// The newest checkpoint that the next one does not replace. Only those taken automatically within a turn are replaced.
     pub permanent_checkpoint: Option<CheckpointRecord>,
@@ -105,6 +108,8 @@ impl History {
             first_checkpoint: None,
             test_changes: TestChanges::default(),
             strays: Strays::default(),
+            report_id: None,
+            commit_message: None,
             newest_checkpoint: None,
             permanent_checkpoint: None,
             previous_run: None,
@@ -172,6 +177,10 @@ impl History {
                 self.rounds_used = if *verdict == Verdict::default() { 0 } else { self.rounds_used };
                 verdict.strays.iter().for_each(|strays| self.strays.clone_from(strays));
                 self.verdict = *verdict;
+            }
+            Record::Report(report) => {
+                self.report_id = Some(report.id);
+                self.commit_message = report.statement.commit_message;
             }
             Record::TestChanges(changes) => self.test_changes = *changes,
             Record::Said { .. } | Record::Traffic(_) => {}

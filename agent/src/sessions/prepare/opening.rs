@@ -47,6 +47,7 @@ impl Preparation<'_> {
         let opening = circumstances.open(journal, given, &waiting);
         self.plan.work.rounds_used = journal.rounds_used;
         self.plan.work.strays = journal.strays.clone();
+        self.plan.work.commit_message.clone_from(&journal.commit_message);
         for record in opening.records {
             match record {
                 Record::Said { text, .. } => self.show_and_record_note(text),

@@ -1,4 +1,4 @@
-//! Keeps HEAD of a publishing session fit to be pushed without force: it has the remote's commits and all the work (rule G2).
+//! Keeps HEAD of a publishing session fit to be pushed: it has the remote's commits and all the work (rule G2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,23 +6,27 @@ use std::io;
 use std::path::PathBuf;
 
 use stratavore_checkpoint::LAYER_MARKER;
+use stratavore_checkpoint::commit::SEEN_REF as SEEN;
+use stratavore_journal::publishing::STATEMENT_FILE;
 
 use super::Publishing;
-use super::git::{Git, bytes_of, names, output_of, rule_for, split, text_of};
+use super::git::{Git, names, rule_for, split};
 use super::guard::{self, Guard};
+use super::hooks::Hooks;
+use super::rewrite::{ACKNOWLEDGED, COMMITTED};
 use crate::sessions::core::verdict::harmless_subject;
 
 /// What is being merged. Conflict markers carry this name, which tells them from those that a file has on purpose.
-const INCOMING: &str = "refs/stratavore/incoming";
-/// The remote branch as it was last merged.
-const SEEN: &str = "refs/stratavore/seen";
+pub(super) const INCOMING: &str = "refs/stratavore/incoming";
+
 /// HEAD from before a merge, for as long as git writes files. All work is committed then.
 const BEFORE_MERGE: &str = "refs/stratavore/before-merge";
 /// For one carried pattern. Each rule slows git down, and the leader looks for carried files too.
 const RULES_MAX: usize = 500;
-const SESSION_TRAILER: &str = "Stratavore-Session: ";
+
 /// What Stratavore and coding agents leave in a tree.
-const NEVER_COMMITTED: [&str; 3] = [LAYER_MARKER, "**/.claude/settings.local.json", "**/.claude/worktrees/"];
+const NEVER_COMMITTED: [&str; 4] =
+    [LAYER_MARKER, STATEMENT_FILE, "**/.claude/settings.local.json", "**/.claude/worktrees/"];
 
 #[derive(Debug)]
 pub(super) struct Branch<'a> {
@@ -32,6 +36,7 @@ pub(super) struct Branch<'a> {
     /// Commits up to this one are not the session's.
     pub(super) first_commit: Option<&'a str>,
     pub(super) guard: Option<&'a Guard<'a>>,
+    pub(super) hooks: &'a Hooks,
     /// A program has the tree open, and goes on working in it whatever happens here.
     pub(super) is_beside_program: bool,
 }
@@ -39,9 +44,19 @@ pub(super) struct Branch<'a> {
 /// Undoes what a death in the middle of a git command has left. Call it only while no program runs.
 pub(super) fn recover(git: Git<'_>) -> io::Result<()> {
     let branch = git.run("symbolic-ref -q HEAD", &[]).unwrap_or_default();
-    for name in
-        ["index", "HEAD", "ORIG_HEAD", "AUTO_MERGE", "packed-refs", &branch, INCOMING, SEEN, BEFORE_MERGE]
-    {
+    for name in [
+        "index",
+        "HEAD",
+        "ORIG_HEAD",
+        "AUTO_MERGE",
+        "packed-refs",
+        &branch,
+        INCOMING,
+        SEEN,
+        BEFORE_MERGE,
+        ACKNOWLEDGED,
+        COMMITTED,
+    ] {
         fs::remove_file(git.0.join(format!(".git/{name}.lock"))).ok();
     }
     if let Some(before) = git.commit_of(BEFORE_MERGE) {
@@ -77,7 +92,7 @@ impl Branch<'_> {
         )
     }
 
-    fn is_merging(&self) -> bool {
+    pub(super) fn is_merging(&self) -> bool {
         self.git.0.join(".git/MERGE_HEAD").exists()
     }
 
@@ -123,12 +138,29 @@ impl Branch<'_> {
 
     /// Merges what the host has fetched, up to the first conflict. `notes` gets what the model should know.
     pub(super) fn merge(&self, subject: &dyn Fn() -> String, notes: &mut Vec<String>) -> io::Result<()> {
-        let (git, Publishing { branch, base, branch_tip, base_tip, .. }) = (self.git, self.publishing);
-        for (name, tip, is_base) in [(branch, branch_tip, false), (base, base_tip, true)] {
-            let Some(tip) = tip else { continue };
+        let Publishing { branch, base, branch_tip, base_tip, rules, .. } = self.publishing;
+        let git = self.git;
+        self.acknowledge_push()?;
+        notes.extend(self.undo_forbidden_rewrite(subject)?);
+        // A base that is followed may be rewritten like the session's own branch, so it is treated as that.
+        for (name, tip, is_base) in [(branch, branch_tip, false), (base, base_tip, !rules.follows_base)] {
+            // A merge would bring the replaced commits back.
+            let Some(tip) = tip.as_ref().filter(|_| is_base || self.replaced().is_none()) else { continue };
             let dropped = || self.published().filter(|last| !is_base && !git.is_ancestor(last, tip));
             let is_due = || dropped().is_some() || !git.is_ancestor(tip, "HEAD");
+            if !is_base && !is_due() {
+                git.run("update-ref", &[SEEN, tip])?;
+            }
             if !is_due() || !self.conflicts()?.is_empty() {
+                continue;
+            }
+            // What an answer or a review has left stays uncommitted, and out of the history, until a change takes it along.
+            if rules.follows_base
+                && !self.is_merging()
+                && self.published() == git.commit_of("HEAD")
+                && self.switch_to(tip)?
+            {
+                notes.push(format!("your files are now those of the tip of origin/{name}"));
                 continue;
             }
             self.commit(&subject())?;
@@ -137,8 +169,13 @@ impl Branch<'_> {
                 continue;
             }
             let dropped = dropped();
+            let message = match &dropped {
+                Some(last) => self.messages_after(last)?.unwrap_or_else(subject),
+                None => merge_subject(name),
+            };
             let overruled = self.bring_in(tip, dropped.as_deref(), is_base)?;
             notes.push(match dropped {
+                Some(_) if rules.follows_base => format!("your branch now begins at the tip of origin/{name}, with only your unpublished changes on top"),
                 Some(_) => format!("a person has rewritten origin/{name}, and only your unpublished changes were put on top of it"),
                 None => format!("new commits of origin/{name} were merged into your branch"),
             });
@@ -149,23 +186,35 @@ impl Branch<'_> {
                 ));
             }
             if self.conflicts()?.is_empty() {
-                self.commit(&if dropped.is_some() {
-                    subject()
-                } else {
-                    harmless_subject(&format!("Merge {name}"))
-                })?;
+                self.stage()?;
+                self.commit_staged(&message)?;
             }
         }
         Ok(())
     }
 
-    /// The newest commit of HEAD that the remote branch is known to have had.
-    fn published(&self) -> Option<String> {
-        let own = |name| self.git.commit_of(name).filter(|commit| self.git.is_ancestor(commit, "HEAD"));
-        match (own(SEEN), own(&self.publishing.pushed)) {
-            (Some(seen), Some(pushed)) if self.git.is_ancestor(&seen, &pushed) => Some(pushed),
-            (seen, pushed) => seen.or(pushed),
+    /// Moves HEAD and keeps what is uncommitted. Returns false if that is in the way.
+    fn switch_to(&self, tip: &str) -> io::Result<bool> {
+        let git = self.git;
+        if self.is_beside_program {
+            return Ok(false);
         }
+        guard::unmask(git)?;
+        // A death in between must not look like a rewrite.
+        git.run("update-ref -d", &[SEEN])?;
+        let has_moved = git.run("reset -q --keep", &[tip]).is_ok();
+        git.run("update-ref", &[SEEN, "HEAD"]).map(|_| has_moved)
+    }
+
+    /// The newest commit of HEAD that the remote branch is known to have had.
+    pub(super) fn published(&self) -> Option<String> {
+        let Publishing { pushed, rules, .. } = self.publishing;
+        let first = self.first_commit.filter(|_| rules.follows_base);
+        let names = [Some(SEEN), Some(pushed), rules.pushed_from.as_deref(), first].into_iter().flatten();
+        let own = names
+            .filter_map(|name| self.git.commit_of(name))
+            .filter(|commit| self.git.is_ancestor(commit, "HEAD"));
+        own.reduce(|newest, other| if self.git.is_ancestor(&newest, &other) { other } else { newest })
     }
 
     /// Merges `tip` without a commit, or puts what follows `dropped` on top of it. Returns the settings in which `tip` has won.
@@ -224,125 +273,13 @@ impl Branch<'_> {
         paths.retain(|path| self.guard.is_some_and(|guard| guard.covers(path)));
         refuse(&paths, |names| format!("the settings in {names} {why}"))
     }
-
-    /// Commits all that is not ignored, and concludes a merge.
-    pub(super) fn commit(&self, subject: &str) -> io::Result<()> {
-        let git = self.git;
-        if ["rebase-merge", "rebase-apply"].iter().any(|name| git.0.join(".git").join(name).exists()) {
-            return Err(io::Error::other("a rebase is not finished"));
-        }
-        refuse(&self.conflicts()?, |names| format!("conflicts are left in {names}"))?;
-        guard::stage_proposals(git)?;
-        let mut unstaged = git.paths("ls-files -zmo --exclude-standard", &[])?;
-        let masked = guard::masked(git);
-        // A rule in `.gitignore` can undo the one that hides a masked file.
-        let exposed = Vec::from_iter(unstaged.extract_if(.., |path| masked.contains(path)));
-        let nested = Vec::from_iter(unstaged.iter().filter(|path| bytes_of(path).ends_with(b"/")).cloned());
-        refuse(&nested, |names| {
-            format!("{names} is a repository of its own; next: remove its .git, or ignore it")
-        })?;
-        self.check_filters(unstaged)?;
-        git.run("add -A", &[])?;
-        let (added, mut ignored) = (self.staged("A")?, git.paths("ls-files -zci --exclude-standard", &[])?);
-        ignored.retain(|path| added.contains(path) && !self.guard.is_some_and(|guard| guard.covers(path)));
-        git.with_paths("update-index -z --force-remove --stdin", &[ignored, exposed].concat())?;
-        if self.is_merging() || git.run("diff --cached --quiet", &[]).is_err() {
-            git.run_as_author(
-                "commit -q --cleanup=whitespace -m",
-                &[subject, "-m", &self.trailers().join("\n")],
-            )?;
-        }
-        self.add_trailers()
-    }
-
-    /// The staged paths with this kind of change, without what a merge has brought.
-    fn staged(&self, kind: &str) -> io::Result<BTreeSet<PathBuf>> {
-        let list = format!("diff --cached -z --name-only --no-renames --diff-filter={kind}");
-        let own = BTreeSet::from_iter(self.git.paths(&list, &[])?);
-        if !self.is_merging() {
-            return Ok(own);
-        }
-        Ok(self
-            .git
-            .paths(&list, &["MERGE_HEAD", "--"])?
-            .into_iter()
-            .filter(|path| own.contains(path))
-            .collect())
-    }
-
-    /// Git ignores a filter that is not configured, and would commit in clear what git-crypt should encrypt.
-    fn check_filters(&self, mut changed: Vec<PathBuf>) -> io::Result<()> {
-        let git = self.git;
-        changed.retain(|path| git.0.join(path).is_file());
-        changed.extend(self.staged("d")?);
-        let list =
-            "log -z --format= --name-only --no-merges --no-renames --no-show-signature --diff-filter=d";
-        changed.extend(git.paths(list, &self.own_commits())?);
-        let (answer, mut filtered) =
-            (git.with_paths("check-attr -z --stdin filter", &changed)?, BTreeMap::<_, BTreeSet<_>>::new());
-        for [path, _, filter] in Vec::from_iter(answer.split(|byte| *byte == 0)).as_chunks().0 {
-            filtered.entry(String::from_utf8_lossy(filter)).or_default().extend(split(path));
-        }
-        for (filter, paths) in filtered {
-            let has = |key| {
-                git.run("config", &[&format!("filter.{filter}.{key}")]).is_ok_and(|value| !value.is_empty())
-            };
-            if !["unspecified", "unset", "set", ""].contains(&&*filter) && !has("clean") && !has("process") {
-                refuse(&Vec::from_iter(paths), |names| {
-                    format!(
-                        "the git filter {filter:.40} is not configured, and {names} needs it; next: set it up in workspace.setup"
-                    )
-                })?;
-            }
-        }
-        Ok(())
-    }
-
-    /// The arguments that select the session's commits which nobody else has.
-    fn own_commits(&self) -> Vec<&str> {
-        let known = [self.first_commit.unwrap_or_default(), &self.publishing.pushed, SEEN, INCOMING, "--"];
-        ["--ignore-missing", "HEAD", "--not", "--remotes"]
-            .into_iter()
-            .chain(known)
-            .filter(|word| !word.is_empty())
-            .collect()
-    }
-
-    fn trailers(&self) -> Vec<String> {
-        let all = [("Requested-by: ", self.publishing.requester.as_str()), (SESSION_TRAILER, self.session)];
-        let given = all.into_iter().filter(|(_, value)| !value.is_empty());
-        given.map(|(key, value)| format!("{key}{}", value.replace(char::is_control, " "))).collect()
-    }
-
-    /// Rewrites the messages of the model's own commits, unless that would break a signature.
-    fn add_trailers(&self) -> io::Result<()> {
-        let (git, mut rewritten) = (self.git, BTreeMap::<_, String>::new());
-        let ids = git.run("rev-list --reverse --topo-order", &self.own_commits())?;
-        for id in ids.lines() {
-            let commit = String::from_utf8(output_of(git.command("cat-file commit").arg(id), b"")?)
-                .unwrap_or_default();
-            let Some((header, message)) =
-                commit.split_once("\n\n").filter(|(header, _)| !header.contains("\ngpgsig"))
-            else {
-                return Ok(());
-            };
-            let header =
-                rewritten.iter().fold(header.to_owned(), |header, (old, new)| header.replace(*old, new));
-            let mut message = message.as_bytes().to_vec();
-            if !commit.lines().any(|line| line.starts_with(SESSION_TRAILER)) {
-                let trailers = self.trailers().into_iter().map(|trailer| format!("--trailer={trailer}"));
-                message = output_of(git.command("interpret-trailers --no-divider").args(trailers), &message)?;
-            }
-            let new = [header.as_bytes(), b"\n\n", &message].concat();
-            if new != commit.as_bytes() {
-                rewritten.insert(id, text_of(&mut git.command("hash-object -w -t commit --stdin"), &new)?);
-            }
-        }
-        let head = ids.lines().next_back().and_then(|head| rewritten.get_key_value(head));
-        head.map_or(Ok(()), |(old, new)| git.run("update-ref HEAD", &[new, old]).map(drop))
-    }
 }
 
-fn refuse(paths: &[PathBuf], reason: impl FnOnce(String) -> String) -> io::Result<()> {
+/// In git's own form, which lints of commit messages let pass.
+pub(super) fn merge_subject(branch: &str) -> String {
+    format!("Merge branch '{}'", harmless_subject(branch))
+}
+
+pub(super) fn refuse(paths: &[PathBuf], reason: impl FnOnce(String) -> String) -> io::Result<()> {
     if paths.is_empty() { Ok(()) } else { Err(io::Error::other(reason(names(paths)))) }
 }

@@ -6,15 +6,24 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use stratavore_journal::publishing::Author;
+
 const OVERRIDES: [&str; 7] = [
+    // The hooks of a commit run apart from git, with a time limit.
     "core.hooksPath=/dev/null",
+    // No daemon is started, here and in the last two.
     "core.fsmonitor=false",
+    // The leader signs.
     "commit.gpgSign=false",
+    // Git would make up an author from the host's name.
     "user.useConfigOnly=true",
+    // The model is to see each conflict.
     "rerere.enabled=false",
     "gc.auto=0",
     "maintenance.auto=false",
 ];
+/// That of nobody. A sandbox configures git with it.
+const NO_ADDRESS: &str = "stratavore@noreply.invalid";
 const EXCLUDE_FILE: &str = ".git/info/exclude";
 
 /// The repository at the top of a tree. In each method, `words` are arguments that are separated by spaces.
@@ -37,11 +46,20 @@ impl Git<'_> {
 
     /// Like [`Self::run`], for a command that needs an author.
     pub(super) fn run_as_author(self, words: &str, more: &[&str]) -> io::Result<String> {
+        self.run_as(None, words, more)
+    }
+
+    pub(super) fn has_identity(self, role: &str) -> bool {
+        self.run("var", &[&format!("GIT_{role}_IDENT")]).is_ok_and(|identity| !identity.contains(NO_ADDRESS))
+    }
+
+    /// `fallback` is the author unless git is configured with one.
+    pub(super) fn run_as(self, fallback: Option<&Author>, words: &str, more: &[&str]) -> io::Result<String> {
         let mut command = self.command(words);
         for role in ["AUTHOR", "COMMITTER"] {
-            if self.run("var", &[&format!("GIT_{role}_IDENT")]).is_err() {
-                command.env(format!("GIT_{role}_NAME"), "Stratavore");
-                command.env(format!("GIT_{role}_EMAIL"), "stratavore@noreply.invalid");
+            if !self.has_identity(role) {
+                command.env(format!("GIT_{role}_NAME"), fallback.map_or("Stratavore", |author| &author.name));
+                command.env(format!("GIT_{role}_EMAIL"), fallback.map_or(NO_ADDRESS, |author| &author.email));
             }
         }
         text_of(command.args(more), b"")

@@ -4,40 +4,49 @@
 pub(super) mod base_trial;
 mod branch;
 pub mod checks;
+mod commit;
 mod conflicts;
+mod conventions;
 mod git;
 mod guard;
+mod hooks;
 mod leftovers;
+mod live_commit;
+mod rewrite;
 mod round;
 mod services;
+mod statement;
 pub(super) mod strays;
 mod worktree;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::mail::NOTICE_MARK;
-use stratavore_adapter::{Kind, Mode, Reader, Start, Task};
+use stratavore_adapter::{Kind, Mode, Start, Task};
+use stratavore_journal::publishing::{self, CommitRules, STATEMENT_FILE, Statement, TurnReport};
 use stratavore_journal::{Strays, Terms, Verdict};
 use stratavore_proto::v1;
 
 use self::branch::Branch;
+pub(super) use self::conventions::name_forge_files;
 pub(super) use self::git::Git;
 use self::git::names;
 use self::guard::{Guard, PROPOSED};
+use self::hooks::Hooks;
+pub(super) use self::live_commit::CommitOrder;
+pub use self::live_commit::commit_main;
 pub(super) use self::services::Compose;
-use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COMMITTED, harmless_subject};
+pub use self::statement::REPORT_FILE;
+use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COMMITTED};
 use super::journal::{SECRET_BYTES_MIN, redact};
 use crate::isolation::say;
 
 /// In the folder of the private home that each run begins without.
 pub const VERDICT_FILE: &str = "run/verdict.json";
-/// The exit code of [`commit_main`] if conflicts are left.
-const CONFLICTS_LEFT: u8 = 3;
 const HOW_TO_RESOLVE: &str = "Resolve the conflicts, and keep the intent of both sides. Remove the markers; where a file has none, choose \
     with `git add` or `git rm`. Do not abort the merge. It is committed for you.";
 
@@ -60,12 +69,15 @@ pub struct Work {
     pub strays: Strays,
     pub terms: Terms,
     pub publishing: Option<Publishing>,
+    /// What the model has stated in an earlier run that has not come to its commit.
+    pub commit_message: Option<String>,
 }
 
 /// See [`v1::Publishing`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Publishing {
+    pub contribution: String,
     pub url: String,
     pub branch: String,
     pub base: String,
@@ -77,30 +89,23 @@ pub struct Publishing {
     /// The commits to merge, which the host has just fetched.
     pub branch_tip: Option<String>,
     pub base_tip: Option<String>,
+    pub rules: CommitRules,
+    /// What the session has not been given of its forge, and why.
+    pub omissions: Vec<String>,
 }
 
 impl From<v1::Publishing> for Publishing {
     fn from(message: v1::Publishing) -> Self {
-        let v1::Publishing {
-            url,
-            branch,
-            base,
-            pushed,
-            subject,
-            requester,
-            merges_base,
-            settings_branch,
-            ..
-        } = message;
         Self {
-            url,
-            branch,
-            base,
-            pushed,
-            subject,
-            requester,
-            merges_base,
-            settings_branch,
+            contribution: message.pull,
+            url: message.url,
+            branch: message.branch,
+            base: message.base,
+            pushed: message.pushed,
+            subject: message.subject,
+            requester: message.requester,
+            merges_base: message.merges_base,
+            settings_branch: message.settings_branch,
             ..Self::default()
         }
     }
@@ -200,6 +205,10 @@ pub struct Steward<'a> {
     pub(super) services: Vec<Compose<'a>>,
     /// What the model is told with the next failure.
     notes: Vec<String>,
+    hooks: Hooks,
+    report: TurnReport,
+    /// Why the last statement cannot be used.
+    statement_problem: Option<String>,
 }
 
 impl<'a> Steward<'a> {
@@ -220,6 +229,22 @@ impl<'a> Steward<'a> {
             notes: Vec::new(),
             services: Vec::new(),
             strays: work.strays.clone(),
+            hooks: Hooks {
+                are_on: work.publishing.as_ref().is_some_and(|publishing| publishing.rules.runs_hooks),
+                timeout: work.terms.checks.timeout.unwrap_or(round::DEFAULT_TIMEOUT),
+                secrets: secret_values(start),
+                passed: None.into(),
+            },
+            report: TurnReport {
+                contribution: work
+                    .publishing
+                    .iter()
+                    .map(|publishing| publishing.contribution.as_str())
+                    .collect(),
+                statement: Statement { commit_message: work.commit_message.clone(), ..Statement::default() },
+                ..TurnReport::default()
+            },
+            statement_problem: None,
         })
     }
 
@@ -230,6 +255,7 @@ impl<'a> Steward<'a> {
             session: &self.start.name,
             first_commit: self.work.terms.first_commit.as_deref(),
             guard: self.guard.as_ref(),
+            hooks: &self.hooks,
             is_beside_program: false,
         })
     }
@@ -245,13 +271,21 @@ impl<'a> Steward<'a> {
             branch::recover(Git(&self.start.tree))?;
         }
         self.branch().map_or(Ok(()), |branch| branch.keep_private(carry))?;
+        if let Some(Err(error)) =
+            self.branch().filter(|_| self.start.is_guarded).map(|branch| branch.configure_author())
+        {
+            say(&format!("git has no author for the model's own commits: {error}"));
+        }
+        // A chat or an interrupted run may have left one.
+        self.take_statement();
+        self.report.statement.kind = None;
         self.merge_and_mask()
     }
 
     fn merge_and_mask(&mut self) -> io::Result<Vec<String>> {
         let mut notes = Vec::new();
         self.merge_problem =
-            self.branch().and_then(|branch| branch.merge(&|| self.subject(), &mut notes).err());
+            self.branch().and_then(|branch| branch.merge(&|| self.commit_message(), &mut notes).err());
         notes.extend(self.merge_problem.iter().map(|error| format!("new commits cannot be merged: {error}")));
         let masked = self.guard.as_ref().map(Guard::mask).transpose()?.unwrap_or_default();
         let conflicts = self.conflicts();
@@ -282,6 +316,7 @@ impl<'a> Steward<'a> {
             return Ok(code);
         }
         // The task has no checks, or a person has gone on with it in a chat and has ended that.
+        self.take_statement();
         let findings = self.examine(0)?;
         Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
     }
@@ -295,7 +330,12 @@ impl<'a> Steward<'a> {
             .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
-                let code = self.watch(|| task.run(message))?;
+                let mut code = self.watch(|| task.run(message))?;
+                if let Some(complaint) = self.take_statement().filter(|_| code == 0 && task.takes_messages())
+                {
+                    code = self.watch(|| task.run(Some(complaint)))?;
+                    self.take_statement();
+                }
                 if code != 0 {
                     return Ok(code);
                 }
@@ -328,6 +368,7 @@ impl<'a> Steward<'a> {
         if self.program_mark.is_some() {
             self.stop_leftovers();
             before.iter().for_each(|before| before.update(&self.start.tree, &mut self.strays));
+            self.strays.ignored.retain(|path| !path.ends_with(STATEMENT_FILE));
             self.save(&Verdict::default());
         }
         Ok(code)
@@ -366,8 +407,12 @@ impl<'a> Steward<'a> {
             let failure = format!("has left conflicts in {}", names(&conflicts));
             return Ok(vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]);
         }
+        if self.holds_back() {
+            return Ok(Vec::new());
+        }
         self.gather_work()?
             .or_else(|| self.unmerged_predecessors())
+            .or_else(|| self.branch()?.try_hooks(&|| self.commit_message()))
             .map_or_else(|| self.check(round), |finding| Ok(vec![finding]))
     }
 
@@ -384,10 +429,15 @@ impl<'a> Steward<'a> {
         let unmerged =
             self.merge_problem.take().map(|error| format!("new commits cannot be merged: {error}"));
         let commit = |branch: Branch<'_>| {
-            guard::unmask(branch.git).and_then(|()| branch.commit(&self.subject())).err()
+            guard::unmask(branch.git).and_then(|()| branch.commit(&self.commit_message())).err()
         };
-        let uncommitted =
-            self.branch().and_then(commit).map(|error| format!("the work cannot be committed: {error}"));
+        let uncommitted = self
+            .branch()
+            .filter(|_| !self.holds_back())
+            .and_then(commit)
+            .map(|error| format!("{}: {error}", publishing::NOT_COMMITTED));
+        self.report.statement.commit_message.take_if(|_| uncommitted.is_none());
+        self.finish_report();
         if let Some(problem) = uncommitted.or(unmerged) {
             (code, verdict.problem) = (NOT_COMMITTED, redact(&self.secrets, problem));
         }
@@ -406,56 +456,14 @@ impl<'a> Steward<'a> {
             strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()
         };
-        let file = self.start.dir.join(VERDICT_FILE);
-        let (new, json) = (file.with_extension("new"), serde_json::to_vec(verdict).unwrap_or_default());
-        fs::create_dir_all(file.with_file_name(""))
-            .and_then(|()| fs::write(&new, json))
-            .and_then(|()| fs::rename(new, file))
-            .ok();
+        self.hand_over(VERDICT_FILE, &serde_json::to_vec(verdict).unwrap_or_default()).ok();
     }
 
-    fn subject(&self) -> String {
-        if let Some(publishing) = self.work.publishing.as_ref().filter(|it| !it.subject.trim().is_empty()) {
-            return publishing.subject.clone();
-        }
-        let (Start { kind, dir, name, .. }, mut reader) = (self.start, Reader::new(self.start.kind));
-        for path in kind.transcripts(dir) {
-            let lines =
-                File::open(dir.join(&path)).into_iter().flat_map(|file| BufReader::new(file).split(b'\n'));
-            lines.map_while(Result::ok).for_each(|line| drop(reader.read(&path, &line)));
-        }
-        let title = harmless_subject(&redact(&self.secrets, reader.summary().title));
-        if title.is_empty() { format!("Work of session {name}") } else { title }
+    /// Writes a file for the host agent, which sees all of it or none.
+    fn hand_over(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        let file = self.start.dir.join(name);
+        let new = file.with_extension("new");
+        fs::create_dir_all(file.with_file_name(""))?;
+        fs::write(&new, content).and_then(|()| fs::rename(new, file))
     }
-}
-
-/// The argument of [`commit_main`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct CommitOrder {
-    pub(super) work: Work,
-    pub(super) start: Start,
-    pub(super) carry: Vec<String>,
-}
-
-/// The entry point that merges and commits beside an idle program. It prints the conflicting files, or why it has failed.
-#[must_use]
-pub fn commit_main() -> ExitCode {
-    let commit = || {
-        let CommitOrder { work, start, carry } =
-            serde_json::from_str(&std::env::args().nth(2).unwrap_or_default())?;
-        let steward = Steward::new(&work, &start)?;
-        let branch =
-            Branch { is_beside_program: true, ..steward.branch().ok_or(io::ErrorKind::InvalidInput)? };
-        branch.keep_private(&carry)?;
-        branch.merge(&|| steward.subject(), &mut Vec::new())?;
-        let conflicts = branch.conflicts()?;
-        conflicts.is_empty().then(|| branch.commit(&steward.subject())).transpose().map(|_| conflicts)
-    };
-    let (code, text) = match commit() {
-        Ok(conflicts) if conflicts.is_empty() => return ExitCode::SUCCESS,
-        Ok(conflicts) => (CONFLICTS_LEFT, names(&conflicts)),
-        Err(error) => (1, error.to_string()),
-    };
-    writeln!(io::stdout(), "{text}").ok();
-    code.into()
 }

@@ -13,7 +13,7 @@ use crate::isolation::say;
 use crate::sessions::core::verdict::{self, Finding};
 use crate::sessions::journal::redact;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
 
 impl Steward<'_> {
     /// After an error the tree may have the base's files, so nothing must be committed.

@@ -1,0 +1,88 @@
+//! Tells the model how its work is published, and what the repository's pull requests and commits look like.
+
+use std::path::Path;
+
+use stratavore_adapter::Start;
+use stratavore_adapter::mail::{NOTICE_MARK, quoted};
+use stratavore_journal::publishing::{FORGE_DIR, STATEMENT_FILE};
+
+use super::Work;
+use super::git::Git;
+
+const TEMPLATE_DIRS: [&str; 5] = [".", ".gitea/", ".forgejo/", ".github/", "docs/"];
+const TEMPLATE_CHARS_MAX: usize = 6000;
+const FIELDS: &str = r#"- "kind": "change", "answer" (no change is wanted), "question" (you need an answer; ask in your last message) or "review"
+- "title", "description": of the pull request. The description is Markdown about the whole diff as it is now, and not about this turn. State it again whenever it no longer fits.
+- "commit_message": for what you leave uncommitted
+- "closes_issue": false if the change settles only a part of the issue
+- "replies": [{"thread": NUMBER, "body": "…", "resolve": true}], in review threads. Resolve only what you have dealt with.
+- "comments": [{"path": "…", "line": 9, "start_line": 3, "body": "…"}], on lines of somebody's diff that you review
+- "screenshots": the paths of up to four images that reviewers should see. Keep them outside the repository.
+- "rerun_ci": true if CI has failed by chance, and should only run again"#;
+
+impl Work {
+    /// For the model. `None` if nothing is published.
+    pub(in crate::sessions) fn describe_publishing(&self, tree: &Path) -> Option<String> {
+        let publishing = self.publishing.as_ref()?;
+        let git = Git(tree);
+        // Only what has reached the base branch may instruct a guarded session (rule G5).
+        let trusted =
+            self.terms.settings_commit.as_deref().or(self.terms.first_commit.as_deref()).unwrap_or("HEAD");
+        let mut parts = vec![format!(
+            "When your turn ends, your changes are committed with the repository's hooks, and published as a pull request. You may commit \
+             yourself, and reword or rebase your own commits onto origin/{}. Do not push, switch branches or skip hooks. Before you end a \
+             turn, write one JSON object to {STATEMENT_FILE} at the top of the repository, with those of these fields that apply:\n{FIELDS}",
+            publishing.base
+        )];
+        if Path::new(FORGE_DIR).is_dir() {
+            parts.push(format!("{FORGE_DIR}/README.md lists the discussion on the forge, its images and attachments, and the whole logs of failed jobs."));
+        }
+        parts.extend(
+            template(git, trusted)
+                .map(|text| format!("The description follows this template:\n{}", quoted(&text))),
+        );
+        let subjects = git.run("log -10 --no-merges --no-show-signature --format=%s", &[trusted, "--"]);
+        parts.extend(subjects.map(|text| {
+            format!(
+                "Titles and commits follow the style of these recent subjects:\n{}",
+                quoted(&format!("{text:.1500}"))
+            )
+        }));
+        Some(parts.join("\n"))
+    }
+}
+
+/// Names the attachments and logs with the next message, which may not show that there are any.
+pub(crate) fn name_forge_files(start: &mut Start) {
+    let entries = std::fs::read_dir(FORGE_DIR).into_iter().flatten().flatten();
+    let mut names = Vec::from_iter(entries.flat_map(|entry| entry.file_name().into_string()));
+    names.retain(|name| name.starts_with("attachment-") || name.starts_with("job-"));
+    names.sort();
+    if start.mail.is_on && !names.is_empty() {
+        let notice = format!(
+            "{NOTICE_MARK}The discussion's attachments and logs are in {FORGE_DIR}: {}.",
+            names.join(", ")
+        );
+        start.mail.notice = format!("{notice}\n\n{}", start.mail.notice).trim_end().into();
+    }
+}
+
+fn template(git: Git<'_>, commit: &str) -> Option<String> {
+    let paths = git.paths("ls-tree -z --name-only", &[&[commit, "--"], &TEMPLATE_DIRS[..]].concat()).ok()?;
+    let named = paths.iter().filter(|path| {
+        path.file_stem().is_some_and(|stem| stem.eq_ignore_ascii_case("pull_request_template"))
+    });
+    let describe = |path: &str| {
+        let Some(content) = git.file(commit, path).ok()? else {
+            return Some(format!("(the one in {path} that fits)"));
+        };
+        let text = stratavore_settings::file::decode(&content)
+            .unwrap_or_else(|_| String::from_utf8_lossy(&content).into());
+        Some(if text.chars().count() > TEMPLATE_CHARS_MAX {
+            format!("(see {path})")
+        } else {
+            text.replace('\0', "")
+        })
+    };
+    named.filter_map(|path| path.to_str()).find_map(describe)
+}
