@@ -9,12 +9,13 @@ use data_encoding::BASE64URL_NOPAD;
 use reqwest::Method;
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::api::{Api, Request};
-use crate::json::Fields;
+use crate::wire::Stamp;
 use crate::{Error, Result, Time};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,6 +33,25 @@ pub(crate) struct App {
     key: RsaKeyPair,
     /// Each with the time to renew it.
     tokens: Mutex<HashMap<Purpose, (String, Instant)>>,
+}
+
+#[derive(Deserialize)]
+struct Token {
+    token: String,
+    expires_at: Stamp,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Installation {
+    pub(crate) id: u64,
+    pub(crate) app_slug: String,
+    pub(crate) permissions: HashMap<String, String>,
+}
+
+impl Installation {
+    pub(crate) fn may(&self, permission: &str, level: &str) -> bool {
+        self.permissions.get(permission).is_some_and(|granted| granted == level || granted == "write")
+    }
 }
 
 impl App {
@@ -63,7 +83,7 @@ impl App {
     }
 
     /// Never kept, because installing the App again changes its id.
-    pub(crate) async fn installation(&self, api: &Api) -> Result<Value> {
+    pub(crate) async fn installation(&self, api: &Api) -> Result<Installation> {
         let repository = api.repository();
         let url = api.url(&format!("/repos/{repository}/installation"))?;
         let mut answer = api.follow(url.clone(), &self.jwt(api.now())?).await?;
@@ -75,7 +95,7 @@ impl App {
             Err(Error::Gone(_)) => {
                 Err(Error::Login(format!("the App {} is not installed in {repository}", self.id)))
             }
-            answer => answer?.json(),
+            answer => answer?.parse(),
         }
     }
 
@@ -94,10 +114,10 @@ impl App {
         };
         let installation = self.installation(api).await?;
         // Without it, GitHub refuses a change to a workflow even after a person has allowed it.
-        if body["permissions"]["contents"] == "write" && installation["permissions"]["workflows"] == "write" {
+        if body["permissions"]["contents"] == "write" && installation.may("workflows", "write") {
             body["permissions"]["workflows"] = json!("write");
         }
-        let url = api.url(&format!("/app/installations/{}/access_tokens", installation.number("id")?))?;
+        let url = api.url(&format!("/app/installations/{}/access_tokens", installation.id))?;
         let answer =
             match api.send(url, &Request::Send(Method::POST, &body), &self.jwt(api.now())?).await?.ok() {
                 Err(Error::Gone(why) | Error::Refused(why)) => {
@@ -105,10 +125,9 @@ impl App {
                 }
                 answer => answer,
             }?;
-        let granted = answer.json()?;
-        let life =
-            Duration::from_secs((granted.time("expires_at")? - answer.now()).clamp(0, 3600).unsigned_abs());
-        let token = granted.name("token")?;
+        let Token { token, expires_at } = answer.parse()?;
+        let life = Duration::from_secs((expires_at.0 - answer.now()).clamp(0, 3600).unsigned_abs());
+
         tokens.insert(purpose, (token.clone(), Instant::now() + life / 10 * tenths_used));
         Ok(token)
     }

@@ -9,8 +9,7 @@ use reqwest::{Client, RequestBuilder, Response};
 use serde_json::Value;
 use url::{Host, Url};
 
-use crate::json::Fields;
-use crate::{Error, Result, Time, text};
+use crate::{Error, Result, Time, text, wire};
 
 /// A page of a hundred texts of GitHub's greatest length fits, so that nobody can stop a poll with long issues.
 const ANSWER_BYTES: usize = 48 << 20;
@@ -29,6 +28,10 @@ pub(crate) fn url(text: &str) -> Result<Url> {
 
 /// A client for the origin of `url`. It follows no redirect, which would turn a write into a read.
 pub(crate) fn client(url: &Url) -> Result<Client> {
+    builder(url).build().map_err(unavailable)
+}
+
+pub(crate) fn builder(url: &Url) -> reqwest::ClientBuilder {
     let mut builder = Client::builder()
         .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
@@ -43,11 +46,11 @@ pub(crate) fn client(url: &Url) -> Result<Client> {
         Some(Host::Ipv6(address)) => address.is_loopback(),
         host => host == Some(Host::Domain("localhost")),
     };
-    if is_local { builder.no_proxy() } else { builder }.build().map_err(away)
+    if is_local { builder.no_proxy() } else { builder }
 }
 
 /// Leaves out the URL: that of a log is a secret.
-fn away(error: reqwest::Error) -> Error {
+pub(crate) fn unavailable(error: reqwest::Error) -> Error {
     let host = error.url().and_then(Url::host_str).unwrap_or("the forge").to_owned();
     let error = error.without_url();
     let mut cause: &dyn std::error::Error = &error;
@@ -66,25 +69,33 @@ pub(crate) struct Answer {
 
 impl Answer {
     pub(crate) async fn fetch(request: RequestBuilder) -> Result<Self> {
-        let mut response = request.send().await.map_err(away)?;
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(away)? {
-            if body.len() + chunk.len() > ANSWER_BYTES {
-                return Err(Error::Unavailable(format!(
-                    "the forge's answer is larger than {} MiB",
-                    ANSWER_BYTES >> 20
-                )));
+        Self::fetch_at_most(request, ANSWER_BYTES).await.map_err(|error| match error {
+            Error::Refused(why) => {
+                Error::Unavailable(format!("the forge's answer is not read, because {why}"))
             }
-            body.extend_from_slice(&chunk);
+            other => other,
+        })
+    }
+
+    /// Refuses a larger body as soon as that shows.
+    pub(crate) async fn fetch_at_most(request: RequestBuilder, bytes: usize) -> Result<Self> {
+        let mut response = request.send().await.map_err(unavailable)?;
+        let announced = response.content_length().unwrap_or(0);
+        let mut body = Vec::new();
+        while announced.max(body.len() as u64) <= bytes as u64 {
+            match response.chunk().await.map_err(unavailable)? {
+                Some(chunk) => body.extend_from_slice(&chunk),
+                None => return Ok(Self::new(&response, body)),
+            }
         }
-        Ok(Self::new(&response, body))
+        Err(Error::Refused(format!("it is larger than {} MiB", bytes >> 20)))
     }
 
     /// Keeps only the last `bytes` of the body.
     pub(crate) async fn fetch_end(request: RequestBuilder, bytes: usize) -> Result<Self> {
-        let mut response = request.timeout(LOG_TIMEOUT).send().await.map_err(away)?;
+        let mut response = request.timeout(LOG_TIMEOUT).send().await.map_err(unavailable)?;
         let mut end = VecDeque::<u8>::new();
-        while let Some(chunk) = response.chunk().await.map_err(away)? {
+        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
             end.extend(&chunk[..]);
             end.drain(..end.len().saturating_sub(bytes));
         }
@@ -131,19 +142,25 @@ impl Answer {
             .map_err(|_| Error::Unavailable("the forge's answer is not JSON".into()))
     }
 
+    pub(crate) fn parse<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
+        wire::parse(self.json()?)
+    }
+
     pub(crate) fn ok(self) -> Result<Self> {
         if (200..300).contains(&self.status) { Ok(self) } else { Err(self.error()) }
     }
 
     pub(crate) fn message(&self) -> String {
         let body = self.json().unwrap_or_default();
-        let details =
-            body["errors"].items().iter().map(|error| match (error.as_str(), error["message"].as_str()) {
+        let words = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let details = body["errors"].as_array().into_iter().flatten().map(|error| {
+            match (error.as_str(), error["message"].as_str()) {
                 (Some(message), _) | (_, Some(message)) => message.to_owned(),
-                _ => format!("{} {}", error.text("field"), error.text("code")),
-            });
+                _ => format!("{} {}", words(&error["field"]), words(&error["code"])),
+            }
+        });
         let parts: Vec<_> =
-            [body.text("message")].into_iter().chain(details).filter(|part| !part.is_empty()).collect();
+            [words(&body["message"])].into_iter().chain(details).filter(|part| !part.is_empty()).collect();
         if parts.is_empty() {
             return format!("status {}", self.status);
         }
@@ -164,6 +181,7 @@ impl Answer {
                 Error::Gone(format!("the forge has no {}, or hides it from the login", self.url.path()))
             }
             400..=407 | 409..=498 => Error::Refused(format!("the forge refuses: {message}")),
+            500 if self.json().is_ok() => Error::Failed(format!("the forge has failed: {message}")),
             _ => Error::Unavailable(format!("the forge has failed: {message}")),
         }
     }

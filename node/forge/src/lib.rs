@@ -5,20 +5,30 @@
 mod address;
 mod api;
 mod app;
+mod ci;
 mod gitea;
 mod github;
 mod http;
-mod json;
 mod limits;
+mod signing;
 pub mod text;
+mod thread;
+mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 pub use address::{Address, Kind, locate};
+pub use ci::{CiJob, CiState, JobKey, LogSource};
+pub use signing::SigningKey;
+pub use thread::{
+    Attachment, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest, ReviewState, Side, Thread,
+    ThreadId, ThreadKind, User,
+};
 
 /// Seconds since 1970 on the forge's clock.
 pub type Time = i64;
@@ -40,6 +50,9 @@ pub enum Error {
     /// No answer, or one that makes no sense. A write may have happened.
     #[error("{0}")]
     Unavailable(String),
+    /// The forge itself has answered with an error of its own. A write may have happened in part.
+    #[error("{0}")]
+    Failed(String),
     /// It was deleted or moved to another repository, or the login cannot see it.
     #[error("{0}")]
     Gone(String),
@@ -61,105 +74,49 @@ pub struct Access {
     pub now: Time,
 }
 
+/// The login's account, as commits name it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Account {
+    pub name: String,
+    pub email: String,
+}
+
+/// What a login cannot do, although it suffices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limitation {
+    PushWorkflows,
+    ReadActions,
+    /// Those of other systems than Actions.
+    ReadCheckRuns,
+    ReadLogs,
+    RerunJobs,
+    SetStatuses,
+    /// The forge does not tell what this kind of token may write.
+    Unknown,
+}
+
+/// What a repository demands of a branch, and of pull requests into it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct User {
-    pub login: String,
-    pub is_bot: bool,
+pub struct BranchRules {
+    pub is_protected: bool,
+    /// There may be rules that the forge shows only to an admin.
+    pub is_incomplete: bool,
+    pub refuses_pushes: bool,
+    pub refuses_rewrites: bool,
+    pub needs_signatures: bool,
+    pub approvals: u64,
+    /// Names or patterns.
+    pub required_jobs: Vec<String>,
+    /// Sentences about what messages, addresses and names must look like.
+    pub patterns: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Changes {
     /// When the first page was answered.
     pub now: Time,
-    /// The number of each issue and pull request, open or not, with the time of its last change.
-    pub threads: Vec<(u64, Time)>,
-}
-
-/// An issue or a pull request, with all that has happened on it. Texts are as their authors wrote them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Thread {
-    pub number: u64,
-    pub url: String,
-    /// Without a prefix that marks a draft.
-    pub title: String,
-    pub body: String,
-    pub author: User,
-    pub created_at: Time,
-    pub is_open: bool,
-    pub labels: Vec<String>,
-    /// The oldest first.
-    pub events: Vec<Event>,
-    pub pull_request: Option<PullRequest>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PullRequest {
-    pub branch: String,
-    pub head: String,
-    pub base: String,
-    pub is_from_fork: bool,
-    pub is_draft: bool,
-    pub is_merged: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
-    /// Unique among the repository's events of its kind.
-    pub id: u64,
-    pub by: User,
-    /// For a review, when it was submitted.
-    pub at: Time,
-    pub kind: EventKind,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum EventKind {
-    Labelled(String),
-    Comment(String),
-    /// Only once it is submitted. A later reply to one of its comments is a review of its own, by the author of the reply.
-    Review {
-        verdict: ReviewState,
-        body: String,
-        comments: Vec<LineComment>,
-    },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReviewState {
-    Approved,
-    ChangesRequested,
-    /// Also a review that was dismissed.
-    Commented,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LineComment {
-    pub path: String,
-    /// 0 for the whole file.
-    pub line: u64,
-    /// The line is one that the pull request removes.
-    pub is_old_side: bool,
-    pub body: String,
-}
-
-/// The newest result that a CI system has reported under one name.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CiRun {
-    pub name: String,
-    pub state: CiState,
-    pub summary: String,
-    /// The job, if the forge itself has its log.
-    pub job: Option<u64>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum CiState {
-    /// Also one that was cancelled, or waits for an approval.
-    #[default]
-    Pending,
-    /// Also one that was skipped.
-    Passed,
-    Failed,
+    /// Each issue and pull request, open or not, with the time of its last change.
+    pub threads: Vec<(ThreadId, Time)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -170,32 +127,115 @@ pub struct NewPullRequest {
     pub body: String,
 }
 
+/// A write that does no harm if it is repeated. Each number is that of a pull request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Update {
+    /// Shows that it has been read.
+    React(Post),
+    Assign {
+        number: u64,
+        login: String,
+    },
+    Label {
+        number: u64,
+        name: String,
+    },
+    /// From a user, or from `ORGANIZATION/TEAM`.
+    RequestReview {
+        number: u64,
+        reviewer: String,
+    },
+    /// The review thread that begins with this comment. Does nothing where the forge has no call for it.
+    Resolve {
+        number: u64,
+        comment: u64,
+    },
+    /// See [`CiJob::run`].
+    Rerun {
+        run: u64,
+    },
+    Status {
+        commit: String,
+        name: String,
+        has_passed: bool,
+        summary: String,
+    },
+}
+
+/// Where an image of the cluster is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Upload {
+    Attached(String),
+    /// A page that shows it.
+    Linked(String),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Log {
+    /// Without escape sequences.
+    pub text: String,
+    /// Its beginning is missing.
+    pub is_cut: bool,
+}
+
 /// One repository, under one login. Reads are conditional where the forge allows it, and get all pages.
 pub trait Forge: Send + Sync {
     fn access(&self) -> Call<'_, Access>;
+    fn account(&self) -> Call<'_, Account>;
+    fn limitations(&self) -> Call<'_, Vec<Limitation>>;
+    /// The public keys with which the account may sign, in OpenSSH's format.
+    fn signing_keys(&self) -> Call<'_, Vec<String>>;
+    /// The branch need not exist.
+    fn branch_rules<'a>(&'a self, branch: &'a str) -> Call<'a, BranchRules>;
     /// A user name and a token for git over HTTP. Where the forge can, the token is narrowed to reading unless `writes`.
     fn git_login(&self, writes: bool) -> Call<'_, (String, String)>;
     fn may_write<'a>(&'a self, login: &'a str) -> Call<'a, bool>;
     /// What has changed at `since` or later. A result of CI is no change.
     fn changes(&self, since: Time) -> Call<'_, Changes>;
-    fn thread(&self, number: u64) -> Call<'_, Thread>;
+    fn thread(&self, id: ThreadId) -> Call<'_, Thread>;
+    /// The open pull requests of this repository that say that they close the issue.
+    fn closing_pull_requests(&self, issue: u64) -> Call<'_, Vec<u64>>;
+    /// The files that are shown below a text, and need not be linked in it.
+    fn attachments(&self, post: Post) -> Call<'_, Vec<Attachment>>;
+    /// The usual form of a link, if it leads to an attachment on the forge's own servers.
+    fn attachment_url(&self, link: &str) -> Option<String>;
+    /// Refuses what [`Self::attachment_url`] does not know, and what is larger than `bytes_max`.
+    fn download<'a>(&'a self, link: &'a str, bytes_max: usize) -> Call<'a, Vec<u8>>;
     /// Whether the title or body has been edited after `time`. True where the forge leaves that open.
-    fn may_be_edited_after(&self, number: u64, time: Time) -> Call<'_, bool>;
+    fn may_be_edited_after(&self, id: ThreadId, time: Time) -> Call<'_, bool>;
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String>;
-    fn ci_runs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiRun>>;
-    /// At most the last `bytes` of a job's log, without escape sequences.
-    fn log_end(&self, job: u64, bytes: usize) -> Call<'_, String>;
+    /// The newest result of each job. What the login may not read is a job that is [`CiState::Unreadable`].
+    fn ci_jobs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiJob>>;
+    /// The commit with which a merge queue has tested this pull request last.
+    fn queued_commit(&self, number: u64) -> Call<'_, Option<String>>;
+    /// At most the last `bytes_max`.
+    fn log<'a>(&'a self, source: &'a LogSource, bytes_max: usize) -> Call<'a, Log>;
     /// The pull requests from this branch of the repository itself that were changed at `since` or later, closed ones too.
-    fn pulls_from<'a>(&'a self, branch: &'a str, since: Time) -> Call<'a, Vec<u64>>;
+    fn pull_requests_from<'a>(&'a self, branch: &'a str, since: Time) -> Call<'a, Vec<u64>>;
 
     /// Returns whether the label had to be created. Letter case does not count.
     fn ensure_label<'a>(&'a self, name: &'a str) -> Call<'a, bool>;
     /// Returns the comment's [`Event::id`].
-    fn comment<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, u64>;
-    fn edit_comment<'a>(&'a self, id: u64, body: &'a str) -> Call<'a, ()>;
+    fn comment<'a>(&'a self, thread: ThreadId, body: &'a str) -> Call<'a, u64>;
+    fn edit_comment<'a>(&'a self, thread: ThreadId, id: u64, body: &'a str) -> Call<'a, ()>;
+    /// It neither approves nor requests changes (rule G6).
+    fn review<'a>(
+        &'a self,
+        number: u64,
+        commit: &'a str,
+        body: &'a str,
+        comments: &'a [(Place, String)],
+    ) -> Call<'a, ()>;
+    /// `to` is the first comment of a review thread.
+    fn reply<'a>(&'a self, number: u64, to: &'a LineComment, body: &'a str) -> Call<'a, ()>;
+    /// An image of this name that is there already is used again.
+    fn upload<'a>(&'a self, thread: ThreadId, name: &'a str, image: &'a [u8]) -> Call<'a, Upload>;
+    fn update<'a>(&'a self, update: &'a Update) -> Call<'a, ()>;
     /// Opens it as a draft, if the repository can have drafts. Returns its number and URL.
-    fn open_pull<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)>;
+    fn open_pull_request<'a>(&'a self, new: &'a NewPullRequest) -> Call<'a, (u64, String)>;
     fn edit_description<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, ()>;
+    /// A draft stays one.
+    fn edit_title<'a>(&'a self, number: u64, title: &'a str) -> Call<'a, ()>;
     /// Does nothing if it is no draft.
     fn mark_ready(&self, number: u64) -> Call<'_, ()>;
 }

@@ -17,6 +17,8 @@ const WRITE_GAP: Duration = Duration::from_secs(1);
 const CREATIONS_PER_HOUR: usize = 500;
 const DEFAULT_WAIT_SECONDS: i64 = 60;
 
+const CALM: Duration = Duration::from_mins(10);
+
 static LOGINS: Mutex<BTreeMap<Vec<u8>, Arc<Limits>>> = Mutex::new(BTreeMap::new());
 
 pub(crate) struct Limits {
@@ -31,6 +33,8 @@ struct State {
     /// An Enterprise Server has no limits, unless its operator wants them.
     is_metered: bool,
     creations: VecDeque<Instant>,
+    /// How often in a row the forge has refused without saying for how long.
+    refusals: u32,
 }
 
 /// The right to write. The gap begins when it is dropped, also by a call that is given up.
@@ -51,7 +55,13 @@ impl Limits {
         let now = Instant::now();
         let mut logins = LOGINS.lock();
         logins.retain(|_, limits| Arc::strong_count(limits) > 1 || limits.state.lock().used_at + HOUR > now);
-        let state = State { blocked_until: now, used_at: now, is_metered: false, creations: VecDeque::new() };
+        let state = State {
+            blocked_until: now,
+            used_at: now,
+            is_metered: false,
+            creations: VecDeque::new(),
+            refusals: 0,
+        };
         logins
             .entry(key)
             .or_insert_with(|| Arc::new(Self { kind, next_write: now.into(), state: state.into() }))
@@ -108,10 +118,36 @@ impl Limits {
         let reset =
             answer.number("x-ratelimit-reset").filter(|_| answer.number("x-ratelimit-remaining") == Some(0));
         let until_then = answer.date("retry-after").or(reset).map(|time| time.saturating_sub(answer.now()));
-        let seconds = answer.number("retry-after").or(until_then).unwrap_or(DEFAULT_WAIT_SECONDS);
-        let wait = Duration::from_secs(seconds.max(1).unsigned_abs()).min(HOUR);
         let mut state = self.state.lock();
+        // Reads may pass between two refused writes, so only a quiet time starts the count anew.
+        if state.blocked_until.elapsed() > CALM {
+            state.refusals = 0;
+        }
+        let seconds = answer.number("retry-after").or(until_then).unwrap_or_else(|| {
+            state.refusals += 1;
+            DEFAULT_WAIT_SECONDS << (state.refusals - 1).min(6)
+        });
+        let wait = Duration::from_secs(seconds.max(1).unsigned_abs()).min(HOUR);
         state.blocked_until = state.blocked_until.max(Instant::now() + wait);
         Error::Limited { wait }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_grows_while_the_forge_goes_on_refusing() {
+        let limits = Limits::of(Kind::GitHub, "", "");
+        let refusal = Answer {
+            url: "http://localhost".parse().unwrap(),
+            status: 429,
+            headers: Default::default(),
+            body: Default::default(),
+        };
+        for minutes in [1, 2, 4, 8, 16, 32, 60, 60] {
+            assert_eq!(limits.observe(&refusal), Err(Error::Limited { wait: Duration::from_mins(minutes) }));
+        }
     }
 }

@@ -1,17 +1,29 @@
 //! The calls in which Gitea follows GitHub.
 
 use reqwest::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Api, Identity, List, Request};
+use super::{Api, Identity, List};
 use crate::app::Purpose;
-use crate::http::{self, Answer, REDIRECTS, escaped};
-use crate::json::Fields;
-use crate::{Changes, Error, Result, Time, text};
+use crate::http::escaped_ref;
+use crate::wire::{Change, Id, Job, Label, PullRequest, Repository, Status, User};
+use crate::{Changes, CiJob, Error, Result, Time, Update};
+
+/// For a query.
+pub(crate) fn since(time: Time) -> String {
+    let time = jiff::Timestamp::from_second(time).ok().filter(|_| time > 0);
+    time.map(|time| format!("since={time}&")).unwrap_or_default()
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Assigned {
+    pub(crate) assignees: Option<Vec<User>>,
+}
 
 impl Api {
-    pub(crate) async fn own_user(&self) -> Result<Answer> {
-        self.logged_in(self.url("/user")?, &Request::Get).await?.ok()
+    pub(crate) async fn about(&self) -> Result<Repository> {
+        self.get("").await
     }
 
     pub(crate) async fn git_login(&self, writes: bool) -> Result<(String, String)> {
@@ -19,7 +31,7 @@ impl Api {
             Identity::Token(token) => token.clone(),
             Identity::App(app) => {
                 // This request also notices when the tokens have been revoked.
-                let repository = self.get("").await?.number("id")?;
+                let repository = self.about().await?.id;
                 app.token(self, Purpose::Git { repository, writes }).await?
             }
         };
@@ -27,89 +39,89 @@ impl Api {
     }
 
     /// Both forges list the newest issue first, whenever it was changed.
-    pub(crate) async fn changes(&self, filter: &str, since: Time) -> Result<Changes> {
-        let time = jiff::Timestamp::from_second(since).ok().filter(|_| since > 0);
-        let query =
-            format!("state=all&{filter}{}", time.map(|time| format!("since={time}&")).unwrap_or_default());
+    pub(crate) async fn changes(&self, filter: &str, time: Time) -> Result<Changes> {
+        let query = format!("state=all&{filter}{}", since(time));
         let list = List {
             path: "/issues",
             query: &query,
-            fields: Some(&["number", "updated_at"]),
+            fields: Some(&["number", "updated_at", "pull_request"]),
             ..List::default()
         };
-        let (now, issues) = self.read_list(&list).await?;
-        let threads = issues.iter().map(|issue| Ok((issue.number("number")?, issue.time("updated_at")?)));
-        Ok(Changes { now, threads: threads.collect::<Result<_>>()? })
+        let (now, issues) = self.read_list::<Change>(&list).await?;
+        Ok(Changes { now, threads: issues.iter().map(|issue| (issue.id(), issue.updated_at.0)).collect() })
     }
 
-    /// The jobs of the forge's own CI, the oldest first.
-    pub(crate) async fn jobs(&self, commit: &str) -> Result<Vec<Value>> {
-        let mut jobs = Vec::new();
-        for run in self
-            .list_within("/actions/runs", &format!("head_sha={}&", escaped(commit)), "workflow_runs")
-            .await?
+    /// The newest under each name.
+    pub(crate) async fn statuses(&self, commit: &str) -> Result<Vec<CiJob>> {
+        let statuses = self
+            .list_within::<Status>(&format!("/commits/{}/status", escaped_ref(commit)?), "", "statuses")
+            .await?;
+        Ok(statuses.into_iter().map(Into::into).collect())
+    }
+
+    pub(crate) async fn jobs_of(&self, run: u64) -> Result<Vec<Job>> {
+        self.list_within(&format!("/actions/runs/{run}/jobs"), "", "jobs").await
+    }
+
+    /// Returns the label's name as the forge spells it, if it was there.
+    pub(crate) async fn ensure_label(&self, name: &str, description: &str) -> Result<Option<String>> {
+        let labels = self.list::<Label>("/labels").await?;
+        if let Some(label) = labels.into_iter().find(|label| label.name.to_lowercase() == name.to_lowercase())
         {
-            jobs.extend(
-                self.list_within(&format!("/actions/runs/{}/jobs", run.number("id")?), "", "jobs").await?,
-            );
+            return Ok(Some(label.name));
         }
-        Ok(jobs)
+        self.post("/labels", json!({"name": name, "color": "5319e7", "description": description}))
+            .await
+            .map(|_| None)
     }
 
-    pub(crate) async fn log_end(&self, job: u64, bytes: usize) -> Result<String> {
-        // Room for the escape sequences, and for one that is cut in two.
-        let raw = bytes.saturating_mul(4).saturating_add(4096);
-        let mut answer = self.ask(&format!("/actions/jobs/{job}/logs"), &Request::GetEnd(raw)).await?;
-        for _ in 0..REDIRECTS {
-            let Some(url) =
-                answer.redirect().filter(|url| ["https", answer.url.scheme()].contains(&url.scheme()))
-            else {
-                break;
-            };
-            // The link is signed, and leads to a store that must not get the token.
-            answer = Answer::fetch_end(http::client(&url)?.get(url), raw).await?;
-        }
-        match answer.status {
-            200..300 => {
-                let log = text::plain(&String::from_utf8_lossy(&answer.body));
-                Ok(log[log.ceil_char_boundary(log.len().saturating_sub(bytes))..].to_owned())
-            }
-            404 | 410 => Err(Error::Gone(format!("the log of job {job} is deleted"))),
-            status => {
-                Err(Error::Unavailable(format!("the store of the forge's logs answers with status {status}")))
-            }
-        }
-    }
-
-    pub(crate) async fn ensure_label(&self, name: &str) -> Result<bool> {
-        if self
-            .list("/labels")
-            .await?
-            .iter()
-            .any(|label| label.text("name").to_lowercase() == name.to_lowercase())
-        {
-            return Ok(false);
-        }
-        let label = json!({"name": name, "color": "5319e7", "description": "Starts a coding agent"});
-        self.write(Method::POST, "/labels", label).await.map(|_| true)
+    pub(crate) async fn ensure_start_label(&self, name: &str) -> Result<bool> {
+        Ok(self.ensure_label(name, "Starts a coding agent").await?.is_none())
     }
 
     pub(crate) async fn comment(&self, number: u64, body: &str) -> Result<u64> {
-        self.write(Method::POST, &format!("/issues/{number}/comments"), json!({"body": body}))
-            .await?
-            .number("id")
+        Ok(self.post(&format!("/issues/{number}/comments"), json!({"body": body})).await?.parse::<Id>()?.id)
     }
 
     pub(crate) async fn edit_comment(&self, id: u64, body: &str) -> Result<()> {
         self.write(Method::PATCH, &format!("/issues/comments/{id}"), json!({"body": body})).await.map(drop)
     }
 
-    pub(crate) async fn open_pull(&self, fields: Value) -> Result<(u64, String)> {
-        let pull = self.write(Method::POST, "/pulls", fields).await?;
-        Ok((pull.number("number")?, pull.text("html_url")))
+    pub(crate) async fn open_pull_request(&self, fields: Value) -> Result<(u64, String)> {
+        let opened: PullRequest = self.post("/pulls", fields).await?.parse()?;
+        Ok((opened.number, opened.html_url))
     }
 
-    pub(crate) async fn edit_pull(&self, number: u64, fields: Value) -> Result<()> {
+    pub(crate) async fn edit_pull_request(&self, number: u64, fields: Value) -> Result<()> {
         self.write(Method::PATCH, &format!("/pulls/{number}"), fields).await.map(drop)
+    }
+
+    pub(crate) async fn react(&self, path: &str) -> Result<()> {
+        self.post(&format!("{path}/reactions"), json!({"content": "eyes"})).await.map(drop)
+    }
+
+    pub(crate) async fn update(&self, update: &Update) -> Result<()> {
+        let (path, body) = match update {
+            Update::Label { number, name } => {
+                let known = self.ensure_label(name, "").await?;
+                (format!("/issues/{number}/labels"), json!({"labels": [known.as_ref().unwrap_or(name)]}))
+            }
+            Update::RequestReview { number, reviewer } => {
+                let body = reviewer.split_once('/').map_or_else(
+                    || json!({"reviewers": [reviewer]}),
+                    |(_, team)| json!({"team_reviewers": [team]}),
+                );
+                (format!("/pulls/{number}/requested_reviewers"), body)
+            }
+            Update::Status { commit, name, has_passed, summary } => {
+                let state = if *has_passed { "success" } else { "pending" };
+                (
+                    format!("/statuses/{}", escaped_ref(commit)?),
+                    json!({"context": name, "state": state, "description": summary}),
+                )
+            }
+            _ => return Err(Error::Refused("the forge has no call for that".into())),
+        };
+        self.post(&path, body).await.map(drop)
     }
 }

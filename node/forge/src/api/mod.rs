@@ -2,23 +2,27 @@
 
 mod cache;
 mod calls;
+mod downloads;
 mod pages;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
+use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use url::Url;
 
 use crate::address::{checked_api_url, is_repository};
 use crate::app::{App, Purpose};
 use crate::http::{self, Answer, REDIRECTS};
-use crate::json::Fields;
 use crate::limits::Limits;
+use crate::wire::Repository;
 use crate::{Address, Call, Error, Kind, Login, Result, Time, WRITE_TIMEOUT};
 
+pub(crate) use calls::{Assigned, since};
 pub(crate) use pages::List;
 
 pub(crate) enum Request<'a> {
@@ -26,6 +30,10 @@ pub(crate) enum Request<'a> {
     /// Only so many bytes at the end of the answer.
     GetEnd(usize),
     Send(Method, &'a Value),
+    Attach {
+        name: &'a str,
+        content: &'a [u8],
+    },
 }
 
 pub(crate) enum Identity {
@@ -36,6 +44,9 @@ pub(crate) enum Identity {
 pub(crate) struct Api {
     kind: Kind,
     pub(crate) base: String,
+    /// Where the web pages are, without a last slash.
+    pub(crate) site: String,
+    pub(crate) account: tokio::sync::OnceCell<crate::Account>,
     pub(crate) client: Client,
     pub(crate) identity: Identity,
     pub(crate) limits: Arc<Limits>,
@@ -73,6 +84,8 @@ impl Api {
         };
         Ok(Self {
             kind: *kind,
+            site: address.git_url.trim_end_matches(&format!("/{repository}.git")).into(),
+            account: tokio::sync::OnceCell::new(),
             client: http::client(&http::url(&base)?)?,
             limits: Limits::of(*kind, &base, &account),
             base,
@@ -113,6 +126,11 @@ impl Api {
                 Request::Get => cache::fetch(&self.cache, &url, begin(Method::GET)).await,
                 Request::GetEnd(bytes) => Answer::fetch_end(begin(Method::GET), *bytes).await,
                 Request::Send(method, body) => Answer::fetch(begin(method.clone()).json(body)).await,
+                Request::Attach { name, content } => {
+                    let form = Form::new()
+                        .part("attachment", Part::bytes(content.to_vec()).file_name((*name).to_owned()));
+                    Answer::fetch(begin(Method::POST).multipart(form)).await
+                }
             }?;
             if answer.status >= 300 {
                 // Some versions of Gitea repeat a token that they do not know.
@@ -174,7 +192,7 @@ impl Api {
                 return Ok(answer);
             }
             let repository = self.follow(self.url(&format!("/repos/{name}"))?, &self.token().await?).await?;
-            let new_name = repository.ok()?.json()?.name("full_name")?;
+            let new_name = repository.ok()?.parse::<Repository>()?.full_name;
             if new_name == name || !is_repository(&new_name) {
                 let is_for_good = matches!(answer.status, 301 | 307 | 308);
                 return Err(if is_for_good {
@@ -188,13 +206,22 @@ impl Api {
         Err(Error::Unavailable("the forge redirects in a circle".into()))
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Result<Value> {
-        self.ask(path, &Request::Get).await?.json()
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.ask(path, &Request::Get).await?.parse()
     }
 
-    pub(crate) async fn write(&self, method: Method, path: &str, body: Value) -> Result<Value> {
+    /// `path` is below the API, and not below the repository.
+    pub(crate) async fn get_global(&self, path: &str) -> Result<Answer> {
+        self.logged_in(self.url(path)?, &Request::Get).await?.ok()
+    }
+
+    pub(crate) async fn write(&self, method: Method, path: &str, body: Value) -> Result<Answer> {
         let _turn = self.limits.turn(method == Method::POST).await?;
-        self.ask(path, &Request::Send(method, &body)).await?.json()
+        self.ask(path, &Request::Send(method, &body)).await
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: Value) -> Result<Answer> {
+        self.write(Method::POST, path, body).await
     }
 }
 

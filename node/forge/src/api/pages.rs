@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Api, Request};
-use crate::json::{Fields, missing};
+use crate::wire::parse;
 use crate::{Error, Kind, Result, Time};
 
 const READINGS: usize = 5;
@@ -26,6 +27,8 @@ pub(crate) struct List<'a> {
     pub(crate) fields: Option<&'a [&'a str]>,
     /// For a list that does not tell its length: so many empty pages in a row are its end.
     pub(crate) empty_pages: u64,
+    /// The items have no ids, and keep their order.
+    pub(crate) is_unnumbered: bool,
 }
 
 struct Reading {
@@ -35,16 +38,26 @@ struct Reading {
 }
 
 impl Api {
-    pub(crate) async fn list(&self, path: &str) -> Result<Vec<Value>> {
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
         Ok(self.read_list(&List { path, ..List::default() }).await?.1)
     }
 
-    pub(crate) async fn list_within(&self, path: &str, query: &str, field: &str) -> Result<Vec<Value>> {
+    pub(crate) async fn list_within<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &str,
+        field: &str,
+    ) -> Result<Vec<T>> {
         Ok(self.read_list(&List { path, query, within: Some(field), ..List::default() }).await?.1)
     }
 
     /// The time of the first answer, and the items in the order of their ids.
-    pub(crate) async fn read_list(&self, list: &List<'_>) -> Result<(Time, Vec<Value>)> {
+    pub(crate) async fn read_list<T: DeserializeOwned>(&self, list: &List<'_>) -> Result<(Time, Vec<T>)> {
+        let (now, items) = self.read_until_stable(list).await?;
+        Ok((now, parse(items.into())?))
+    }
+
+    async fn read_until_stable(&self, list: &List<'_>) -> Result<(Time, Vec<Value>)> {
         let Reading { now, pages, mut items } = self.read_once(list).await?;
         if pages == 1 {
             return Ok((now, items.into_values().collect()));
@@ -72,7 +85,8 @@ impl Api {
             let items = items_of(answer.json()?, list.within)?;
             let count = items.len() as i64;
             for mut item in items {
-                let id = item.number("id")?;
+                let id =
+                    if list.is_unnumbered { reading.items.len() as u64 } else { parse(item["id"].clone())? };
                 if let Some(fields) = list.fields {
                     item = fields.iter().map(|field| (*field, item[field].take())).collect();
                 }
@@ -97,9 +111,5 @@ fn items_of(mut body: Value, within: Option<&str>) -> Result<Vec<Value>> {
     if let Some(items) = within.and_then(|field| body.get_mut(field)) {
         body = items.take();
     }
-    match body {
-        Value::Array(items) => Ok(items),
-        Value::Null => Ok(Vec::new()),
-        _ => Err(missing("list")),
-    }
+    parse(body).map(Option::unwrap_or_default)
 }

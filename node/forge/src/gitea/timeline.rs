@@ -1,113 +1,191 @@
 //! What has happened on an issue or a pull request. Gitea stores all of it as comments, with one sequence of ids.
 
-use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
 
 use crate::api::{Api, List, if_allowed};
 use crate::http::Answer;
-use crate::json::{self, Fields};
-use crate::{Event, EventKind, LineComment, Result, ReviewState, Time};
+use crate::wire::{self, Change, Issue, Label, Stamp, User, non_empty, null_as_empty};
+use crate::{Event, EventKind, LineComment, Place, Result, ReviewState, Side, Time};
 
 /// Gitea reads its clock once for an event, and again for the issue's time of change.
 const STAMP_DELAY: Time = 1;
 
-/// The issue is read after its events, so that its text and labels are no older than any of them.
-pub(super) async fn read(api: &Api, number: u64) -> Result<(Value, Vec<Event>)> {
-    let timeline = entries(api, number).await?;
-    let mut events = Vec::new();
-    for entry in &timeline {
-        let kind = match (entry["type"].as_str(), entry["label"]["name"].as_str()) {
-            (Some("comment"), _) => EventKind::Comment(entry.text("body")),
-            // The body is empty if the label was taken off.
-            (Some("label"), Some(label)) if entry["body"] == "1" => EventKind::Labelled(label.to_owned()),
-            _ => continue,
+#[derive(Deserialize)]
+struct Entry {
+    id: u64,
+    #[serde(rename = "type")]
+    kind: String,
+    user: Option<User>,
+    body: String,
+    created_at: Stamp,
+    updated_at: Stamp,
+    label: Option<Label>,
+    assignee: Option<User>,
+    removed_assignee: bool,
+    review_id: u64,
+    ref_issue: Option<Issue>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Review {
+    pub(super) id: u64,
+    pub(super) user: Option<User>,
+    pub(super) state: String,
+    pub(super) dismissed: bool,
+    pub(super) commit_id: Option<String>,
+    pub(super) comments_count: u64,
+}
+
+#[derive(Deserialize)]
+struct ReviewComment {
+    id: u64,
+    user: Option<User>,
+    body: String,
+    created_at: Stamp,
+    path: String,
+    diff_hunk: Option<String>,
+    position: u64,
+    original_position: u64,
+}
+
+#[derive(Deserialize)]
+struct Versions {
+    #[serde(deserialize_with = "null_as_empty")]
+    results: Vec<Label>,
+}
+
+impl Entry {
+    fn read(&self) -> Option<Event> {
+        let label = || self.label.as_ref().map(|label| label.name.clone());
+        let assignee = || self.assignee.as_ref().map(|user| user.login.clone());
+        let kind = match self.kind.as_str() {
+            "comment" => EventKind::Comment(self.body.clone()),
+            "label" if self.body == "1" => EventKind::Labelled(label()?),
+            "label" => EventKind::Unlabelled(label()?),
+            "assignees" if self.removed_assignee => EventKind::Unassigned(assignee()?),
+            "assignees" => EventKind::Assigned(assignee()?),
+            _ => return None,
         };
-        events.push(json::event(entry, "user", "created_at", kind)?);
+        Some(Event {
+            changed_at: self.updated_at.0,
+            ..wire::event(self.id, self.user.as_ref(), self.created_at, kind)
+        })
     }
-    if timeline.iter().any(|entry| entry["type"] == "review") {
-        for review in api.list(&format!("/pulls/{number}/reviews")).await? {
+}
+
+/// The issue is read after its events, so that its text and labels are no older than any of them.
+pub(super) async fn read(api: &Api, number: u64) -> Result<(Issue, Vec<Event>)> {
+    let timeline = entries(api, number).await?;
+    let mut events = Vec::from_iter(timeline.iter().filter_map(Entry::read));
+    if timeline.iter().any(|entry| entry.kind == "review") {
+        let mut first_comments = BTreeMap::new();
+        for review in api.list::<Review>(&format!("/pulls/{number}/reviews")).await? {
             // A review's `submitted_at` is when it was begun.
-            let submission = timeline
-                .iter()
-                .rfind(|entry| entry["type"] == "review" && entry["review_id"] == review["id"]);
-            if let Some(submission) = submission.filter(|_| review["state"] != "PENDING") {
-                events.extend(review_and_replies(api, number, &review, submission).await?);
+            let submission =
+                timeline.iter().rfind(|entry| entry.kind == "review" && entry.review_id == review.id);
+            if let Some(submission) = submission.filter(|_| review.state != "PENDING") {
+                let path = format!("/pulls/{number}/reviews/{}/comments", review.id);
+                let comments = if review.comments_count > 0 { api.get(&path).await? } else { Vec::new() };
+                events.extend(review_and_replies(review, submission, comments, &mut first_comments));
             }
         }
     }
     Ok((api.get(&format!("/issues/{number}")).await?, events))
 }
 
-async fn entries(api: &Api, number: u64) -> Result<Vec<Value>> {
+async fn entries(api: &Api, number: u64) -> Result<Vec<Entry>> {
     let path = format!("/issues/{number}/timeline");
-    // Without a page, Gitea 1.25 ignores the limit and sends all. The limit shows whether this server does so too.
-    if let Value::Array(all) = api.get(&format!("{path}?limit=1")).await?
+    // Without a page, Gitea 1.25 ignores the limit and sends all. The limit shows whether this server does so too. An entry that it
+    // fails to load is `null`.
+    if let Some(all) = api.get::<Option<Vec<Option<Entry>>>>(&format!("{path}?limit=1")).await?
         && all.len() > 1
     {
-        return Ok(all);
+        return Ok(all.into_iter().flatten().collect());
     }
     // Comments on lines are taken out after paging, so they can leave whole pages empty.
-    let reviews = if_allowed(api.list(&format!("/pulls/{number}/reviews")).await)?.unwrap_or_default();
-    let hidden =
-        reviews.iter().filter_map(|review| review["comments_count"].as_u64()).fold(0, u64::saturating_add);
+    let reviews =
+        if_allowed(api.list::<Review>(&format!("/pulls/{number}/reviews")).await)?.unwrap_or_default();
+    let hidden = reviews.iter().map(|review| review.comments_count).fold(0, u64::saturating_add);
     Ok(api.read_list(&List { path: &path, empty_pages: 1 + hidden / 10, ..List::default() }).await?.1)
 }
 
-/// Gitea files a reply under the review that it answers, whoever wrote it.
-async fn review_and_replies(
-    api: &Api,
-    number: u64,
-    review: &Value,
-    submission: &Value,
-) -> Result<Vec<Event>> {
-    let mut all = Vec::new();
-    if review["comments_count"] != 0 {
-        let path = format!("/pulls/{number}/reviews/{}/comments", review.number("id")?);
-        all = api.get(&path).await?.items().to_vec();
-        all.sort_by_key(|comment| comment["id"].as_u64());
-    }
-    let (mut events, mut comments) = (Vec::new(), Vec::new());
-    for comment in &all {
-        let old_line = comment["original_position"].as_u64().filter(|line| *line > 0);
-        let line = old_line.or_else(|| comment["position"].as_u64()).unwrap_or(0);
-        let read = LineComment {
-            path: comment.text("path"),
-            line,
-            is_old_side: old_line.is_some(),
-            body: comment.text("body"),
+/// Gitea files a reply under the review that it answers, whoever wrote it. All comments at one place are one review thread.
+fn review_and_replies(
+    review: Review,
+    submission: &Entry,
+    mut all: Vec<ReviewComment>,
+    first_comments: &mut BTreeMap<Place, u64>,
+) -> Vec<Event> {
+    all.sort_by_key(|comment| comment.id);
+    let mut events = Vec::new();
+    let mut comments = Vec::new();
+    for comment in all {
+        let (line, side) = if comment.original_position > 0 {
+            (comment.original_position, Side::Old)
+        } else {
+            (comment.position, Side::New)
         };
-        if comment["user"]["id"] == submission["user"]["id"]
-            && comment.number("id")? < submission.number("id")?
+        let place = Place { path: comment.path, lines: (line > 0).then_some((line, line)), side };
+        let read = LineComment {
+            id: comment.id,
+            review_thread: *first_comments.entry(place.clone()).or_insert(comment.id),
+            place,
+            hunk: non_empty(comment.diff_hunk),
+            is_outdated: false,
+            body: comment.body,
+        };
+        if wire::user(comment.user.as_ref()) == wire::user(submission.user.as_ref())
+            && comment.id < submission.id
         {
             comments.push(read);
         } else {
             let reply = EventKind::Review {
-                verdict: ReviewState::Commented,
+                state: ReviewState::Commented,
+                commit: None,
                 body: String::new(),
                 comments: vec![read],
             };
-            events.push(json::event(comment, "user", "created_at", reply)?);
+            events.push(wire::event(comment.id, comment.user.as_ref(), comment.created_at, reply));
         }
     }
-    let verdict = match review["state"].as_str().filter(|_| review["dismissed"] != true) {
-        Some("APPROVED") => ReviewState::Approved,
-        Some("REQUEST_CHANGES") => ReviewState::ChangesRequested,
+    let state = match review.state.as_str() {
+        "APPROVED" if !review.dismissed => ReviewState::Approved,
+        "REQUEST_CHANGES" if !review.dismissed => ReviewState::ChangesRequested,
         _ => ReviewState::Commented,
     };
-    let kind = EventKind::Review { verdict, body: submission.text("body"), comments };
-    events.push(json::event(submission, "user", "created_at", kind)?);
-    Ok(events)
+    let kind = EventKind::Review {
+        state,
+        commit: non_empty(review.commit_id),
+        body: submission.body.clone(),
+        comments,
+    };
+    events.push(wire::event(submission.id, submission.user.as_ref(), submission.created_at, kind));
+    events
+}
+
+pub(super) async fn closing_pull_requests(api: &Api, issue: u64) -> Result<Vec<u64>> {
+    let sources = entries(api, issue)
+        .await?
+        .into_iter()
+        .filter_map(|entry| entry.ref_issue)
+        .filter(|source| source.closes(&api.repository(), issue));
+    Ok(BTreeSet::from_iter(sources.map(|source| source.change.number)).into_iter().collect())
 }
 
 /// In the API, an edit of the body shows only in the issue's time of change, which any later event overwrites.
 pub(super) async fn may_be_edited_after(api: &Api, number: u64, time: Time) -> Result<bool> {
-    let changed_at = api.get(&format!("/issues/{number}")).await?.time("updated_at")?;
+    let changed_at = api.get::<Change>(&format!("/issues/{number}")).await?.updated_at.0;
     if changed_at <= time {
         return Ok(false);
     }
-    for entry in entries(api, number).await? {
-        if entry["type"] == "change_title" && entry.time("created_at")? > time {
-            return Ok(true);
-        }
+    if entries(api, number)
+        .await?
+        .iter()
+        .any(|entry| entry.kind == "change_title" && entry.created_at.0 > time)
+    {
+        return Ok(true);
     }
     Ok(match body_versions(api, number).await? {
         Some(versions) => versions.iter().any(|at| *at > time),
@@ -119,11 +197,15 @@ pub(super) async fn may_be_edited_after(api: &Api, number: u64, time: Time) -> R
 async fn body_versions(api: &Api, number: u64) -> Result<Option<Vec<Time>>> {
     let site = api.base.trim_end_matches("/api/v1");
     let url = format!("{site}/{}/issues/{number}/content-history/list?comment_id=0", api.repository());
-    let answer = Answer::fetch(api.client.get(url)).await?;
-    let body = answer.ok().and_then(|answer| answer.json()).unwrap_or_default();
+    let versions =
+        Answer::fetch(api.client.get(url)).await?.ok().and_then(|answer| answer.parse::<Versions>());
     // The editor's name comes first, and is theirs to choose.
-    let time = |version: &Value| {
-        json::time(version["name"].as_str()?.rsplit_once(" datetime=\"")?.1.split('"').next()?)
+    let time = |version: &Label| {
+        Some(
+            Stamp::try_from(version.name.rsplit_once(" datetime=\"")?.1.split('"').next()?.to_owned())
+                .ok()?
+                .0,
+        )
     };
-    Ok(body.get("results").and_then(|versions| versions.items().iter().map(time).collect()))
+    Ok(versions.ok().and_then(|versions| versions.results.iter().map(time).collect()))
 }

@@ -1,12 +1,11 @@
-//! Makes a model's words harmless on a forge.
+//! Makes a text show on a forge exactly as it is.
 //!
 //! Escaping stops only Markdown. Forges look for mentions, references and links in the rendered text, so those are split by a character.
 
-use super::{plain, strip_prefix_in_any_case};
+use super::plain;
 
 /// Has no width, and allows no line break.
-const WORD_JOINER: char = '\u{2060}';
-const TITLE_CHARS: usize = 200;
+pub(super) const WORD_JOINER: char = '\u{2060}';
 
 /// Markdown that shows `text` line by line, and does nothing else. It can be eight times as long.
 pub fn inert(text: &str) -> String {
@@ -30,34 +29,7 @@ pub fn inert_line(text: &str) -> String {
     inert(&one_line(text))
 }
 
-/// A title or a commit's subject, which is empty if `text` has nothing to show. It is split by spaces, since terminals show it too.
-pub fn inert_title(text: &str) -> String {
-    let line = one_line(text);
-    let mut line = line.as_str();
-    while let Some(rest) =
-        ["wip:", "[wip]", "draft:"].iter().find_map(|prefix| strip_prefix_in_any_case(line, prefix))
-    {
-        line = rest.trim_start();
-    }
-    let mut title = String::new();
-    for (before, c, after) in in_context(line) {
-        // Brackets hold `[skip ci]` and its many spellings.
-        title.push(match c {
-            '[' => '(',
-            ']' => ')',
-            c => c,
-        });
-        if activates(before, c, after) || (c == '<' && after.starts_with('!')) {
-            title.push(' ');
-        }
-    }
-    if title.chars().count() > TITLE_CHARS {
-        title = title.chars().take(TITLE_CHARS - 1).chain(['…']).collect();
-    }
-    title
-}
-
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     plain(text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

@@ -1,12 +1,14 @@
 //! Filters for the text that comes from a forge, and for the text that goes to one. All take linear time.
 
+mod harmless;
 mod inert;
 mod page;
 
 use std::iter::Peekable;
 use std::str::Chars;
 
-pub use inert::{inert, inert_line, inert_title};
+pub use harmless::{harmless, harmless_title, skips_ci};
+pub use inert::{inert, inert_line};
 
 const CLOSING_KEYWORDS: [&str; 9] =
     ["close", "closes", "closed", "fix", "fixes", "fixed", "resolve", "resolves", "resolved"];
@@ -14,6 +16,51 @@ const CLOSING_KEYWORDS: [&str; 9] =
 /// What a person sees on the page, as Markdown. Where forges differ in what they hide, it is left out.
 pub fn visible(markdown: &str) -> String {
     page::read(markdown).markdown.trim_end().to_owned()
+}
+
+/// Whether [`visible`] ends early, because an HTML tag or comment is left open.
+pub fn loses_rest(markdown: &str) -> bool {
+    page::read(markdown).loses_rest()
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    pub url: String,
+    pub is_image: bool,
+}
+
+/// The links and images that a person sees.
+pub fn links(markdown: &str) -> Vec<Link> {
+    let mut page = page::read(markdown);
+    let bare = page
+        .prose
+        .split_whitespace()
+        .filter(|word| word.starts_with("http://") || word.starts_with("https://"));
+    page.links
+        .extend(bare.map(|url| Link { url: url.trim_end_matches(['.', ',', ')']).into(), is_image: false }));
+    page.links
+}
+
+/// The numbers of the issues and pull requests of `repository` to which a text visibly refers.
+pub fn references(markdown: &str, repository: &str) -> Vec<u64> {
+    let page = page::read(markdown);
+    let words = page
+        .prose
+        .split(|c: char| c.is_whitespace() || c == '(')
+        .chain(page.links.iter().map(|link| link.url.as_str()));
+    words
+        .filter_map(|word| reference(word)?.trim_start_matches(repository).strip_prefix('#')?.parse().ok())
+        .collect()
+}
+
+/// Whether it begins by mentioning somebody.
+pub fn is_addressed(markdown: &str) -> bool {
+    let prose = page::read(markdown).prose;
+    let is_greeting = |word: &&str| {
+        ["cc", "fyi", "hi", "hey", "ping", "thanks"]
+            .contains(&word.trim_matches(['/', ':', ',']).to_lowercase().as_str())
+    };
+    prose.split_whitespace().find(|word| !is_greeting(word)).is_some_and(|word| word.starts_with('@'))
 }
 
 /// Whether `@login` is visible outside code and quotes. The `[bot]` of an App's name is optional.
@@ -70,8 +117,26 @@ fn is_invisible(c: char) -> bool {
 /// The issues that a commit with this message closes on either forge, each once, as `#12` or `OWNER/NAME#12`.
 pub fn closed_issues(commit_message: &str) -> Vec<String> {
     let mut seen = std::collections::HashSet::new();
+    closings(commit_message)
+        .into_iter()
+        .map(|(_, issue)| issue)
+        .filter(|issue| seen.insert(issue.clone()))
+        .collect()
+}
+
+/// Leaves out the lines that say only that this issue is closed, for a text to which such a line is added anyway.
+pub fn without_closing_line(text: &str, issue: u64) -> String {
+    let is_closing = |line: &str| {
+        line.trim_start_matches(['-', '*', ' ']).split_whitespace().count() <= 2
+            && closed_issues(line) == [format!("#{issue}")]
+    };
+    Vec::from_iter(text.lines().filter(|line| !is_closing(line))).join("\n")
+}
+
+/// Each reference that follows a closing word, with its offset.
+fn closings(text: &str) -> Vec<(usize, String)> {
     let mut closed = Vec::new();
-    let mut rest = commit_message;
+    let mut rest = text;
     while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
         let word;
         (word, rest) = split_while(&rest[start..], |c| c.is_ascii_alphanumeric());
@@ -79,7 +144,7 @@ pub fn closed_issues(commit_message: &str) -> Vec<String> {
         if CLOSING_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
             && (!gap.is_empty() || after.starts_with('#'))
         {
-            closed.extend(reference(after).filter(|found| seen.insert(found.clone())));
+            closed.extend(reference(after).map(|found| (text.len() - after.len(), found)));
         }
     }
     closed

@@ -7,11 +7,12 @@ use std::collections::HashMap;
 use html5gum::{StartTag, Token, Tokenizer};
 use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
 
-use super::{plain, split_while};
+use super::{Link, plain, split_while};
 
 /// Elements whose content a forge drops, or a browser does not show.
-const HIDING: &str = "applet audio canvas datalist dialog frameset head iframe math meter noembed noframes noscript nostyle \
-    object progress rp script select style svg template textarea title video xmp";
+const HIDING: &str = "audio frameset iframe math noembed noframes noscript nostyle object rp script style svg template textarea title video xmp";
+/// Forges drop these tags, and show what follows. Their author most likely talks about the element, so its name is kept.
+const DROPPED: &str = "applet body button canvas datalist dialog form head html label meter option progress select slot template";
 const HIDING_STYLES: &str =
     "display visibility opacity color font position clip overflow indent transform \\";
 /// A browser sees no markup in these. If they have some, it may end them at another place than we would.
@@ -32,6 +33,9 @@ pub(super) struct Page {
     pub(super) markdown: String,
     /// The words outside code and quotes. Invisible characters remain, because they break a mention.
     pub(super) prose: String,
+    pub(super) links: Vec<Link>,
+    /// Where a `template` is closed, it is markup and no word.
+    has_template: bool,
     /// What each open quote or list item puts before a line.
     margins: Vec<String>,
     /// Line ends that are due before the next text.
@@ -54,7 +58,8 @@ pub(super) struct Page {
 
 pub(super) fn read(markdown: &str) -> Page {
     let markdown = markdown.replace("\r\n", "\n").replace('\r', "\n");
-    let mut page = Page::default();
+    let mut page =
+        Page { has_template: markdown.to_ascii_lowercase().contains("</template"), ..Page::default() };
     let mut events =
         Parser::new_ext(&markdown, Options::ENABLE_TABLES | Options::ENABLE_FOOTNOTES).into_offset_iter();
     let mut text_end = 0;
@@ -73,7 +78,7 @@ pub(super) fn read(markdown: &str) -> Page {
             Event::Start(Tag::CodeBlock(kind)) => page.code_block(&kind, &plain(&content())),
             Event::Start(Tag::Image { dest_url, .. }) => {
                 content();
-                page.write(&format!("![]({})", address(&dest_url)));
+                page.image(&dest_url);
             }
             Event::Start(Tag::FootnoteDefinition(label)) => {
                 match page.footnotes.get_mut(&label.to_lowercase()) {
@@ -137,6 +142,20 @@ fn content<'a>(events: impl Iterator<Item = Event<'a>>) -> String {
 }
 
 impl Page {
+    /// Whether a tag or comment that was left open has hidden all that follows it.
+    pub(super) const fn loses_rest(&self) -> bool {
+        self.is_cut_off || !self.hidden.is_empty()
+    }
+
+    fn link(&mut self, url: &str, is_image: bool) {
+        self.links.extend(self.hidden.is_empty().then(|| Link { url: url.into(), is_image }));
+    }
+
+    fn image(&mut self, url: &str) {
+        self.link(url, true);
+        self.write(&format!("![]({})", address(url)));
+    }
+
     fn write(&mut self, text: &str) {
         if !self.hidden.is_empty() {
             return;
@@ -221,6 +240,11 @@ impl Page {
     fn end(&mut self, tag: TagEnd) {
         let (start, closing) = self.open.pop().unwrap_or_default();
         let is_empty_link = tag == TagEnd::Link && self.markdown[start..].trim_start().is_empty();
+        if let Some(url) =
+            closing.strip_prefix("](").and_then(|rest| rest.strip_suffix(')')).filter(|_| !is_empty_link)
+        {
+            self.link(url, false);
+        }
         self.write(if is_empty_link { "]()" } else { &closing });
         if matches!(tag, TagEnd::BlockQuote(_) | TagEnd::Item | TagEnd::FootnoteDefinition) {
             self.margins.pop();
@@ -291,7 +315,25 @@ impl Page {
                 _ => false,
             }
         });
-        if (hides || !self.hidden.is_empty() || is_among(HIDING, &name)) && !is_among(WITHOUT_END, &name) {
+        let attribute =
+            |key: &str| tag.attributes.get(key.as_bytes()).map(|value| String::from_utf8_lossy(value));
+        let is_tiny = ["width", "height"]
+            .into_iter()
+            .filter_map(attribute)
+            .any(|size| matches!(size.trim_end_matches("px"), "0" | "1"));
+        if let Some(url) = attribute("src").filter(|_| is_among("img video", &name) && !hides && !is_tiny) {
+            self.image(&url);
+        }
+        if is_among(DROPPED, &name)
+            && !hides
+            && self.hidden.is_empty()
+            && !(name == "template" && self.has_template)
+        {
+            self.write(&format!("`<{name}>`"));
+            self.hear(" ");
+        } else if (hides || !self.hidden.is_empty() || is_among(HIDING, &name))
+            && !is_among(WITHOUT_END, &name)
+        {
             self.hidden.push(name.into_owned());
         } else {
             self.html_quotes += usize::from(is_among(QUOTING, &name));
