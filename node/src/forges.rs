@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use stratavore_contributions::Setting;
 use stratavore_forge::{Address, Error, Forge, Kind, Login, Result};
-use stratavore_model::ProjectName;
 use stratavore_model::forge::{ForgeLogin, ForgeRecord};
+use stratavore_model::{ProjectName, State, VERSION_8};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 
@@ -24,6 +25,16 @@ pub(crate) fn connect(login: &ForgeLogin) -> Result<Arc<dyn Forge>> {
     let login =
         if app_id.is_empty() { Login::Token(secret) } else { Login::App { id: app_id, key_pem: secret } };
     stratavore_forge::connect(&Address { kind, api_url, repository, git_url }, &login)
+}
+
+pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
+    let forge = state.forge(project)?;
+    Some(Setting {
+        forge: forge.clone(),
+        base_branch: forge.base_branch(state).into(),
+        web_url: None,
+        is_version_8: state.is_version_at_least(VERSION_8),
+    })
 }
 
 impl Forges {

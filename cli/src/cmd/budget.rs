@@ -177,7 +177,7 @@ fn unit_name(usd: bool) -> String {
 }
 
 /// Parses an amount into whole tokens or, with `usd`, into millionths of a dollar.
-fn parse_amount(text: &str, usd: bool) -> Option<u64> {
+pub(super) fn parse_amount(text: &str, usd: bool) -> Option<u64> {
     let decimals = if usd { 6 } else { 0 };
     stratavore_settings::amount::parse_scaled(
         if usd { text.trim().trim_matches('$') } else { text },

@@ -1,5 +1,7 @@
 //! The `forge` command, which connects a project to the server that has its issues and pull requests.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,14 +11,14 @@ use stratavore_proto::v1::{ConnectForgeRequest, DisconnectForgeRequest, ListForg
 use super::launch::tuning::parse_tokens;
 use crate::app::App;
 use crate::args::value;
-use crate::errors::{OK, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::term::prompt;
 use crate::{client, complete, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ForgeArgs {
     #[command(subcommand)]
-    action: Option<Action>,
+    action: Option<Box<Action>>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -24,7 +26,7 @@ enum Action {
     /// Show the connected projects, and why one cannot read its forge.
     #[command(after_help = "Example:\n  stratavore forge list")]
     List,
-    /// Check a login's rights, create the label, and begin to poll. The token comes from a hidden prompt or stdin. Run it again to
+    /// Check a login's rights and the repository's rules, create the label, and begin to poll. The token comes from a hidden prompt or stdin. Run it again to
     /// replace the token.
     #[command(
         after_help = "Examples:\n  stratavore forge connect web\n  stratavore forge connect web --app-id 12345 <app.pem"
@@ -68,6 +70,9 @@ struct Rules {
     /// The budget of each new issue, in tokens. The default is 20M.
     #[arg(long, value_name = "N", value_parser = parse_tokens)]
     token_limit: Option<u64>,
+    /// The budget of each new issue in dollars, in place of one in tokens.
+    #[arg(long, value_name = "USD", value_parser = parse_dollars, conflicts_with = "token_limit")]
+    cost_limit: Option<u64>,
     /// How often in a row a failure of CI or a conflict wakes a session. The default is 3.
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
@@ -77,6 +82,9 @@ struct Rules {
     /// How long a draft waits for CI to begin, before it is marked ready without. The default is 2m.
     #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
     ci_wait: Option<Duration>,
+    /// How long after a push a job of CI without a result is overdue. The default is 2h.
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
+    ci_timeout: Option<Duration>,
     /// Let a user of the forge act, and be billed, as a person of the cluster. LOGIN= removes the link.
     #[arg(long, value_name = "LOGIN=PERSON", value_parser = value::parse_key_value)]
     link: Vec<(String, String)>,
@@ -89,38 +97,109 @@ struct Rules {
     /// Undo --bot.
     #[arg(long, value_name = "LOGIN")]
     no_bot: Vec<String>,
+    /// Let a job of CI not count. In its name, * stands for any text.
+    #[arg(long, value_name = "NAME")]
+    ignore_job: Vec<String>,
+    /// Undo --ignore-job.
+    #[arg(long, value_name = "NAME")]
+    no_ignore_job: Vec<String>,
+    /// Ask this user or ORGANIZATION/TEAM for a review when a pull request is ready. The default is the requester.
+    #[arg(long, value_name = "LOGIN")]
+    reviewer: Vec<String>,
+    /// Undo --reviewer.
+    #[arg(long, value_name = "LOGIN")]
+    no_reviewer: Vec<String>,
+    /// Put this label on each pull request.
+    #[arg(long, value_name = "NAME")]
+    pr_label: Vec<String>,
+    /// Undo --pr-label.
+    #[arg(long, value_name = "NAME")]
+    no_pr_label: Vec<String>,
+    /// Let new issues wait while so many pull requests are being made or wait for a review. 0 removes the cap.
+    #[arg(long, value_name = "N")]
+    max_open: Option<u32>,
+    /// What the names of new branches begin with. The default is stratavore/.
+    #[arg(long, value_name = "PREFIX")]
+    branch_prefix: Option<String>,
+    /// Sign commits with this private Ed25519 key of OpenSSH. The bot's account needs the public one.
+    #[arg(long, value_name = "FILE")]
+    signing_key: Option<PathBuf>,
+    /// Undo --signing-key.
+    #[arg(long, conflicts_with = "signing_key")]
+    no_signing_key: bool,
+    /// Add Signed-off-by to each commit.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    sign_off: Option<bool>,
+    /// Run the repository's git hooks before a commit. This is the default.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    hooks: Option<bool>,
+    /// When the author of a pull request asks for a fix, push it to their branch.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    push_to_author: Option<bool>,
+    /// Set the commit status stratavore/approval, which passes once somebody other than the requester has approved.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    second_approval: Option<bool>,
 }
 
-impl From<Rules> for ConnectForgeRequest {
-    fn from(rules: Rules) -> Self {
-        let Rules { project, label, token_limit, rounds, poll, ci_wait, link, linked_only, bot, no_bot } =
-            rules;
-        let [poll_ms, ci_wait_ms] =
-            [poll, ci_wait].map(|time| time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
-        let bots = bot
-            .into_iter()
-            .map(|login| (login, true))
-            .chain(no_bot.into_iter().map(|login| (login, false)))
-            .collect();
-        Self {
-            project,
-            label,
-            poll_ms,
-            ci_wait_ms,
-            rounds,
-            token_limit,
-            linked_only,
-            links: link.into_iter().collect(),
-            bots,
+fn parse_dollars(text: &str) -> std::result::Result<u64, &'static str> {
+    super::budget::parse_amount(text, true).filter(|amount| *amount > 0).ok_or("write it like 5 or 2.50")
+}
+
+fn changes(added: Vec<String>, removed: Vec<String>) -> BTreeMap<String, bool> {
+    added.into_iter().map(|name| (name, true)).chain(removed.into_iter().map(|name| (name, false))).collect()
+}
+
+fn read_key(path: PathBuf) -> Result<String> {
+    let unreadable = |why: String| {
+        Failure::usage(format!("cannot read the signing key {}", path.display()))
+            .cause(why)
+            .advise("make one: ssh-keygen -t ed25519 -N '' -f bot-key")
+    };
+    let content = std::fs::read(&path).map_err(|error| unreadable(error.to_string()))?;
+    let text = stratavore_settings::file::decode(&content).ok().filter(|text| !text.trim().is_empty());
+    text.ok_or_else(|| unreadable("it is empty, or no text".into()))
+}
+
+impl TryFrom<Rules> for ConnectForgeRequest {
+    type Error = Failure;
+
+    fn try_from(rules: Rules) -> Result<Self> {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Ok(Self {
+            project: rules.project,
+            label: rules.label,
+            poll_ms: rules.poll.map(millis),
+            ci_wait_ms: rules.ci_wait.map(millis),
+            ci_timeout_ms: rules.ci_timeout.map(millis),
+            rounds: rules.rounds,
+            token_limit: rules.token_limit,
+            micro_usd_limit: rules.cost_limit,
+            linked_only: rules.linked_only,
+            links: rules.link.into_iter().collect(),
+            bots: changes(rules.bot, rules.no_bot),
+            ignored_jobs: changes(rules.ignore_job, rules.no_ignore_job),
+            reviewers: changes(rules.reviewer, rules.no_reviewer),
+            labels: changes(rules.pr_label, rules.no_pr_label),
+            open_max: rules.max_open,
+            branch_prefix: rules.branch_prefix,
+            signing_key: rules
+                .signing_key
+                .map(read_key)
+                .transpose()?
+                .or_else(|| rules.no_signing_key.then(String::new)),
+            signs_off: rules.sign_off,
+            runs_hooks: rules.hooks,
+            pushes_to_author: rules.push_to_author,
+            wants_second_approval: rules.second_approval,
             ..Self::default()
-        }
+        })
     }
 }
 
 pub(crate) async fn run(app: &App, args: ForgeArgs) -> Result<ExitCode> {
-    match args.action.unwrap_or(Action::List) {
+    match args.action.map_or(Action::List, |action| *action) {
         Action::List => {}
-        Action::Set(rules) => return connect(app, "change the forge's settings", rules.into()).await,
+        Action::Set(rules) => return connect(app, "change the forge's settings", rules.try_into()?).await,
         Action::Connect { app_id, kind, api_url, rules } => {
             app.client()?;
             let secret = Some(super::secrets::read_value("The bot's token").await?);
@@ -128,7 +207,7 @@ pub(crate) async fn run(app: &App, args: ForgeArgs) -> Result<ExitCode> {
             return connect(
                 app,
                 "connect the forge",
-                ConnectForgeRequest { secret, app_id, kind, api_url, ..rules.into() },
+                ConnectForgeRequest { secret, app_id, kind, api_url, ..rules.try_into()? },
             )
             .await;
         }

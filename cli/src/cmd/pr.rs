@@ -77,7 +77,7 @@ async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
     }
     view::forge::print_pull(app.output(), &pull)?;
     match pull.state.as_str() {
-        "working" | "draft" | "ready" | "merged" => OK,
+        "working" | "draft" | "ready" | "resting" | "merged" => OK,
         "stuck" => Err(Failure::new(Exit::Conflict, format!("the work of {name} needs a person"))
             .cause(one_line(&pull.detail))
             .advise("stratavore inbox")),

@@ -70,6 +70,18 @@ struct ForgeJson {
     links: BTreeMap<String, String>,
     bots: Vec<String>,
     problem: Option<String>,
+    micro_usd_limit: Option<u64>,
+    ci_timeout_ms: u64,
+    ignored_jobs: Vec<String>,
+    branch_prefix: String,
+    reviewers: Vec<String>,
+    labels: Vec<String>,
+    open_max: Option<u32>,
+    signs_off: bool,
+    runs_hooks: bool,
+    pushes_to_author: bool,
+    wants_second_approval: bool,
+    signing_fingerprint: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -81,39 +93,58 @@ struct ConnectionJson<'a> {
 }
 
 fn forge_json(forge: &Forge) -> ForgeJson {
-    let Forge {
-        project,
-        kind: forge,
-        api_url,
-        repository,
-        login,
-        label,
-        poll_ms,
-        ci_wait_ms,
-        rounds,
-        token_limit,
-        linked_only,
-        links,
-        bots,
-        problem,
-    } = forge.clone();
-    let problem = non_empty(&problem);
+    let forge = forge.clone();
     ForgeJson {
-        project,
-        forge,
-        api_url,
-        repository,
-        login,
-        label,
-        poll_ms,
-        ci_wait_ms,
-        rounds,
-        token_limit,
-        linked_only,
-        links,
-        bots,
-        problem,
+        forge: forge.kind,
+        problem: non_empty(&forge.problem),
+        signing_fingerprint: non_empty(&forge.signing_fingerprint),
+        project: forge.project,
+        api_url: forge.api_url,
+        repository: forge.repository,
+        login: forge.login,
+        label: forge.label,
+        poll_ms: forge.poll_ms,
+        ci_wait_ms: forge.ci_wait_ms,
+        rounds: forge.rounds,
+        token_limit: forge.token_limit,
+        linked_only: forge.linked_only,
+        links: forge.links,
+        bots: forge.bots,
+        micro_usd_limit: forge.micro_usd_limit,
+        ci_timeout_ms: forge.ci_timeout_ms,
+        ignored_jobs: forge.ignored_jobs,
+        branch_prefix: forge.branch_prefix,
+        reviewers: forge.reviewers,
+        labels: forge.labels,
+        open_max: forge.open_max,
+        signs_off: forge.signs_off,
+        runs_hooks: forge.runs_hooks,
+        pushes_to_author: forge.pushes_to_author,
+        wants_second_approval: forge.wants_second_approval,
     }
+}
+
+fn describe_commits(forge: &Forge) -> String {
+    let parts = [
+        Some(format!(
+            "on {}SESSION, {} hooks",
+            forge.branch_prefix,
+            if forge.runs_hooks { "with" } else { "without" }
+        )),
+        forge.signs_off.then(|| "signed off".into()),
+        non_empty(&forge.signing_fingerprint).map(|key| format!("signed with {key}")),
+        forge.pushes_to_author.then(|| "or on the branch of an author who asks".into()),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+}
+
+fn describe_reviews(forge: &Forge) -> String {
+    let parts = [
+        Some(format!("by {}", non_empty(&forge.reviewers.join(", ")).as_deref().unwrap_or("the requester"))),
+        forge.wants_second_approval.then(|| "a status asks for a second person".into()),
+        forge.open_max.map(|count| format!("at most {count} waiting at once")),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join("; ")
 }
 
 fn print_fields<const N: usize>(fields: [(&str, &str); N]) -> Result<()> {
@@ -144,14 +175,19 @@ pub(crate) fn print_connection(output: Output, done: &ConnectForgeResponse) -> R
             ConnectionJson { forge: forge_json(&forge), webhook_url, webhook_secret },
         ));
     }
-    let [poll, ci_wait] = [forge.poll_ms, forge.ci_wait_ms].map(|ms| time::format_duration(ms.cast_signed()));
+    let budget = forge.micro_usd_limit.map_or_else(
+        || format!("{} tokens", forge.token_limit),
+        |limit| format!("{} USD", super::spending::format_dollars(limit).trim_start_matches('$')),
+    );
+    let [poll, ci_wait, ci_timeout] = [forge.poll_ms, forge.ci_wait_ms, forge.ci_timeout_ms]
+        .map(|ms| time::format_duration(ms.cast_signed()));
     let links = Vec::from_iter(forge.links.iter().map(|(login, person)| format!("{login}={person}")));
     print_fields([
         ("repository", &format!("{} ({})", forge.repository, forge.kind)),
         (
             "starts work",
             &format!(
-                "the label {}, or a comment with @{}",
+                "the label {}, or assigning or mentioning @{}",
                 forge.label,
                 forge.login.trim_end_matches("[bot]")
             ),
@@ -162,8 +198,15 @@ pub(crate) fn print_connection(output: Output, done: &ConnectForgeResponse) -> R
         ),
         ("links", &links.join(", ")),
         ("bots", &forge.bots.join(", ")),
-        ("each issue", &format!("at most {} tokens, and {} rounds for CI", forge.token_limit, forge.rounds)),
-        ("polls", &format!("every {poll}; a draft waits {ci_wait} for CI to begin")),
+        ("each issue", &format!("at most {budget}, and {} rounds for CI", forge.rounds)),
+        ("commits", &describe_commits(&forge)),
+        ("reviews", &describe_reviews(&forge)),
+        ("labels", &forge.labels.join(", ")),
+        ("ignored jobs", &forge.ignored_jobs.join(", ")),
+        (
+            "polls",
+            &format!("every {poll}; a draft waits {ci_wait} for CI to begin, and {ci_timeout} for its end"),
+        ),
         (
             "webhook",
             &webhook_url

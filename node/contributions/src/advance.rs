@@ -1,19 +1,23 @@
 //! Decides what a contribution needs of the cluster next: a run of its session, a question to a person, or nothing (rules G5 and G6).
 
-use stratavore_forge::text;
+use stratavore_forge::{Update, text};
 use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ContributionState;
 
-use crate::contribution::{Cause, Contribution, Message, ObstacleKind};
+use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed, Rest};
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
-use crate::messages;
+use crate::messages::{self, for_forge, for_model};
 
 impl Contribution {
     /// With the same facts, a second call changes and orders nothing, except to stop a run. `refusal` is the cluster's answer to
     /// the orders of a call without it.
     pub(crate) fn advance(&mut self, facts: &Facts, setting: &Setting, refusal: Option<&str>) -> Orders {
         let mut orders = Orders::default();
-        facts.session.iter().for_each(|session| self.take_stock(session));
+        // Its session may work for another contribution by now.
+        if self.notes.outbox.has_taken_leave && !self.is_open() {
+            return orders;
+        }
+        facts.session.iter().for_each(|session| self.take_stock(session, setting));
         if let Some(answer) = &facts.answer {
             orders.withdraws = true;
             self.take_answer(answer);
@@ -23,11 +27,14 @@ impl Contribution {
         });
         let stage = facts.stage();
         self.notes.obstacle.take_if(|obstacle| obstacle.stage.as_ref().is_some_and(|was| *was != stage));
-        if self.is_open() && self.notes.obstacle.is_none() {
+        if self.is_stopped() {
+            orders.stops = facts.session.as_ref().is_some_and(|session| session.is_woken);
+        } else if self.is_open() && self.notes.obstacle.is_none() {
             self.drive(facts, setting, &mut orders);
         }
         if self.is_open() {
-            self.show(facts, &orders);
+            self.show(facts, setting, &orders);
+            self.ask_for_reviews(setting);
         } else {
             self.wind_up(facts, &mut orders);
         }
@@ -35,9 +42,39 @@ impl Contribution {
         orders
     }
 
-    fn take_stock(&mut self, session: &Session) {
+    fn take_stock(&mut self, session: &Session, setting: &Setting) {
+        let rules = &setting.forge.rules;
+        if self.revision == 0 && self.notes.follows.is_some() {
+            self.notes.examined = session.stage();
+        }
+        if self.status.pushed.is_empty() && !self.status.branch.starts_with(rules.branch_prefix()) {
+            self.status.branch = format!("{}{}", rules.branch_prefix(), session.name);
+        }
+        if self.notes.requester.is_empty()
+            && self.status.number == 0
+            && let Some((login, _)) = rules.links.iter().find(|(_, person)| **person == session.person)
+        {
+            self.notes.requester.clone_from(login);
+        }
+        if self.is_requested() {
+            self.notes.rest = None;
+        }
+        if self.notes.spent_budget.take_if(|spent| *spent != session.budget).is_some()
+            && session.is_out_of_budget
+            && self.notes.obstacle.is_some()
+            && !self.is_stopped()
+        {
+            let cause = Cause::Person {
+                person: session.person.clone(),
+                name: self.notes.requester.clone(),
+                thread: None,
+            };
+            self.go_on(format!("budget-{}", crate::marker::digest(&session.stage())), cause);
+        }
+        self.relay_question(session, setting);
         let report = &mut self.notes.report;
         report.session.clone_from(&session.name);
+        report.minutes = session.minutes;
         if self.status.title.is_empty() {
             self.status.title = text::plain(&session.title);
         }
@@ -49,54 +86,121 @@ impl Contribution {
         }
     }
 
+    /// Shows on the forge what a run that the forge has started asks in the inbox.
+    fn relay_question(&mut self, session: &Session, setting: &Setting) {
+        let question = session.question.as_ref().filter(|_| session.is_woken && session.is_guarded);
+        if question.map(|question| &question.id) == self.notes.relayed.as_ref().map(|relayed| &relayed.id) {
+            return;
+        }
+        self.notes.relayed = question.map(|question| Relayed {
+            id: question.id.clone(),
+            is_permission: question.is_permission,
+            is_answered: false,
+        });
+        if let Some(question) = question {
+            self.say(
+                self.thread(),
+                format!("question-{}", question.id),
+                for_forge::question(question, setting),
+            );
+        }
+    }
+
     fn take_answer(&mut self, answer: &Answer) {
         if answer.choice == messages::LEAVE {
             return;
         }
         // If the same obstacle comes again, it is asked about again.
         let asked = std::mem::take(&mut self.notes.asked);
-        let head = &self.notes.head;
-        let kind =
-            self.notes.obstacle.take_if(|obstacle| obstacle.key(head) == asked).map(|obstacle| obstacle.kind);
-        let text = match &kind {
-            _ if answer.choice.is_empty() => answer.text.as_str(),
-            Some(ObstacleKind::Unfinished) => messages::GO_ON,
-            _ => "",
-        };
-        (self.notes.rounds, self.notes.attempts) = (0, 0);
-        match kind {
-            Some(ObstacleKind::PassOn) if text.is_empty() => {
+        let obstacle =
+            self.notes.obstacle.as_ref().filter(|obstacle| obstacle.key(&self.notes.head) == asked);
+        let id = answer.question.clone();
+        let cause =
+            Cause::Person { person: answer.person.clone(), name: answer.person.clone(), thread: None };
+        match obstacle.map(|obstacle| obstacle.kind.clone()) {
+            kind if answer.choice.is_empty() => {
+                // The person's own words take the place of what waits to be passed on.
+                self.notes
+                    .waiting
+                    .retain(|message| !message.is_from_forge || kind != Some(ObstacleKind::PassOn));
+                return self.queue(Message {
+                    id,
+                    cause,
+                    text: answer.text.clone(),
+                    is_from_forge: false,
+                    expects_change: true,
+                });
+            }
+            None => return,
+            Some(ObstacleKind::PassOn) => {
                 self.notes.waiting.iter_mut().for_each(|message| message.is_from_forge = false)
             }
-            // The person's own words take its place.
-            Some(ObstacleKind::PassOn) => self.notes.waiting.retain(|message| !message.is_from_forge),
-            _ if !text.is_empty() => {}
             Some(ObstacleKind::Approval(digests)) => {
-                (self.notes.approved, self.notes.examined) = (digests, String::new())
+                self.notes.approved = digests;
+                self.notes.examined.clear();
             }
-            Some(ObstacleKind::Head) if self.notes.waiting.is_empty() => self.look_at_head_again(),
-            Some(ObstacleKind::Refusal) if self.notes.waiting.is_empty() => self.notes.examined.clear(),
-            _ => {}
+            Some(_) => _ = self.retry(id, cause),
         }
-        if !text.is_empty() {
-            let cause =
-                Cause::Person { person: answer.person.clone(), name: answer.person.clone(), thread: 0 };
-            self.queue(Message {
-                id: answer.question.clone(),
-                cause,
-                text: text.into(),
-                is_from_forge: false,
-            });
-        }
+        self.start_afresh();
     }
 
-    const fn is_requested(&self) -> bool {
+    fn start_afresh(&mut self) {
+        self.notes.obstacle = None;
+        self.notes.rest = None;
+        self.notes.rounds = 0;
+        self.notes.attempts = 0;
+        self.notes.retries += 1;
+    }
+
+    fn go_on(&mut self, id: String, cause: Cause) {
+        let expects_change = self.notes.answering.as_ref().is_none_or(|message| message.expects_change);
+        self.queue(Message { id, cause, text: messages::GO_ON.into(), is_from_forge: false, expects_change });
+    }
+
+    /// Returns whether there is anything to try again.
+    pub(crate) fn retry(&mut self, id: String, cause: Cause) -> bool {
+        let is_idle = self.notes.waiting.is_empty();
+        match self.notes.obstacle.as_ref().map(|obstacle| &obstacle.kind) {
+            Some(ObstacleKind::Approval(_) | ObstacleKind::PassOn) => {
+                return self.notes.rest.take().is_some();
+            }
+            Some(ObstacleKind::Unfinished) => self.go_on(id, cause),
+            Some(ObstacleKind::Silence) if is_idle => self.go_on(id, cause),
+            Some(ObstacleKind::Refusal) if is_idle => self.notes.examined.clear(),
+            None if self.is_stopped()
+                && is_idle
+                && (self.notes.answering.is_some() || self.status.pushed.is_empty()) =>
+            {
+                self.go_on(id, cause)
+            }
+            Some(ObstacleKind::Head) | None
+                if is_idle && self.notes.answering.is_none() && self.status.number > 0 =>
+            {
+                let reruns = self.rerun();
+                if !reruns && self.status.state == ContributionState::Ready {
+                    return false;
+                }
+                if !reruns {
+                    self.look_at_head_again();
+                }
+            }
+            None if !self.is_stopped() => return false,
+            _ => {}
+        }
+        // No obstacle has this key, so the question in the inbox is withdrawn, and asked anew if need be.
+        self.notes.asked = "retried".into();
+        self.start_afresh();
+        true
+    }
+
+    pub(crate) const fn is_requested(&self) -> bool {
         self.requests != self.notes.requests_served
     }
 
     /// Whether the session's files are to be looked at now. A person's request also publishes unfinished work.
     pub(crate) fn needs_examination(&self, session: &Session) -> bool {
         self.is_open()
+            && !self.is_stopped()
             && match session.activity {
                 Activity::Queued | Activity::Working | Activity::Asking => false,
                 Activity::Running | Activity::Failed(_) => self.is_requested(),
@@ -112,20 +216,28 @@ impl Contribution {
                 None if self.notes.waiting.is_empty() => {
                     self.end(ContributionState::Closed, messages::LOST_BEFORE_START)
                 }
+                None if facts.is_at_cap => {}
                 None => self.deliver(None, orders),
-                Some(_) if self.thread() == 0 => self.end(ContributionState::Closed, messages::NO_SESSION),
+                Some(_) if self.thread().is_none() => {
+                    self.end(ContributionState::Closed, messages::NO_SESSION)
+                }
                 // After a restore, the hosts need a while to send it again.
                 Some(_) if self.notes.waiting.is_empty() => {}
                 Some(_) => self.block(ObstacleKind::Silence, messages::NO_SESSION, ""),
             };
         };
-        let has_person = self.notes.waiting.iter().any(|message| message.cause.is_person());
+        let has_person = self.has_person_waiting();
+        // The reply to a relayed question is a message like any other, which is delivered once. So the turn that waits for it must end.
+        orders.stops =
+            session.is_woken && self.notes.relayed.as_ref().is_some_and(|question| question.is_answered);
         match &session.activity {
             // What it has done is published before it gets more to do.
             _ if self.needs_examination(session) => return,
             Activity::Queued | Activity::Working | Activity::Asking | Activity::Running => return,
             Activity::Failed(reason) if self.notes.examined != session.stage() && !has_person => {
-                return self.block(ObstacleKind::Unfinished, reason, "");
+                self.notes.spent_budget = session.is_out_of_budget.then_some(session.budget);
+                let reason = self.notes.spent_budget.map_or_else(|| reason.clone(), messages::spent);
+                return self.block(ObstacleKind::Unfinished, &reason, "");
             }
             _ => {}
         }
@@ -166,7 +278,21 @@ impl Contribution {
     }
 
     fn deliver(&mut self, session: Option<&Session>, orders: &mut Orders) {
-        let messages = std::mem::take(&mut self.notes.waiting);
+        let mut messages = std::mem::take(&mut self.notes.waiting);
+        let is_guarded = session.is_none_or(|session| session.is_guarded);
+        if let Some(last) = messages.last_mut().filter(|last| is_guarded || last.is_from_forge) {
+            last.text = messages::paragraphs([
+                std::mem::take(&mut last.text),
+                for_model::remarks(std::mem::take(&mut self.notes.remarks)),
+            ]);
+        }
+        let is_by_author = |message: &Message| match &message.cause {
+            Cause::Person { name, thread: Some(_), .. } => Some(name) == self.notes.author.as_ref(),
+            _ => self.notes.pushes_to_author,
+        };
+        self.notes.pushes_to_author = self.status.pushed.is_empty() && messages.iter().all(is_by_author);
+        // Whoever asks on their pull request means its present state.
+        self.notes.merges_base |= self.notes.target.is_some();
         orders.run = session.is_none_or(|session| !session.is_live).then(|| self.run(session, &messages));
         let asker = messages.iter().rfind(|message| message.cause.is_person()).or_else(|| messages.last());
         self.notes.answering = asker.map(|message| Message { text: String::new(), ..message.clone() });
@@ -190,28 +316,61 @@ impl Contribution {
             is_guarded,
             merges_base: std::mem::take(&mut self.notes.merges_base)
                 || messages.iter().any(|message| message.cause == Cause::Conflict),
-            subject: messages::subject(self, messages),
+            subject: for_forge::subject(self, messages),
             requester: asker.map_or(&self.notes.requester, |(_, name)| name).clone(),
         }
     }
 
-    fn show(&mut self, facts: &Facts, orders: &Orders) {
+    fn ask_for_reviews(&mut self, setting: &Setting) {
+        if self.status.state != ContributionState::Ready {
+            return;
+        }
+        let mut reviewers = std::mem::take(&mut self.notes.rereviewers);
+        if !std::mem::replace(&mut self.notes.outbox.has_asked_for_review, true) {
+            let named = &setting.forge.rules.reviewers;
+            reviewers.extend(named.iter().cloned().chain(self.owner(setting).filter(|_| named.is_empty())));
+        }
+        for reviewer in reviewers {
+            self.notes.outbox.add(Update::RequestReview { number: self.status.number, reviewer });
+        }
+    }
+
+    /// The requester, if that is a person with an account of their own.
+    pub(crate) fn owner(&self, setting: &Setting) -> Option<String> {
+        let login = &self.notes.requester;
+        (!login.is_empty()
+            && !login.ends_with("[bot]")
+            && !login.eq_ignore_ascii_case(&setting.forge.login.name))
+        .then(|| login.to_lowercase())
+    }
+
+    fn show(&mut self, facts: &Facts, setting: &Setting, orders: &Orders) {
         use ContributionState::{Draft, Ready, Stuck, Working};
         let (notes, session) = (&self.notes, facts.session.as_ref());
         let is_examining = session.is_some_and(|session| self.needs_examination(session));
+        let resting = if setting.is_version_8 { ContributionState::Resting } else { Draft };
+        if let Some(Rest::StoppedBy(login)) = &notes.rest {
+            self.status.state = resting;
+            self.status.detail = format!("the work was stopped by {login}");
+            return;
+        }
         let (state, detail) = match (&notes.obstacle, session.map(|session| &session.activity)) {
             (Some(obstacle), _) if !is_examining => (Stuck, obstacle.reason.as_str()),
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
+            (_, None) if facts.is_at_cap => (Working, messages::AT_CAP),
             (_, None) => (Stuck, messages::NO_SESSION),
             (_, Some(Activity::Queued)) => (Working, messages::QUEUED),
             (_, Some(Activity::Asking)) => (Working, messages::ASKING),
             (_, Some(Activity::Working)) => (Working, ""),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),
+            _ if self.status.pushed.is_empty() && notes.rest.is_some() => (resting, messages::ANSWERED),
             _ if self.status.pushed.is_empty() => (Working, messages::NOTHING_YET),
             _ if self.status.number == 0 => (Working, notes.problem.as_str()),
             _ if notes.head.conflicts => (Draft, "it conflicts with its base"),
-            _ if notes.head.is_red => (Draft, "CI has failed"),
-            _ if !notes.head.is_green => (Draft, "waits for CI"),
+            _ if notes.head.ci.has_failed() => (Draft, "CI has failed"),
+            _ if !notes.head.ci.has_passed() => {
+                (Draft, notes.head.ci.alert.as_deref().unwrap_or("waits for CI"))
+            }
             _ => (if notes.outbox.is_marked_ready { Ready } else { Draft }, notes.problem.as_str()),
         };
         (self.status.state, self.status.detail) = (state, detail.into());
@@ -225,25 +384,33 @@ impl Contribution {
         let is_busy = session.is_some_and(|session| session.activity == Activity::Working);
         if !orders.stops && !is_busy && !std::mem::replace(&mut self.notes.outbox.has_taken_leave, true) {
             let has_leftovers = session.is_some_and(|session| session.stage() != self.notes.examined);
-            let farewell = messages::farewell(self, has_leftovers);
+            let farewell = for_forge::farewell(self, has_leftovers);
             // Without a pull request, the status comment says it.
-            self.say(self.status.number, format!("end-{}", self.status.state.as_str()), farewell);
+            self.say(self.pull_request(), format!("end-{}", self.status.state.as_str()), farewell);
             (self.notes.waiting, self.notes.answering) = (Vec::new(), None);
         }
     }
 
     fn announce_obstacle(&mut self, facts: &Facts, setting: &Setting, orders: &mut Orders) {
         self.notes.obstacle.iter_mut().for_each(|obstacle| obstacle.stage = Some(facts.stage()));
-        let key =
-            self.notes.obstacle.as_ref().map(|obstacle| obstacle.key(&self.notes.head)).unwrap_or_default();
+        let obstacle = self.notes.obstacle.clone().filter(|_| !self.is_stopped());
+        let key = obstacle.as_ref().map(|obstacle| obstacle.key(&self.notes.head)).unwrap_or_default();
         if key == self.notes.asked {
             return;
         }
         orders.withdraws = true;
-        if let Some(obstacle) = self.notes.obstacle.clone() {
+        if let Some(obstacle) = obstacle {
             orders.asks = Some(messages::question(self, &obstacle));
-            self.say(self.thread(), format!("stuck-{key}"), messages::stuck(self, &obstacle, setting));
+            self.say(self.thread(), self.obstacle_comment(&key), for_forge::stuck(self, &obstacle, setting));
         }
         self.notes.asked = key;
+    }
+
+    /// The key of the comment about the obstacle with this key. Whoever has it try again hears how that has ended.
+    pub(crate) fn obstacle_comment(&self, key: &str) -> String {
+        match self.notes.retries {
+            0 => format!("stuck-{key}"),
+            retries => format!("stuck-{key}-{retries}"),
+        }
     }
 }

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use stratavore_model::forge::{ContributionRecord, ContributionState, ContributionStatus};
+use stratavore_forge::{ThreadId, Time};
+use stratavore_journal::publishing::CommitRules;
+use stratavore_model::forge::{ContributionRecord, ContributionState, ContributionStatus, ReviewSummary};
 use uuid::Uuid;
 
-use crate::event_reader::Heard;
-use crate::facts::Cost;
+use crate::ci::Ci;
+use crate::events::Heard;
+use crate::facts::{Budget, Cost, Setting};
 use crate::marker::digest;
 use crate::messages;
 use crate::outbox::Outbox;
@@ -29,18 +32,36 @@ pub struct Contribution {
     pub notes: Notes,
 }
 
-/// What the leader remembers of a contribution. Later releases read this, so a field keeps its name and meaning.
+/// What the leader remembers of a contribution. Later releases read this, so a change needs a migration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notes {
     /// `status.issue` is somebody's pull request, whose branch is the base.
-    pub(crate) is_about_pull: bool,
+    pub(crate) is_about_pull_request: bool,
+    /// The branch into which that goes.
+    pub(crate) target: Option<String>,
+    /// Its author, if what they ask for may be pushed to it.
+    pub(crate) author: Option<String>,
+    /// Only they have asked for the present run.
+    pub(crate) pushes_to_author: bool,
+    /// It was asked for on a thread that was closed already.
+    pub(crate) began_closed: bool,
+    pub(crate) began_ms: u64,
+    /// The ended contribution whose session it has taken over.
+    pub(crate) follows: Option<String>,
+    /// The text of `status.issue` that a writer has vouched for.
+    pub(crate) admitted: Option<Admitted>,
     pub(crate) requester: String,
     /// The one that the label has named.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub profile: String,
-    /// By the number of the issue or pull request.
-    pub(crate) heard: BTreeMap<u64, Heard>,
+    /// The events that have asked for something.
+    pub(crate) heard: BTreeMap<ThreadId, Heard>,
+    /// The events that have become `remarks`.
+    pub(crate) noted: BTreeMap<ThreadId, Heard>,
+    /// A *remark* is what a writer has said without addressing the bot. It wakes nobody, and goes with the next message.
+    pub(crate) remarks: Vec<String>,
+    pub(crate) rest: Option<Rest>,
     pub(crate) waiting: Vec<Message>,
     /// The last message that the session was given, without its text, until the answer is published.
     pub(crate) answering: Option<Message>,
@@ -58,15 +79,55 @@ pub struct Notes {
     /// Digests of what a person has allowed to be pushed.
     pub(crate) approved: BTreeSet<String>,
     pub(crate) head: Head,
+    /// The newest commits that the cluster has set out to push. Only they may be replaced (rule G2).
+    pub(crate) own_commits: Vec<String>,
+    /// By pushed head, the session's own id of it.
+    pub(crate) sources: BTreeMap<String, String>,
+    /// The session's own id of what was published last elsewhere: on an author's branch, or by the contribution that this follows.
+    pub(crate) published_elsewhere: Option<String>,
+    /// The head that the last push has set out to replace.
+    pub(crate) replaced: Option<String>,
+    /// Why the session must undo its rewrite of the branch.
+    pub(crate) refused_rewrite: Option<String>,
+    /// The commits that a writer other than the requester has approved.
+    pub(crate) approved_commits: BTreeSet<String>,
+    /// Who has requested changes, and is asked again when those are ready.
+    pub(crate) rereviewers: BTreeSet<String>,
 
     pub(crate) obstacle: Option<Obstacle>,
     /// The key of the obstacle that the inbox has or had.
     pub(crate) asked: String,
+    /// How often a person has had it try again.
+    pub(crate) retries: u32,
+    /// The budget that has run out. Any other lets the work go on.
+    pub(crate) spent_budget: Option<Budget>,
+    pub(crate) relayed: Option<Relayed>,
     /// Why the last attempt at git or at a write has failed. It is tried again.
     pub(crate) problem: String,
 
     pub(crate) report: Report,
     pub(crate) outbox: Outbox,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Admitted {
+    pub(crate) digest: String,
+    pub(crate) at: Time,
+}
+
+/// Why nothing happens until a person speaks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Rest {
+    Answered,
+    StoppedBy(String),
+}
+
+/// The question of the running session that is shown on the forge.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Relayed {
+    pub(crate) id: String,
+    pub(crate) is_permission: bool,
+    pub(crate) is_answered: bool,
 }
 
 /// The newest commit of the pull request, and what is known about it.
@@ -76,9 +137,7 @@ pub(crate) struct Head {
     pub(crate) commit: String,
     pub(crate) previous: String,
     pub(crate) since_ms: u64,
-    pub(crate) is_green: bool,
-    /// Whether the failure of CI has been acted on.
-    pub(crate) is_red: bool,
+    pub(crate) ci: Ci,
     pub(crate) conflicts: bool,
 }
 
@@ -90,6 +149,15 @@ pub(crate) struct Report {
     /// In Markdown, like `checks`.
     pub(crate) story: String,
     pub(crate) checks: String,
+    pub(crate) title: Option<String>,
+    /// The change settles only a part of its issue.
+    pub(crate) is_partial: bool,
+    /// In Markdown.
+    pub(crate) images: Vec<String>,
+    /// Digests of the host's notes that people have been told.
+    pub(crate) told: BTreeSet<String>,
+    /// See [`crate::Session::minutes`].
+    pub(crate) minutes: u64,
     pub(crate) cost: Cost,
     /// Meters are deleted after a month, so `cost` adds up what they have gained.
     pub(crate) metered: Cost,
@@ -103,15 +171,18 @@ pub(crate) struct Message {
     pub(crate) text: String,
     /// It needs a guarded session, until a person passes it on (rule G5).
     pub(crate) is_from_forge: bool,
+    /// It is no conversation, so a turn that changes nothing must say why.
+    #[serde(default)]
+    pub(crate) expects_change: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Cause {
-    /// `person` is a user of the cluster, and `name` is how commits call them. `thread` is 0 for the inbox.
+    /// `person` is a user of the cluster, and `name` is how commits call them. `thread` is `None` for the inbox.
     Person {
         person: String,
         name: String,
-        thread: u64,
+        thread: Option<ThreadId>,
     },
     Ci,
     /// The base must be merged.
@@ -159,20 +230,6 @@ impl Obstacle {
     }
 }
 
-impl Notes {
-    #[must_use]
-    pub fn to_json(&self) -> String {
-        // Strings and numbers cannot fail.
-        serde_json::to_string(self).unwrap_or_default()
-    }
-
-    /// # Errors
-    /// A later release has written them. Going on without them would repeat what they remember.
-    pub fn from_json(json: &str) -> serde_json::Result<Self> {
-        if json.is_empty() { Ok(Self::default()) } else { serde_json::from_str(json) }
-    }
-}
-
 impl Contribution {
     /// # Errors
     /// As [`Notes::from_json`].
@@ -184,7 +241,7 @@ impl Contribution {
             requests: row.requests,
             is_scheduled: !row.schedule.is_empty(),
             status: row.status.clone(),
-            notes: Notes::from_json(&row.notes)?,
+            notes: Notes::from_json(&row.notes, row.status.issue)?,
         })
     }
 
@@ -192,9 +249,79 @@ impl Contribution {
         self.status.state.is_open()
     }
 
-    /// Where it speaks on the forge; 0 if nowhere yet.
-    pub(crate) const fn thread(&self) -> u64 {
-        if self.status.number > 0 { self.status.number } else { self.status.issue }
+    #[must_use]
+    pub const fn is_stopped(&self) -> bool {
+        matches!(self.notes.rest, Some(Rest::StoppedBy(_)))
+    }
+
+    /// Where it was asked for.
+    pub(crate) fn origin(&self) -> Option<ThreadId> {
+        let id = if self.notes.is_about_pull_request { ThreadId::pull_request } else { ThreadId::issue };
+        (self.status.issue > 0).then(|| id(self.status.issue))
+    }
+
+    pub(crate) fn pull_request(&self) -> Option<ThreadId> {
+        (self.status.number > 0).then(|| ThreadId::pull_request(self.status.number))
+    }
+
+    /// Where it speaks on the forge.
+    pub(crate) fn thread(&self) -> Option<ThreadId> {
+        self.pull_request().or_else(|| self.origin())
+    }
+
+    pub(crate) fn has_person_waiting(&self) -> bool {
+        self.notes.waiting.iter().any(|message| message.cause.is_person())
+    }
+
+    pub(crate) fn pushed_from(&self) -> Option<&String> {
+        let pushed = &self.status.pushed;
+        if pushed.is_empty() {
+            self.notes.published_elsewhere.as_ref()
+        } else {
+            self.notes.sources.get(pushed).or(Some(pushed))
+        }
+    }
+
+    /// Without the author, whom the forge knows.
+    #[must_use]
+    pub fn commit_rules(&self, setting: &Setting) -> CommitRules {
+        let has_branch = !self.status.pushed.is_empty();
+        CommitRules {
+            author: None,
+            signs_off: setting.forge.rules.signs_off,
+            runs_hooks: !setting.forge.rules.skips_hooks,
+            may_rewrite: has_branch && self.notes.refused_rewrite.is_none(),
+            pushed_from: self.pushed_from().cloned(),
+            follows_base: !has_branch && self.origin().is_some(),
+            target: self.notes.target.clone(),
+        }
+    }
+
+    /// Whether so many others are being made or wait for a review that this one must not begin. Those that were asked for earlier go first.
+    pub(crate) fn is_at_cap(
+        &self,
+        setting: &Setting,
+        all: impl FnOnce() -> Vec<std::sync::Arc<Self>>,
+    ) -> bool {
+        let Some(cap) = setting
+            .forge
+            .rules
+            .open_max
+            .filter(|_| self.session.is_none() && !self.notes.is_about_pull_request)
+        else {
+            return false;
+        };
+        let counts = |other: &Self| match other.pull_request() {
+            Some(_) => other.is_open() && other.status.review != ReviewSummary::Approved,
+            None => {
+                other.status.state == ContributionState::Working
+                    && !other.notes.is_about_pull_request
+                    && (other.session.is_some()
+                        || (other.notes.began_ms, other.status.issue)
+                            < (self.notes.began_ms, self.status.issue))
+            }
+        };
+        all().iter().filter(|other| counts(other)).count() >= cap as usize
     }
 
     pub(crate) fn block(&mut self, kind: ObstacleKind, reason: &str, quote: &str) {
@@ -224,9 +351,13 @@ impl Contribution {
         }
         if message.cause.is_person() {
             (self.notes.obstacle, self.notes.rounds, self.notes.attempts) = (None, 0, 0);
+            self.notes.rest = None;
+            self.notes.relayed.iter_mut().for_each(|question| question.is_answered = true);
         }
-        // Nobody passes on what their question did not show.
-        self.notes.obstacle.take_if(|obstacle| obstacle.kind == ObstacleKind::PassOn);
+        // Nobody passes on what their question did not show. What is wrong with the head holds up no other work on it.
+        self.notes
+            .obstacle
+            .take_if(|obstacle| matches!(obstacle.kind, ObstacleKind::PassOn | ObstacleKind::Head));
         self.notes.waiting.push(message);
     }
 
@@ -235,6 +366,6 @@ impl Contribution {
     pub(crate) fn queue_notice(&mut self, cause: Cause, text: String) {
         let Head { commit, since_ms, .. } = &self.notes.head;
         let id = digest(&format!("{} {} {commit} {since_ms} {text}", self.id, self.revision));
-        self.queue(Message { id, is_from_forge: cause == Cause::Ci, cause, text });
+        self.queue(Message { id, is_from_forge: cause == Cause::Ci, cause, text, expects_change: true });
     }
 }

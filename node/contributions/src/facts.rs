@@ -1,10 +1,12 @@
 //! What the decisions learn from the cluster, and what they order there.
 
 use serde::{Deserialize, Serialize};
+use stratavore_journal::publishing::TurnReport;
 use stratavore_model::RunnerId;
 use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ForgeRecord;
 use stratavore_model::session::checks::CheckReport;
+use stratavore_model::spending::Unit;
 
 /// What holds for all contributions of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,6 +15,8 @@ pub struct Setting {
     pub base_branch: String,
     /// Where the cluster's page is.
     pub web_url: Option<String>,
+    /// No node of release 0.3.0 reads the rows any more.
+    pub is_version_8: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +25,8 @@ pub struct Facts {
     pub session: Option<Session>,
     /// To the contribution's question in the inbox.
     pub answer: Option<Answer>,
+    /// The project has as many pull requests waiting as it allows. The loops fill this in.
+    pub is_at_cap: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,6 +50,46 @@ pub struct Session {
     pub is_accepted: bool,
     /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
+    pub budget: Budget,
+    /// Its run has ended because of that budget.
+    pub is_out_of_budget: bool,
+    pub question: Option<OpenQuestion>,
+    /// How long its run has lasted, in whole tens of minutes.
+    pub minutes: u64,
+}
+
+/// What a session may spend in its whole life.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    pub tokens: Option<u64>,
+    pub micro_usd: Option<u64>,
+}
+
+/// What a running session asks in the inbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenQuestion {
+    pub id: String,
+    pub asked: Question,
+    /// It asks to be allowed something.
+    pub is_permission: bool,
+}
+
+/// What a session has said about its last turn, without secrets. Title, description and `closes_issue` last from earlier turns.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Turn {
+    pub answer: Option<String>,
+    pub report: TurnReport,
+}
+
+/// What a linked person does in the cluster by a comment. The cluster checks their role, as for any command of theirs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Act {
+    /// Answers the contribution's own question with this choice.
+    Choose(&'static str),
+    /// Allows what the session's question with this id asks for.
+    Allow(String),
+    /// It takes the place of the session's budget.
+    SetBudget(Unit, u64),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

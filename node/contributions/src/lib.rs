@@ -5,15 +5,25 @@
 //! runs all of it.
 
 mod advance;
+mod ci;
 mod contribution;
-mod event_reader;
+mod events;
 mod facts;
 pub mod loops;
 mod marker;
+pub mod materials;
 mod messages;
+mod migration;
 mod outbox;
+mod replies;
 mod results;
+#[cfg(test)]
+mod tests;
+pub mod warnings;
 
 pub use contribution::{Contribution, Notes};
-pub use facts::{Activity, Answer, Cost, Facts, Orders, Question, Run, Session, Setting};
+pub use facts::{
+    Act, Activity, Answer, Budget, Cost, Facts, OpenQuestion, Orders, Question, Run, Session, Setting, Turn,
+};
 pub use marker::{Memo, splice, webhook_secret};
+pub use migration::NotesFormat;

@@ -4,13 +4,15 @@ use data_encoding::{BASE64_NOPAD, HEXLOWER};
 use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use stratavore_forge::{EventKind, Thread};
+use stratavore_forge::{Event, EventKind, Thread};
 use stratavore_model::forge::ForgeRecord;
 use uuid::Uuid;
 
-use crate::event_reader::Heard;
+use crate::events::Heard;
 
 const MEMO: &str = "<!-- stratavore-memo ";
+/// Ends the agent's part of a description, and has the digest of that as it was written.
+const PROSE: &str = "<!-- stratavore-prose ";
 const CLOSE: &str = " -->";
 
 /// Enough of a contribution to go on with it after a restore. The status comment and the description each have one. Writers can edit those,
@@ -24,7 +26,10 @@ pub struct Memo {
     pub(crate) issue: u64,
     /// Only in a status comment, and `pushed` only in a description. That saves edits.
     pub(crate) number: u64,
-    pub(crate) is_about_pull: bool,
+    #[serde(rename = "is_about_pull")]
+    pub(crate) is_about_pull_request: bool,
+    pub(crate) began_closed: bool,
+    pub(crate) pushed_from: Option<String>,
     pub(crate) branch: String,
     pub(crate) base: String,
     pub(crate) pushed: String,
@@ -54,11 +59,16 @@ pub(crate) fn marker(contribution: &str, key: &str) -> String {
     format!("<!-- stratavore {}{CLOSE}", digest(&format!("{contribution} {key}")))
 }
 
+/// The comment or review of the cluster that has this marker.
+pub(crate) fn find<'a>(thread: &'a Thread, forge: &ForgeRecord, marker: &str) -> Option<&'a Event> {
+    thread.events.iter().find(|event| {
+        event.by.login.eq_ignore_ascii_case(&forge.login.name)
+            && event.posts().any(|(_, text)| text.contains(marker))
+    })
+}
+
 /// The ids and texts of the comments that the cluster's login has written.
-pub(crate) fn own_comments<'a>(
-    thread: &'a Thread,
-    forge: &'a ForgeRecord,
-) -> impl Iterator<Item = (u64, &'a str)> {
+fn own_comments<'a>(thread: &'a Thread, forge: &'a ForgeRecord) -> impl Iterator<Item = (u64, &'a str)> {
     thread.events.iter().filter_map(|event| match &event.kind {
         EventKind::Comment(text) if event.by.login.eq_ignore_ascii_case(&forge.login.name) => {
             Some((event.id, text.as_str()))
@@ -82,24 +92,67 @@ impl Memo {
 
     /// That of the description, if the cluster has opened this pull request.
     pub(crate) fn of_description(thread: &Thread, forge: &ForgeRecord) -> Option<Self> {
-        let contribution = thread
+        let request = thread
             .pull_request
             .as_ref()
             .filter(|_| thread.author.login.eq_ignore_ascii_case(&forge.login.name))?;
-        Self::read(&thread.body, forge).filter(|memo| memo.branch == contribution.branch)
+        Self::read(&thread.body, forge).filter(|memo| memo.branch == request.branch)
     }
 
     /// Those of the thread's status comments.
     pub(crate) fn of_comments(thread: &Thread, forge: &ForgeRecord) -> Vec<Self> {
         let memos = own_comments(thread, forge).filter_map(|(_, text)| Self::read(text, forge));
-        memos.filter(|memo| memo.issue == thread.number).collect()
+        memos.filter(|memo| memo.issue == thread.id.number).collect()
     }
 }
 
-/// Replaces the cluster's part of a description, and keeps what people have written around it.
+/// A browser changes line ends whenever it saves.
+fn prose_digest(prose: &str) -> String {
+    digest(&Vec::from_iter(prose.split_whitespace()).join(" "))
+}
+
+/// The agent's part of a description, marked so that an edit shows.
+pub(crate) fn sealed_prose(prose: &str) -> String {
+    format!("{prose}\n\n{PROSE}{}{CLOSE}", prose_digest(prose))
+}
+
+/// Splits after the marker that begins with `start`.
+fn split_after<'a>(text: &'a str, start: &str) -> Option<(&'a str, &'a str)> {
+    let at = text.find(start)?;
+    Some(text.split_at(at + text[at..].find(CLOSE)? + CLOSE.len()))
+}
+
+/// Whether a person has changed or replaced the agent's part of a description.
+pub(crate) fn is_edited(description: &str, begin: &str) -> bool {
+    let Some((part, _)) = description.split_once(begin).and_then(|(_, rest)| split_after(rest, MEMO)) else {
+        return true;
+    };
+    match part.split_once(PROSE) {
+        Some((prose, rest)) => !rest.starts_with(&prose_digest(prose)),
+        // Release 0.3.0 wrote no digest, and this footer.
+        None => !part.contains("\nMade by session"),
+    }
+}
+
+/// Brings a description up to date. `own` runs from `begin` to a memo. Whatever people have written stays, also within the agent's
+/// part. If `own` has no such part, the one that is there stays.
 pub fn splice(description: &str, begin: &str, own: &str) -> String {
-    let parts = description
-        .split_once(begin)
-        .and_then(|(before, rest)| Some((before, rest.split_once(MEMO)?.1.split_once(CLOSE)?.1)));
-    parts.map_or_else(|| format!("{description}\n\n{own}"), |(before, after)| [before, own, after].concat())
+    let new_prose = split_after(own, PROSE);
+    let parts =
+        description.split_once(begin).and_then(|(before, rest)| Some((before, split_after(rest, MEMO)?)));
+    if let Some((before, (part, after))) = parts {
+        if new_prose.is_some() && !is_edited(description, begin) {
+            return [before, own, after].concat();
+        }
+        if let Some((prose, _)) = split_after(part, PROSE).filter(|(prose, _)| !prose.contains(MEMO)) {
+            let footer = new_prose.map_or_else(|| own.trim_start_matches(begin), |(_, footer)| footer);
+            return [before, begin, prose, footer, after].concat();
+        }
+    }
+    // Only the memo, which no page shows.
+    let memo = &own[own.find(MEMO).unwrap_or(own.len())..];
+    match description.split_once(MEMO).and_then(|(before, rest)| Some((before, rest.split_once(CLOSE)?.1))) {
+        Some((before, after)) => [before, memo, after].concat(),
+        None => format!("{description}\n\n{memo}"),
+    }
 }

@@ -2,18 +2,21 @@
 //! from the row, and are written whenever they would differ.
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{NewPullRequest, WRITE_TIMEOUT, text};
+use stratavore_forge::{NewPullRequest, Place, ThreadId, Update, Upload, WRITE_TIMEOUT, text};
+use stratavore_journal::publishing::Image;
 use stratavore_model::forge::ContributionState;
 
+use crate::ci::APPROVAL_STATUS;
 use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::Setting;
-use crate::marker::{Memo, digest, marker};
-use crate::messages;
+use crate::marker::{Memo, digest, marker, sealed_prose};
+use crate::messages::{self, for_forge, paragraphs};
 
 /// A leader begins a write within this time of its claim, or not at all.
 pub(crate) const BEGIN_MS: u64 = 5_000;
 /// After this long, a write that has not appeared never will. A forge may finish one after its client has given up.
 const SETTLE_MS: u64 = BEGIN_MS + 3 * WRITE_TIMEOUT.as_secs() * 1000;
+const IMAGES_MAX: usize = 4;
 const STATUS: &str = "status";
 pub(crate) const DESCRIPTION: &str = "description";
 
@@ -21,6 +24,12 @@ pub(crate) const DESCRIPTION: &str = "description";
 #[serde(default)]
 pub(crate) struct Outbox {
     comments: Vec<Comment>,
+    updates: Vec<Update>,
+    screenshots: Vec<Screenshot>,
+    /// The ids of the last turn's screenshots.
+    known_screenshots: Vec<String>,
+    /// A comment that waits for the pull request, since there is no other thread.
+    pub(crate) opening_note: Option<String>,
     /// When a leader last set out to create something, until that is known to exist.
     claimed_at_ms: Option<u64>,
     /// The key of what it set out to create.
@@ -29,6 +38,11 @@ pub(crate) struct Outbox {
     /// Digests of the texts as they were written last.
     status: String,
     description: String,
+    prose: Option<String>,
+    /// The title that was written last, or that a person's has won against.
+    title: Option<String>,
+    approval: Option<Update>,
+    pub(crate) has_asked_for_review: bool,
     pub(crate) is_marked_ready: bool,
     pub(crate) has_taken_leave: bool,
     /// All is written, for good.
@@ -37,9 +51,32 @@ pub(crate) struct Outbox {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Comment {
-    pub(crate) thread: u64,
+    pub(crate) thread: ThreadId,
     pub(crate) key: String,
     pub(crate) text: String,
+    #[serde(default)]
+    pub(crate) placement: Placement,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Placement {
+    #[default]
+    Thread,
+    /// In the review thread with this id.
+    Reply(u64),
+    Review {
+        commit: String,
+        comments: Vec<(Place, String)>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Screenshot {
+    /// The digest by which it is found in the session's journal.
+    pub(crate) id: String,
+    pub(crate) name: String,
+    /// `None` for the description.
+    pub(crate) thread: Option<ThreadId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,10 +84,17 @@ pub(crate) enum Write {
     Comment(Comment),
     Open(NewPullRequest),
     EditStatus {
+        thread: ThreadId,
         id: u64,
         text: String,
     },
-    EditDescription(String),
+    EditDescription {
+        text: String,
+        prose: Option<String>,
+    },
+    EditTitle(String),
+    Update(Update),
+    Upload(ThreadId, Screenshot),
     MarkReady,
     /// Nothing is left to write.
     Seal,
@@ -64,20 +108,49 @@ pub(crate) struct Receipt {
     pub(crate) url: String,
     /// An earlier attempt has made it, perhaps with another text.
     pub(crate) was_there: bool,
+    /// A person's edit has won.
+    pub(crate) is_overruled: bool,
+    pub(crate) upload: Option<Upload>,
 }
 
 impl Write {
+    /// Whether an ordinary comment takes its place if the forge refuses it.
+    pub(crate) fn has_fallback(&self) -> bool {
+        matches!(self, Self::Update(_) | Self::Upload(..))
+            || matches!(self, Self::Comment(comment) if comment.placement != Placement::Thread)
+    }
+
     /// The key of a write that creates something, and so must not be repeated.
     pub(crate) fn key(&self) -> Option<&str> {
         match self {
             Self::Comment(comment) => Some(&comment.key),
             Self::Open(_) => Some(DESCRIPTION),
+            Self::Upload(_, image) => Some(&image.id),
             _ => None,
         }
     }
 }
 
+pub(crate) fn approval_status(commit: &str, has_passed: bool, summary: &str) -> Update {
+    Update::Status {
+        commit: commit.into(),
+        name: APPROVAL_STATUS.into(),
+        has_passed,
+        summary: summary.into(),
+    }
+}
+
 impl Outbox {
+    pub(crate) fn add(&mut self, update: Update) {
+        if !self.updates.contains(&update) {
+            self.updates.push(update);
+        }
+    }
+
+    pub(crate) fn has_rerun(&self) -> bool {
+        self.updates.iter().any(|update| matches!(update, Update::Rerun { .. }))
+    }
+
     pub(crate) const fn reopen(&mut self) {
         (self.has_taken_leave, self.is_sealed) = (false, false);
     }
@@ -99,116 +172,269 @@ impl Outbox {
 }
 
 impl Contribution {
-    /// A key is used once in the life of a contribution. Thread 0 is nowhere.
-    pub(crate) fn say(&mut self, thread: u64, key: String, text: String) {
+    /// A key is used once in the life of a contribution.
+    pub(crate) fn say(&mut self, thread: Option<ThreadId>, key: String, text: String) {
+        self.say_at(thread, key, text, Placement::Thread);
+    }
+
+    pub(crate) fn say_at(
+        &mut self,
+        thread: Option<ThreadId>,
+        key: String,
+        text: String,
+        placement: Placement,
+    ) {
         let comments = &mut self.notes.outbox.comments;
-        if thread > 0 && comments.iter().all(|other| other.key != key) {
-            comments.push(Comment { thread, text: text + "\n\n" + &marker(&self.id, &key), key });
+        let has_content = !text.is_empty() || matches!(placement, Placement::Review { .. });
+        if let Some(thread) = thread.filter(|_| has_content && comments.iter().all(|other| other.key != key))
+        {
+            comments.push(Comment { thread, text: text + "\n\n" + &marker(&self.id, &key), key, placement });
         }
+    }
+
+    /// Those of a change take the place of the earlier ones in the description.
+    pub(crate) fn queue_images(&mut self, thread: Option<ThreadId>, images: &[Image]) {
+        let ids = Vec::from_iter(images.iter().take(IMAGES_MAX).map(|image| digest(&image.base64)));
+        let outbox = &mut self.notes.outbox;
+        if ids.is_empty() || std::mem::replace(&mut outbox.known_screenshots, ids.clone()) == ids {
+            return;
+        }
+        let thread = thread.filter(|_| self.status.pushed.is_empty());
+        self.notes.report.images.clear();
+        outbox.screenshots.extend(ids.into_iter().zip(images).map(|(id, image)| Screenshot {
+            id,
+            name: messages::file_name(&image.name),
+            thread,
+        }));
     }
 
     /// A text that the cluster keeps up to date, between its marker and its memo.
     fn framed(&self, key: &str, text: &str, setting: &Setting) -> String {
-        let (status, notes, is_status) = (&self.status, &self.notes, key == STATUS);
+        let Self { status, notes, .. } = self;
+        let is_status = key == STATUS;
+        let thread = if is_status { self.origin() } else { self.pull_request() };
         let memo = Memo {
             id: self.id.clone(),
             session: self.session,
             requester: notes.requester.clone(),
             issue: status.issue,
             number: if is_status { status.number } else { 0 },
-            is_about_pull: notes.is_about_pull,
+            is_about_pull_request: notes.is_about_pull_request,
+            began_closed: notes.began_closed,
             branch: status.branch.clone(),
             base: status.base.clone(),
             pushed: if is_status { "" } else { &status.pushed }.into(),
+            pushed_from: if is_status { notes.published_elsewhere.as_ref() } else { self.pushed_from() }
+                .cloned(),
             has_ended: !self.is_open(),
-            heard: notes
-                .heard
-                .get(if is_status { &status.issue } else { &status.number })
-                .cloned()
-                .unwrap_or_default(),
+            heard: thread.and_then(|thread| notes.heard.get(&thread)).cloned().unwrap_or_default(),
         };
         format!("{}\n\n{text}\n\n{}", marker(&self.id, key), memo.write(&setting.forge))
     }
 
     pub(crate) fn next_write(&self, setting: &Setting) -> Option<Write> {
-        let (outbox, number) = (&self.notes.outbox, self.status.number);
-        if outbox.is_sealed {
-            return None;
+        let outbox = &self.notes.outbox;
+        if let Some(reaction) = outbox.updates.iter().find(|update| matches!(update, Update::React(_))) {
+            return Some(Write::Update(reaction.clone()));
         }
-        let status = self.framed(STATUS, &messages::status(self, setting), setting);
-        let body = self.framed(DESCRIPTION, &messages::description(self, setting), setting);
-        let is_status_due = self.status.issue > 0 && digest(&status) != outbox.status;
-        let is_refused =
-            self.notes.obstacle.as_ref().is_some_and(|obstacle| obstacle.kind == ObstacleKind::Refusal);
-        // After a restore, the description has more than the row until the session's files have been looked at.
-        let has_story = !self.notes.report.story.is_empty();
-        Some(if is_status_due && outbox.status_comment == 0 {
-            Write::Comment(Comment { thread: self.status.issue, key: STATUS.into(), text: status })
-        } else if number == 0 && has_story && self.is_open() && !is_refused {
-            let title = Some(text::inert_title(&self.status.title))
-                .filter(|title| !title.is_empty())
-                .unwrap_or_else(|| self.notes.report.session.clone());
-            Write::Open(NewPullRequest {
-                branch: self.status.branch.clone(),
-                base: self.status.base.clone(),
-                title,
-                body,
+        let comment = || outbox.comments.first().cloned().map(Write::Comment);
+        if outbox.is_sealed {
+            return comment();
+        }
+        let upload = || {
+            outbox.screenshots.iter().find_map(|image| {
+                Some(Write::Upload(image.thread.or_else(|| self.pull_request())?, image.clone()))
             })
-        } else if number > 0 && has_story && digest(&body) != outbox.description {
-            Write::EditDescription(body)
-        } else if is_status_due {
-            Write::EditStatus { id: outbox.status_comment, text: status }
-        } else if let Some(comment) = outbox.comments.first() {
-            Write::Comment(comment.clone())
-        } else if self.status.state == ContributionState::Draft
-            && self.notes.head.is_green
-            && !self.notes.head.conflicts
-            && !outbox.is_marked_ready
-        {
-            Write::MarkReady
-        } else {
-            return outbox.has_taken_leave.then_some(Write::Seal);
-        })
+        };
+        let head = &self.notes.head;
+        let is_ready = self.status.state == ContributionState::Draft
+            && head.ci.has_passed()
+            && !head.conflicts
+            && !self.is_stopped();
+        self.next_text(setting)
+            .or_else(comment)
+            .or_else(upload)
+            .or_else(|| {
+                outbox.updates.first().cloned().or_else(|| self.next_approval(setting)).map(Write::Update)
+            })
+            .or_else(|| (is_ready && !outbox.is_marked_ready).then_some(Write::MarkReady))
+            .or_else(|| outbox.has_taken_leave.then_some(Write::Seal))
     }
 
-    pub(crate) fn opened(&mut self, number: u64, url: &str, now_ms: u64) {
+    /// The first of the status comment, the pull request and its title that is missing or outdated.
+    fn next_text(&self, setting: &Setting) -> Option<Write> {
+        let Self { notes, status, .. } = self;
+        let outbox = &notes.outbox;
+        let text = self.framed(STATUS, &for_forge::status(self, setting), setting);
+        let origin = self.origin().filter(|_| digest(&text) != outbox.status);
+        if let Some(thread) = origin.filter(|_| outbox.status_comment == 0) {
+            return Some(Write::Comment(Comment {
+                thread,
+                key: STATUS.into(),
+                text,
+                placement: Placement::Thread,
+            }));
+        }
+        let prose = for_forge::description(self);
+        let parts = prose.as_deref().map(sealed_prose).into_iter().chain([for_forge::footer(self, setting)]);
+        let body = self.framed(DESCRIPTION, &paragraphs(parts), setting);
+        if status.number == 0 {
+            let is_refused =
+                notes.obstacle.as_ref().is_some_and(|obstacle| obstacle.kind == ObstacleKind::Refusal);
+            if prose.is_some() && self.is_open() && !is_refused && !self.is_stopped() {
+                return Some(Write::Open(NewPullRequest {
+                    branch: status.branch.clone(),
+                    base: status.base.clone(),
+                    title: for_forge::title(self),
+                    body,
+                }));
+            }
+        } else if notes.report.title.is_some() && notes.report.title != outbox.title {
+            return notes.report.title.clone().map(Write::EditTitle);
+        } else if !notes.report.checks.is_empty() && digest(&body) != outbox.description {
+            // After a restore, the description has more than the row until the session's files have been looked at.
+            return Some(Write::EditDescription { text: body, prose });
+        }
+        origin.map(|thread| Write::EditStatus { thread, id: outbox.status_comment, text })
+    }
+
+    pub(crate) fn has_written_title(&self, title: &str) -> bool {
+        // Release 0.3.0 took the issue's, and changed its signs.
+        let letters = |text: &str| String::from_iter(text.chars().filter(|c| c.is_alphanumeric()));
+        self.notes
+            .outbox
+            .title
+            .as_ref()
+            .map_or_else(|| letters(title) == letters(&self.status.title), |written| written == title)
+    }
+
+    fn next_approval(&self, setting: &Setting) -> Option<Update> {
+        let commit = &self.notes.head.commit;
+        let is_wanted = setting.forge.rules.wants_second_approval
+            && self.is_open()
+            && self.status.number > 0
+            && !commit.is_empty();
+        let has_passed = self.notes.approved_commits.contains(commit);
+        let verb = if has_passed { "Has" } else { "Needs" };
+        let status = approval_status(
+            commit,
+            has_passed,
+            &format!("{verb} the approval of a writer other than the requester"),
+        );
+        (is_wanted && self.notes.outbox.approval.as_ref() != Some(&status)).then_some(status)
+    }
+
+    pub(crate) fn opened(&mut self, number: u64, url: &str, setting: &Setting, now_ms: u64) {
+        let owner = self.owner(setting);
+        let outbox = &mut self.notes.outbox;
         if self.status.number == 0 {
             // Most CI begins only now.
             self.notes.head.since_ms = now_ms;
             // The issue may have been closed meanwhile.
-            self.notes.outbox.reopen();
+            outbox.reopen();
+            owner.into_iter().for_each(|login| outbox.add(Update::Assign { number, login }));
+            setting
+                .forge
+                .rules
+                .labels
+                .iter()
+                .for_each(|name| outbox.add(Update::Label { number, name: name.clone() }));
         }
-        (self.status.number, self.status.url) = (number, url.into());
-        self.notes.outbox.release(Some(DESCRIPTION));
+        self.status.number = number;
+        self.status.url = url.into();
+        outbox.release(Some(DESCRIPTION));
+        if let Some(note) = outbox.opening_note.take() {
+            self.say(self.pull_request(), "opening".into(), note);
+        }
     }
 
-    pub(crate) fn wrote(&mut self, write: &Write, receipt: &Receipt, now_ms: u64) {
+    pub(crate) fn wrote(&mut self, write: &Write, receipt: &Receipt, setting: &Setting, now_ms: u64) {
         let written = |text: &str| if receipt.was_there { String::new() } else { digest(text) };
         self.notes.problem.clear();
         let outbox = &mut self.notes.outbox;
         outbox.release(write.key());
         match write {
             Write::Comment(Comment { key, text, .. }) if key == STATUS => {
-                (outbox.status_comment, outbox.status) = (receipt.id, written(text))
+                outbox.status_comment = receipt.id;
+                outbox.status = written(text);
             }
             Write::Comment(comment) => outbox.comments.retain(|other| other.key != comment.key),
             Write::EditStatus { text, .. } => outbox.status = digest(text),
-            Write::EditDescription(text) => outbox.description = digest(text),
+            Write::EditDescription { text, prose } => {
+                outbox.description = digest(text);
+                if let Some(prose) = prose
+                    && outbox.prose.replace(digest(prose)).is_some_and(|former| former != digest(prose))
+                    && receipt.is_overruled
+                {
+                    self.say(
+                        self.pull_request(),
+                        format!("prose-{}", digest(prose)),
+                        for_forge::overruled("description", &self.notes.report.story),
+                    );
+                }
+            }
+            Write::EditTitle(title) => {
+                outbox.title = Some(title.clone());
+                if receipt.is_overruled {
+                    self.say(
+                        self.pull_request(),
+                        format!("title-{}", digest(title)),
+                        for_forge::overruled("title", &text::inert_line(title)),
+                    );
+                } else {
+                    self.status.title.clone_from(title);
+                }
+            }
+            Write::Update(status @ Update::Status { .. }) => outbox.approval = Some(status.clone()),
+            Write::Update(update) => {
+                outbox.updates.retain(|other| other != update);
+                if matches!(update, Update::Rerun { .. }) {
+                    self.expect_rerun(now_ms);
+                }
+            }
+            Write::Upload(_, image) => self.uploaded(image, receipt.upload.as_ref()),
             Write::MarkReady => outbox.is_marked_ready = true,
             Write::Seal if outbox.has_taken_leave => {
-                (outbox.is_sealed, self.notes.report.story) = (true, String::new())
+                outbox.is_sealed = true;
+                self.notes.report.story.clear();
+                self.notes.remarks.clear();
             }
             Write::Seal => {}
             Write::Open(new) => {
                 outbox.description = written(&new.body);
-                self.opened(receipt.id, &receipt.url, now_ms);
+                outbox.title = Some(new.title.clone());
+                self.notes.outbox.prose = for_forge::description(self).map(|prose| digest(&prose));
+                self.status.title.clone_from(&new.title);
+                self.opened(receipt.id, &receipt.url, setting, now_ms);
             }
         }
     }
 
+    fn uploaded(&mut self, image: &Screenshot, upload: Option<&Upload>) {
+        let was_due = self.notes.outbox.screenshots.extract_if(.., |other| other == image).count() > 0;
+        let markdown = match upload.filter(|_| was_due) {
+            Some(Upload::Attached(url)) => format!("![{}]({url})", image.name),
+            Some(Upload::Linked(url)) => format!("[Screenshot {}]({url})", image.name),
+            None => return,
+        };
+        if image.thread.is_some() {
+            self.say(image.thread, format!("image-{}", image.id), markdown)
+        } else {
+            self.notes.report.images.push(markdown)
+        }
+    }
+
     /// The forge has said no for good, or what was to be written to `is_gone`.
-    pub(crate) fn write_refused(&mut self, write: &Write, reason: &str, is_gone: bool, now_ms: u64) {
+    pub(crate) fn write_refused(
+        &mut self,
+        write: &Write,
+        reason: &str,
+        is_gone: bool,
+        setting: &Setting,
+        now_ms: u64,
+    ) {
         self.notes.outbox.release(write.key());
+        let what = messages::write_refused(write, reason);
         match write {
             // Somebody has deleted it, and a new one takes its place.
             Write::EditStatus { .. } if is_gone => return self.notes.outbox.status_comment = 0,
@@ -219,12 +445,35 @@ impl Contribution {
                 }
                 return;
             }
+            Write::Comment(comment) if comment.placement != Placement::Thread => {
+                let text = for_forge::misplaced(comment, reason, &marker(&self.id, &comment.key));
+                let plain = Comment { text, placement: Placement::Thread, ..comment.clone() };
+                return self
+                    .notes
+                    .outbox
+                    .comments
+                    .iter_mut()
+                    .filter(|other| *other == comment)
+                    .for_each(|other| other.clone_from(&plain));
+            }
+            Write::Update(Update::React(_) | Update::Resolve { .. }) if is_gone => {
+                return self.wrote(write, &Receipt::default(), setting, now_ms);
+            }
+            // The work can go on without it.
+            Write::Update(_) | Write::Upload(..) => {
+                self.wrote(write, &Receipt::default(), setting, now_ms);
+                return self.say(
+                    self.thread(),
+                    format!("refused-{}", digest(&what)),
+                    for_forge::sentence(&what),
+                );
+            }
             Write::Open(_) | Write::MarkReady => self.notes.obstacle = None,
-            _ => self.wrote(write, &Receipt::default(), now_ms),
+            _ => self.wrote(write, &Receipt::default(), setting, now_ms),
         }
         // The comment about an obstacle may be refused too, and must not cause another.
-        if self.notes.obstacle.is_none() {
-            self.block(ObstacleKind::Refusal, &messages::write_refused(write, reason), "");
+        if self.notes.obstacle.is_none() && self.is_open() {
+            self.block(ObstacleKind::Refusal, &what, "");
         }
     }
 }

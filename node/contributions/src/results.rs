@@ -1,22 +1,22 @@
-//! Decides what follows from a look at the session's files, from CI, and from a trial merge (rules G2 and G6).
+//! Decides what follows from a look at the session's files, and from a trial merge (rules G2 and G6).
 
 use std::collections::BTreeSet;
 
-use stratavore_forge::{CiRun, CiState, text};
-use stratavore_model::forge::ContributionState;
-use stratavore_model::session::checks;
+use stratavore_checkpoint::{Ownership, Push, Target};
+use stratavore_forge::text;
+use stratavore_model::forge::CiSummary;
 
+use crate::ci::Ci;
 use crate::contribution::{Cause, Contribution, Head, ObstacleKind};
-use crate::facts::{Session, Setting};
+use crate::facts::{Session, Setting, Turn};
 use crate::marker::digest;
-use crate::messages;
+use crate::messages::{self, for_model};
 
 /// How often in a row a session is asked to commit or merge before a person is.
 const ATTEMPTS_MAX: u32 = 3;
 /// For this long after a push, a forge may still show the previous head.
 const LAG_MS: u64 = 60_000;
-/// A failure waits this long for the other runs of CI, so that one message has them all.
-const SIBLINGS_MS: u64 = 10 * 60_000;
+const OWN_COMMITS_MAX: usize = 100;
 
 /// How an attempt to publish a session's files has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,11 @@ pub(crate) enum Outcome {
     Taken,
     /// The merge in a live session has left these conflicts.
     Conflicted(String),
-    NeedsApproval(Vec<Hazard>),
+    /// With the diff of the CI definitions.
+    NeedsApproval(Vec<Hazard>, String),
+    RewriteRefused(String),
+    /// Why the change does not go to the branch of the author who has asked for it.
+    NotToAuthor(&'static str),
     Refused(String),
 }
 
@@ -41,34 +45,56 @@ pub(crate) struct Hazard {
     what: String,
 }
 
-/// The runs of CI on a head.
-#[derive(Debug, Default)]
-pub(crate) struct CiResult {
-    pub(crate) runs: Vec<CiRun>,
-    /// The failures that the base does not have, each with the end of its log. `None` if they were not asked for.
-    pub(crate) own_failures: Option<Vec<(CiRun, String)>>,
-}
-
-/// Whether `run` is among the failures of the base. Gitea adds the event to a job's name.
-pub(crate) fn fails_on_base(run: &CiRun, base: &[CiRun]) -> bool {
-    let job =
-        |run: &CiRun| run.name.trim_end_matches(" (push)").trim_end_matches(" (pull_request)").to_owned();
-    base.iter().any(|other| other.state == CiState::Failed && job(other) == job(run))
-}
-
 impl Contribution {
+    /// Where the next push goes. The caller adds the remote and the signer.
+    pub(crate) fn target(&self, setting: &Setting) -> Target {
+        let status = &self.status;
+        if self.notes.pushes_to_author {
+            return Target {
+                branch: status.base.clone(),
+                base: self.trunk().into(),
+                ownership: Ownership::Person,
+                ..Target::default()
+            };
+        }
+        let ownership = Ownership::Cluster {
+            prefix: setting.forge.rules.branch_prefix().into(),
+            commits: self.notes.own_commits.clone(),
+        };
+        Target {
+            branch: status.branch.clone(),
+            base: status.base.clone(),
+            pushed: status.pushed.clone(),
+            follows_base: self.commit_rules(setting).follows_base,
+            ownership,
+            ..Target::default()
+        }
+    }
+
+    /// Before the push, since its answer may be lost.
+    pub(crate) fn record(&mut self, push: &Push) {
+        let own = &mut self.notes.own_commits;
+        own.retain(|id| !push.commits.contains(id));
+        own.extend_from_slice(&push.commits);
+        own.drain(..own.len().saturating_sub(OWN_COMMITS_MAX));
+        self.notes.sources.retain(|head, _| *head == self.status.pushed);
+        self.notes.sources.insert(push.commit.clone(), push.source.clone());
+        self.notes.replaced = push.over.clone().filter(|_| push.is_rewrite);
+    }
+
     /// All hazards of a push, unless a person has approved every one.
-    pub(crate) fn unapproved(
-        &self,
-        ci_files: &[(String, String)],
-        messages: &[String],
-    ) -> Option<Vec<Hazard>> {
+    pub(crate) fn unapproved(&self, Push { ci_files, messages, .. }: &Push) -> Option<Vec<Hazard>> {
+        let skips = messages
+            .last()
+            .filter(|message| text::skips_ci(message))
+            .map(|_| ("has a commit message that would skip CI".into(), ""));
         let own = format!("#{}", self.status.issue);
         let files =
             ci_files.iter().map(|(path, blob)| (format!("changes the CI definition {path}"), blob.as_str()));
         let closed =
             messages.iter().flat_map(|message| text::closed_issues(message)).filter(|issue| *issue != own);
         let all: BTreeSet<_> = files
+            .chain(skips)
             .chain(closed.map(|issue| (format!("has a commit message that would close {issue}"), "")))
             .collect();
         let all = Vec::from_iter(
@@ -78,91 +104,72 @@ impl Contribution {
         all.iter().any(|hazard| !self.notes.approved.contains(&hazard.digest)).then_some(all)
     }
 
-    /// `session` and `requests` are as they were when the attempt began. `answers` are the model's, one for each turn.
+    /// `session` and `requests` are as they were when the attempt began.
     pub(crate) fn examined(
         &mut self,
         (session, requests): (&Session, u32),
         outcome: Outcome,
-        answers: &[String],
+        turn: &Turn,
         now_ms: u64,
     ) {
-        let (answer, was_requested) =
-            (answers.last().map_or("", String::as_str), requests != self.notes.requests_served);
+        let was_requested = requests != self.notes.requests_served;
         let attempts = std::mem::take(&mut self.notes.attempts) + 1;
         (self.notes.obstacle, self.notes.merges_base) = (None, false);
         self.notes.problem.clear();
+        if let Outcome::RewriteRefused(why) = &outcome {
+            self.notes.refused_rewrite = Some(why.clone());
+        }
         match outcome {
+            Outcome::NotToAuthor(why) => {
+                self.notes.pushes_to_author = false;
+                return self.say(
+                    self.origin(),
+                    "own-branch".into(),
+                    format!("The change goes into a pull request of its own, because {why}."),
+                );
+            }
             Outcome::Taken => {
+                let prefix = self.status.branch.rsplit_once('/').map_or("", |(prefix, _)| prefix);
                 self.status.branch = format!(
-                    "stratavore/{}-{}",
+                    "{prefix}/{}-{:.4}",
                     session.name,
-                    &digest(&format!("{} {}", self.id, self.status.branch))[..4]
+                    digest(&format!("{} {}", self.id, self.status.branch))
                 );
                 return;
             }
-            Outcome::Unfit if attempts > ATTEMPTS_MAX => {
+            Outcome::Unfit | Outcome::RewriteRefused(_) if attempts > ATTEMPTS_MAX => {
                 self.block(ObstacleKind::Refusal, messages::UNFIT, "")
             }
-            Outcome::Unfit if session.is_live => return self.notes.attempts = attempts,
-            Outcome::Unfit => (self.notes.needs_run, self.notes.attempts) = (true, attempts),
-            Outcome::Conflicted(files) => self.queue_notice(Cause::Merge, messages::merge(&files)),
+            Outcome::Unfit | Outcome::RewriteRefused(_) if session.is_live => {
+                return self.notes.attempts = attempts;
+            }
+            Outcome::Unfit | Outcome::RewriteRefused(_) => {
+                (self.notes.needs_run, self.notes.attempts) = (true, attempts)
+            }
+            Outcome::Conflicted(files) => self.queue_notice(Cause::Merge, for_model::merge(&files)),
             Outcome::Refused(reason) => self.block(ObstacleKind::Refusal, &reason, ""),
-            Outcome::NeedsApproval(hazards) => {
+            Outcome::NeedsApproval(hazards, diff) => {
                 let (digests, all): (_, Vec<_>) =
                     hazards.into_iter().map(|Hazard { digest, what }| (digest, what)).unzip();
-                self.block(ObstacleKind::Approval(digests), &messages::approval(&all, &session.name), "");
+                self.block(ObstacleKind::Approval(digests), &messages::approval(&all, &session.name), &diff);
             }
-            Outcome::Empty => {
-                self.notes.answering = None;
-                if self.is_scheduled {
-                    self.end(ContributionState::Closed, messages::NO_CHANGE);
-                } else if (was_requested || !session.is_live) && self.notes.waiting.is_empty() {
-                    self.block(ObstacleKind::Silence, messages::NO_CHANGE, answer);
+            Outcome::Empty => self.changed_nothing(session, turn, was_requested),
+            Outcome::Published(commit) if self.notes.pushes_to_author => {
+                match self.notes.sources.remove(&commit) {
+                    Some(source) => self.pushed_to_author(turn, &commit, source),
+                    None => self.changed_nothing(session, turn, was_requested),
                 }
             }
-            Outcome::Published(commit) => {
-                (self.notes.report.story, self.notes.report.checks) =
-                    (messages::story(answers), messages::checks(session));
-                self.published(session, &commit, answer, now_ms);
-            }
+            Outcome::Published(commit) => self.published(session, turn, &commit, now_ms),
         }
         (self.notes.examined, self.notes.requests_served) = (session.stage(), requests);
         // A person may have spoken while the session worked, and that may be the way out.
-        let has_person = self.notes.waiting.iter().any(|message| message.cause.is_person());
-        self.notes.obstacle.take_if(|_| has_person);
-        self.notes.obstacle.iter_mut().for_each(|obstacle| obstacle.stage = Some(session.stage()));
-    }
-
-    fn published(&mut self, session: &Session, commit: &str, answer: &str, now_ms: u64) {
-        let is_new = self.status.pushed != commit;
-        if is_new {
-            self.status.pushed = commit.into();
-            self.saw_head(commit, now_ms);
-        }
-        let head = &self.notes.head;
-        // The first answer is in the description.
-        match self.notes.answering.take().filter(|_| self.status.number > 0) {
-            Some(message) if !is_new && !message.cause.is_person() && (head.is_red || head.conflicts) => {
-                self.block(ObstacleKind::Head, &messages::unmended(self), answer);
-            }
-            Some(message) => {
-                let thread = match message.cause {
-                    Cause::Person { thread: thread @ 1.., .. } => thread,
-                    _ => self.status.number,
-                };
-                self.say(
-                    thread,
-                    format!("reply-{}", message.id),
-                    messages::reply(answer, is_new.then_some(commit)),
-                );
-            }
-            None => {}
-        }
-        if let Some(report) =
-            session.checks.as_ref().filter(|report| report.state == checks::FAILED && !session.is_accepted)
+        if self.has_person_waiting()
+            && let Some(obstacle) = self.notes.obstacle.take()
         {
-            self.block(ObstacleKind::Unfinished, &messages::checks_failed(report), "");
+            self.reply_before_push(turn, &obstacle);
         }
+        self.notes.obstacle.iter_mut().for_each(|obstacle| obstacle.stage = Some(session.stage()));
     }
 
     pub(crate) fn saw_head(&mut self, commit: &str, now_ms: u64) {
@@ -176,7 +183,7 @@ impl Contribution {
             since_ms: now_ms,
             ..Head::default()
         };
-        self.status.ci.clear();
+        self.status.ci = CiSummary::NoResult;
         self.forget(&Cause::Ci);
         self.forget(&Cause::Conflict);
     }
@@ -184,52 +191,18 @@ impl Contribution {
     /// The loops know a head by its commit and time, so this makes them ask again.
     pub(crate) fn look_at_head_again(&mut self) {
         let head = &mut self.notes.head;
-        (head.is_red, head.conflicts, head.since_ms) = (false, false, head.since_ms + 1);
-        self.status.ci.clear();
+        head.ci = Ci::default();
+        head.conflicts = false;
+        head.since_ms += 1;
+        self.status.ci = CiSummary::NoResult;
     }
 
-    fn forget(&mut self, cause: &Cause) {
+    pub(crate) fn forget(&mut self, cause: &Cause) {
         self.notes.waiting.retain(|message| message.cause != *cause);
-        let is_fine = !self.notes.head.is_red && !self.notes.head.conflicts;
+        let is_fine = !self.notes.head.ci.has_failed() && !self.notes.head.conflicts;
         self.notes.obstacle.take_if(|obstacle| {
             obstacle.kind == ObstacleKind::PassOn || (is_fine && obstacle.kind == ObstacleKind::Head)
         });
-    }
-
-    /// Whether the model is to be told of failures now.
-    pub(crate) fn acts_on(&self, runs: &[CiRun], now_ms: u64) -> bool {
-        let (has, head) = (|state| runs.iter().any(|run| run.state == state), &self.notes.head);
-        has(CiState::Failed)
-            && !head.is_red
-            && (!has(CiState::Pending) || now_ms >= head.since_ms + SIBLINGS_MS)
-    }
-
-    pub(crate) fn tested(&mut self, commit: &str, result: &CiResult, setting: &Setting, now_ms: u64) {
-        if commit != self.notes.head.commit || !self.is_open() {
-            return;
-        }
-        let (has, head) = (|state| result.runs.iter().any(|run| run.state == state), &mut self.notes.head);
-        let (word, is_green) = match result.runs.is_empty() {
-            true => ("", now_ms >= head.since_ms + setting.forge.rules.ci_wait_ms),
-            false if has(CiState::Failed) => ("failed", false),
-            false if has(CiState::Pending) => ("pending", false),
-            false => ("passed", true),
-        };
-        (self.status.ci, head.is_green) = (word.into(), is_green);
-        // Without a result, CI may only be slow to begin.
-        if word == "passed" && !head.conflicts {
-            self.notes.rounds = 0;
-        }
-        if is_green && std::mem::take(&mut head.is_red) {
-            self.forget(&Cause::Ci);
-        } else if let Some(failures) = result.own_failures.as_ref().filter(|_| !head.is_red) {
-            head.is_red = true;
-            if !failures.is_empty() {
-                self.queue_notice(Cause::Ci, messages::ci(failures));
-            } else if self.notes.obstacle.is_none() && self.notes.waiting.is_empty() {
-                self.block(ObstacleKind::Head, &messages::fails_on_base(&self.status.base), "");
-            }
-        }
     }
 
     /// `files` conflict between the head and the base.
@@ -239,7 +212,7 @@ impl Contribution {
         }
         match (std::mem::replace(&mut self.notes.head.conflicts, !files.is_empty()), files) {
             (false, [_, ..]) => {
-                self.queue_notice(Cause::Conflict, messages::conflict(&self.status.base, files))
+                self.queue_notice(Cause::Conflict, for_model::conflict(&self.status.base, files))
             }
             (true, []) => self.forget(&Cause::Conflict),
             _ => {}

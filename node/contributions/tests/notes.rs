@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use stratavore_contributions::{Memo, Notes};
+use stratavore_contributions::{Memo, Notes, NotesFormat};
 
 /// New fields are allowed.
 fn assert_kept(then: &Value, now: &Value, place: &str) {
@@ -24,8 +24,11 @@ fn assert_kept(then: &Value, now: &Value, place: &str) {
     }
 }
 
+/// On the way to the newest format and back, which a cluster takes until it is finalized.
 fn assert_notes_kept(json: &str) {
-    let written = Notes::from_json(json).unwrap().to_json();
+    let newest = Notes::from_json(json, 7).unwrap().to_json(NotesFormat::Newest);
+    assert!(Notes::from_json(&newest.replace("\"version\":2", "\"version\":3"), 7).is_err());
+    let written = Notes::from_json(&newest, 7).unwrap().to_json(NotesFormat::First);
     assert_kept(&json.parse().unwrap(), &written.parse().unwrap(), "notes");
 }
 
@@ -45,14 +48,14 @@ fn the_recorded_notes_of_every_state_keep_their_fields() {
     assert_eq!(Vec::from_iter(states), ["Closed", "Draft", "Merged", "Ready", "Stuck", "Working"]);
 }
 
-/// A record lacks what is there only for a moment. No value here is a default.
+/// A record lacks what is there only for a moment. No value here is a default but `is_green`, which the records have.
 #[test]
 fn every_field_and_variant_of_the_third_releases_notes_is_kept() {
     let person = json!({"Person": {"person": "admin", "name": "writer", "thread": 7}});
     let messages = [person, json!("Ci"), json!("Conflict"), json!("Merge")]
         .map(|cause| json!({"id": "comment-1", "cause": cause, "text": "Please.", "is_from_forge": true}));
     let head = json!({
-        "commit": "c2", "previous": "c1", "since_ms": 4, "is_green": true, "is_red": true, "conflicts": true,
+        "commit": "c2", "previous": "c1", "since_ms": 4, "is_green": false, "is_red": true, "conflicts": true,
     });
     let report = json!({
         "session": "web-1", "story": "It is done.", "checks": "They pass.",
@@ -86,4 +89,14 @@ fn every_field_of_the_third_releases_memos_is_kept() {
     });
     let memo: Memo = serde_json::from_value(then.clone()).unwrap();
     assert_kept(&then, &json!(memo), "memo");
+}
+
+#[test]
+fn a_number_becomes_the_thread_that_it_has_meant() {
+    for (is_about_pull, expected) in [(false, ["!8", "#7"]), (true, ["!7", "!8"])] {
+        let then = json!({"is_about_pull": is_about_pull, "heard": {"7": {}, "8": {}}});
+        let now: Value =
+            Notes::from_json(&then.to_string(), 7).unwrap().to_json(NotesFormat::Newest).parse().unwrap();
+        assert!(BTreeSet::from_iter(now["heard"].as_object().unwrap().keys()).into_iter().eq(expected));
+    }
 }

@@ -1,13 +1,16 @@
-//! `ForgeService`: connects projects to their forges, and lists and requests pulls. The leader does the rest, in `pulls`.
+//! `ForgeService`: connects projects to their forges, and lists and requests contributions. The leader does the rest.
 
+use std::collections::BTreeMap;
+
+use stratavore_contributions::warnings::Survey;
 use stratavore_contributions::webhook_secret;
-use stratavore_forge::{Access, Address, Error, Kind};
+use stratavore_forge::{Access, Address, Error, Kind, SigningKey};
 use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
 use stratavore_model::identity::secret;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
-    Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State, VERSION_7,
+    Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State, VERSION_7, VERSION_8,
 };
 use stratavore_proto::v1::{
     ConnectForgeRequest, ConnectForgeResponse, DisconnectForgeRequest, DisconnectForgeResponse,
@@ -42,11 +45,30 @@ fn refusal(error: Error) -> Rejected {
         Error::Login(_) => "give a valid token of the bot's account, or the App's private key with --app-id",
         Error::Gone(_) => "check the project's --repo, and give the bot's account write access there",
         Error::Limited { .. } => "try again later",
-        Error::Unavailable(_) | Error::Refused(_) => {
+        Error::Unavailable(_) | Error::Failed(_) | Error::Refused(_) => {
             "check that the nodes reach the forge; --kind and --api-url say what and where it is"
         }
     };
     Rejected::bad_argument("secret", error.to_string(), next)
+}
+
+fn change_list(list: &mut Vec<String>, changes: &BTreeMap<String, bool>, normal: impl Fn(&str) -> String) {
+    for (name, is_wanted) in changes {
+        let name = normal(name);
+        list.retain(|known| !known.eq_ignore_ascii_case(&name));
+        list.extend(is_wanted.then_some(name));
+    }
+}
+
+fn signing_key(text: &str) -> Result<SecretBytes, Rejected> {
+    let key = &text.as_bytes()[..text.len().min(SECRET_BYTES_MAX)];
+    SigningKey::parse(key).map(|_| SecretBytes::new(key.into())).map_err(|error| {
+        Rejected::bad_argument(
+            "signing_key",
+            error.to_string(),
+            "make one: ssh-keygen -t ed25519 -N '' -f bot-key",
+        )
+    })
 }
 
 fn changed_rules(mut rules: ForgeRules, request: &ConnectForgeRequest) -> Result<ForgeRules, Rejected> {
@@ -58,10 +80,14 @@ fn changed_rules(mut rules: ForgeRules, request: &ConnectForgeRequest) -> Result
             .map(|(login, person)| (normal(login), person.trim().trim_start_matches("user/").to_lowercase())),
     );
     rules.links.retain(|_, person| !person.is_empty());
-    let named: std::collections::BTreeMap<_, _> =
-        request.bots.iter().map(|(login, counts)| (normal(login), *counts)).collect();
-    rules.bots.retain(|login| !named.contains_key(login));
-    rules.bots.extend(named.into_iter().filter_map(|(login, counts)| counts.then_some(login)));
+    change_list(&mut rules.bots, &request.bots, normal);
+    change_list(&mut rules.reviewers, &request.reviewers, normal);
+    change_list(&mut rules.labels, &request.labels, |name| name.trim().into());
+    change_list(&mut rules.ignored_jobs, &request.ignored_jobs, |name| name.trim().into());
+    rules.micro_usd_limit.take_if(|_| request.token_limit.is_some());
+    if let Some(text) = &request.signing_key {
+        rules.signing_key = (!text.is_empty()).then(|| signing_key(text)).transpose()?;
+    }
     let rules = ForgeRules {
         label: request.label.as_deref().map_or(rules.label, |label| label.trim().into()),
         poll_ms: request.poll_ms.unwrap_or(rules.poll_ms),
@@ -69,6 +95,18 @@ fn changed_rules(mut rules: ForgeRules, request: &ConnectForgeRequest) -> Result
         rounds: request.rounds.unwrap_or(rules.rounds),
         token_limit: request.token_limit.unwrap_or(rules.token_limit),
         linked_only: request.linked_only.unwrap_or(rules.linked_only),
+        micro_usd_limit: request.micro_usd_limit.or(rules.micro_usd_limit),
+        ci_timeout_ms: request.ci_timeout_ms.or(rules.ci_timeout_ms),
+        branch_prefix: request
+            .branch_prefix
+            .as_ref()
+            .map(|prefix| format!("{}/", prefix.trim().trim_end_matches('/')))
+            .or(rules.branch_prefix),
+        open_max: request.open_max.or(rules.open_max).filter(|count| *count > 0),
+        signs_off: request.signs_off.unwrap_or(rules.signs_off),
+        skips_hooks: request.runs_hooks.map_or(rules.skips_hooks, |runs| !runs),
+        pushes_to_author: request.pushes_to_author.unwrap_or(rules.pushes_to_author),
+        wants_second_approval: request.wants_second_approval.unwrap_or(rules.wants_second_approval),
         ..rules
     };
     rules.check().map(|()| rules)
@@ -109,6 +147,37 @@ async fn new_login(
         app_id,
         secret_value,
     })
+}
+
+async fn login_for(
+    request: &ConnectForgeRequest,
+    url: &str,
+    former: Result<ForgeLogin, Rejected>,
+) -> Result<ForgeLogin, Rejected> {
+    match &request.secret {
+        Some(secret) => new_login(request, secret.trim(), url, former.as_ref().ok()).await,
+        None if [&request.kind, &request.api_url, &request.app_id].iter().all(|text| text.is_empty()) => {
+            former
+        }
+        // Otherwise the stored token could be sent anywhere.
+        None => {
+            Err(Rejected::bad_argument("secret", "another address needs the login again", "add the token"))
+        }
+    }
+}
+
+/// What the repository's rules would refuse later. `base` is empty for the default branch.
+async fn survey(project: &ProjectName, login: &ForgeLogin, rules: &ForgeRules, base: &str) -> Vec<String> {
+    let base = if base.is_empty() { &login.default_branch } else { base };
+    let survey = async { Survey::take(&*crate::forges::connect(login)?, base, rules).await }.await;
+    survey.map_or_else(
+        |error| {
+            vec![format!(
+                "the repository's rules are not checked: {error}; next: stratavore forge set {project}"
+            )]
+        },
+        |survey| survey.warnings(project.as_str(), rules),
+    )
 }
 
 /// Tries the login, completes it, and creates the label. Returns the forge's time, and whether the label is new.
@@ -165,36 +234,19 @@ impl Api {
         let rules =
             changed_rules(former.as_ref().map(|forge| forge.rules.clone()).unwrap_or_default(), &request)?;
         let is_first = former.is_err();
-        let mut login = match &request.secret {
-            Some(secret) => {
-                Box::pin(new_login(
-                    &request,
-                    secret.trim(),
-                    &repository.url,
-                    former.as_ref().ok().map(|forge| &forge.login),
-                ))
-                .await?
-            }
-            None if [&request.kind, &request.api_url, &request.app_id].iter().all(|text| text.is_empty()) => {
-                former?.login
-            }
-            // Otherwise the stored token could be sent anywhere.
-            None => {
-                return Err(Rejected::bad_argument(
-                    "secret",
-                    "another address needs the login again",
-                    "add the token",
-                )
-                .into());
-            }
-        };
+        if rules.needs_version_8() {
+            self.check_cluster_version(VERSION_8, "this setting of a forge").await?;
+        }
+        let mut login =
+            Box::pin(login_for(&request, &repository.url, former.map(|forge| forge.login))).await?;
         let (since, is_label_new) = Box::pin(try_login(&mut login, &rules.label)).await?;
         let label_note = match is_label_new {
-            true => Some(format!("the label {} has been created", rules.label)),
+            true => Some(format!("the label {:?} has been created", rules.label)),
             false => is_first.then(|| {
-                format!("the label {} exists; an issue that has it already needs it set again", rules.label)
+                format!("the label {:?} exists; an issue that has it already needs it set again", rules.label)
             }),
         };
+        let of_rules = Box::pin(survey(&project, &login, &rules, &repository.branch)).await;
         let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let connect = ConnectForge {
             project: project.clone(),
@@ -207,7 +259,7 @@ impl Api {
             let row = state.forge(&project)?;
             Some(ConnectForgeResponse {
                 forge: Some(forge::to_proto(row)),
-                notes: label_note.into_iter().chain(warnings(state, row)).collect(),
+                notes: label_note.into_iter().chain(warnings(state, row)).chain(of_rules).collect(),
                 webhook_url: self
                     .web_origin
                     .as_ref()

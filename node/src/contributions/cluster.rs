@@ -5,16 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stratavore_checkpoint::{Examination, Remote, Target};
+use stratavore_checkpoint::{Examination, Push, Remote, Signer, Target};
 use stratavore_contributions::loops::{Cluster, Failure, Result};
-use stratavore_contributions::{Contribution, Facts, Orders, Question};
-use stratavore_model::command::{AdoptSession, AdvancePull, RecordPoll};
+use stratavore_contributions::{Act, Contribution, Facts, NotesFormat, Orders, Question, Turn};
+use stratavore_forge::{Account, SigningKey};
+use stratavore_journal::publishing::Image;
+use stratavore_model::command::{
+    AdoptSession, AdvancePull, AnswerQuestion, RecordPoll, ResetBudget, SetBudget,
+};
 use stratavore_model::forge::{ContributionRecord, Publishing};
-use stratavore_model::identity::secret;
-use stratavore_model::inbox::{OPTIONS, QuestionContent};
-use stratavore_model::{Actor, Command, ProjectName, Rejected, SessionRecord, State};
+use stratavore_model::spending::{Action, Period, Unit, Window};
 
+use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
+use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord, VERSION_8};
+
+use super::secrets::Secrets;
 use super::{facts, launch};
+use crate::convert::id;
 use crate::sessions::Sessions;
 use crate::sessions::repositories::GitFailure;
 use crate::term::Term;
@@ -22,8 +29,6 @@ use crate::term::Term;
 /// For a commit in a live session, which includes a fetch and a checkpoint.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
 const CONFLICTS_EXIT_CODE: i32 = 3;
-/// A shorter value would match ordinary text.
-const SECRET_BYTES_MIN: usize = 8;
 
 pub(super) struct ProjectCluster {
     pub(super) term: Term,
@@ -47,6 +52,22 @@ impl From<GitFailure> for Failure {
             GitFailure::Passing(reason) => Self::Transient(reason),
             GitFailure::Refused(reason) => Self::Refused(reason),
         }
+    }
+}
+
+#[derive(Debug)]
+struct BotSigner {
+    account: Account,
+    key: SigningKey,
+}
+
+impl Signer for BotSigner {
+    fn committer(&self) -> String {
+        format!("{} <{}>", self.account.name, self.account.email)
+    }
+
+    fn sign(&self, text: &[u8]) -> std::io::Result<String> {
+        self.key.sign(text)
     }
 }
 
@@ -87,35 +108,58 @@ impl ProjectCluster {
         Ok(Remote { url: forge.login.git_url, login: Some(login), proxy: None })
     }
 
-    async fn target(&self, contribution: &Contribution, writes: bool) -> Result<Target> {
-        let (remote, status) = (self.remote(writes).await?, &contribution.status);
-        Ok(Target {
-            remote,
-            branch: status.branch.clone(),
-            base: status.base.clone(),
-            pushed: status.pushed.clone(),
-        })
+    async fn signer(&self) -> Result<Option<Arc<dyn Signer>>> {
+        let forge =
+            self.term.raft.read(|state| state.forge(&self.project).cloned()).ok_or(Failure::Outdated)?;
+        let Some(key) = &forge.rules.signing_key else { return Ok(None) };
+        let account = self.sessions.forges.client(&forge)?.account().await?;
+        Ok(Some(Arc::new(BotSigner { account, key: SigningKey::parse(key.reveal())? })))
     }
 
-    /// The values that must not reach the forge: all that the session can have seen, and the forge's own login.
-    fn secrets(&self, state: &State, session: &SessionRecord) -> Vec<String> {
-        let people = [&Actor::System, &session.created_by, session.person(state)];
-        let stored =
-            people.into_iter().flat_map(|person| secret::variables_for_runner(state, person, &self.project));
-        let is_key = |(name, _): &&(String, String)| {
-            ["KEY", "TOKEN", "SECRET", "PASSWORD"].iter().any(|ending| name.ends_with(ending))
+    fn secrets(&self, session: &SessionRecord) -> Secrets {
+        self.term.raft.read(|state| Secrets::of(state, session))
+    }
+
+    /// What the person would send from the command line.
+    fn commands(&self, contribution: &Contribution, question: String, act: Act) -> Vec<Command> {
+        let answer = |id, choice: &str| {
+            vec![Command::AnswerQuestion(AnswerQuestion {
+                id,
+                choice: choice.into(),
+                text: String::new(),
+                through: "message".into(),
+            })]
         };
-        let hidden = stored.filter(|(_, variable)| crate::convert::runner::is_hidden(variable));
-        let all = hidden
-            .map(|(name, variable)| (name, variable.text()))
-            .chain(session.spec.env.iter().filter(is_key).cloned());
-        let login = state
-            .forge(&self.project)
-            .map(|forge| String::from_utf8_lossy(forge.login.secret_value.reveal()).into());
-        all.map(|(_, value)| value)
-            .chain(login)
-            .filter(|value| value.len() >= SECRET_BYTES_MIN && value != secret::HIDDEN)
-            .collect()
+        match act {
+            Act::Allow(id) => answer(id, ALLOW),
+            Act::Choose(choice) => answer(question, choice),
+            Act::SetBudget(unit, amount) => {
+                let scope = format!("session:{}", contribution.session.unwrap_or_default());
+                let budget = self.facts(contribution).session.unwrap_or_default().budget;
+                let other = match unit {
+                    Unit::Tokens => budget.micro_usd.map(|_| Unit::MicroUsd),
+                    Unit::MicroUsd => budget.tokens.map(|_| Unit::Tokens),
+                };
+                let remove = other.map(|_| {
+                    Command::ResetBudget(ResetBudget {
+                        scope: scope.clone(),
+                        period: Some(Period::Total),
+                        unit: other,
+                        remove: true,
+                    })
+                });
+                let set = SetBudget {
+                    scope,
+                    period: Period::Total,
+                    unit,
+                    amount,
+                    action: Some(Action::Stop),
+                    time_zone: "UTC".into(),
+                    window: Window::TOTAL,
+                };
+                [Command::SetBudget(set)].into_iter().chain(remove).collect()
+            }
+        }
     }
 }
 
@@ -141,7 +185,7 @@ impl Cluster for ProjectCluster {
     }
 
     fn facts(&self, contribution: &Contribution) -> Facts {
-        self.term.raft.read(|state| facts::of(state, &self.project, contribution))
+        self.term.raft.read(|state| facts::of(state, &self.project, contribution, self.term.now()))
     }
 
     async fn commit(&self, contribution: &Contribution, facts: &Facts, orders: Orders) -> Result<()> {
@@ -151,13 +195,18 @@ impl Cluster for ProjectCluster {
                 .raft
                 .read(|state| launch::build(state, &self.sessions.config, &self.project, contribution, run))
         };
+        let is_version_8 = self.term.raft.read(|state| state.is_version_at_least(VERSION_8));
         let step = Box::new(AdvancePull {
             id: contribution.id.clone(),
             project: self.project.clone(),
             revision: contribution.revision,
             runner: facts.session.as_ref().and_then(|session| session.runner),
             status: contribution.status.clone(),
-            notes: contribution.notes.to_json(),
+            notes: contribution.notes.to_json(if is_version_8 {
+                NotesFormat::Newest
+            } else {
+                NotesFormat::First
+            }),
             adopts: contribution.session,
             launch: run.map(build).transpose().map_err(refused)?,
             asks: asks.map(|Question { text, choices }| QuestionContent {
@@ -206,20 +255,21 @@ impl Cluster for ProjectCluster {
         }
     }
 
-    async fn examine(&self, contribution: &Contribution) -> Result<Examination> {
-        let (session, target) = (self.session(contribution)?, self.target(contribution, false).await?);
-        let secrets = self.term.raft.read(|state| self.secrets(state, &session));
+    async fn examine(&self, contribution: &Contribution, target: Target) -> Result<Examination> {
+        let session = self.session(contribution)?;
+        let target = Target { remote: self.remote(false).await?, signer: self.signer().await?, ..target };
+        let Secrets(secrets) = self.secrets(&session);
         Ok(Box::pin(self.sessions.examine(&self.project, session.id, target, secrets)).await?)
     }
 
-    async fn push(&self, contribution: &Contribution, commit: String, over: Option<String>) -> Result<()> {
-        let target = self.target(contribution, true).await?;
+    async fn push(&self, contribution: &Contribution, target: Target, push: Push) -> Result<()> {
+        let target = Target { remote: self.remote(true).await?, ..target };
         // The examination has taken a while, in which the issue may have been closed, or this leader deposed.
         self.term.raft.linearize().await.map_err(transient)?;
         self.contribution(&contribution.id)
-            .filter(|row| row.status.state.is_open())
+            .filter(|row| row.status.state.is_open() && !row.is_stopped())
             .ok_or(Failure::Outdated)?;
-        Ok(Box::pin(self.sessions.push(&self.project, target, commit, over)).await?)
+        Ok(Box::pin(self.sessions.push(&self.project, target, push.commit, push.over)).await?)
     }
 
     async fn conflicts(&self, base: String, branches: Vec<String>) -> Result<BTreeMap<String, Vec<String>>> {
@@ -227,12 +277,38 @@ impl Cluster for ProjectCluster {
         Ok(Box::pin(self.sessions.conflicts(&self.project, remote, base, branches)).await?)
     }
 
-    async fn answers(&self, contribution: &Contribution) -> Result<Vec<String>> {
+    async fn last_turn(&self, contribution: &Contribution) -> Result<Turn> {
         let session = self.session(contribution)?;
-        let answers = Box::pin(self.sessions.answers(session.id)).await.map_err(transient)?;
-        let secrets = self.term.raft.read(|state| self.secrets(state, &session));
-        let hide =
-            |answer: String| secrets.iter().fold(answer, |answer, secret| answer.replace(secret, "[secret]"));
-        Ok(answers.into_iter().map(hide).collect())
+        let log =
+            Box::pin(self.sessions.read_turns(session.id, &contribution.id)).await.map_err(transient)?;
+        Ok(self.secrets(&session).hide_in(log.last()))
+    }
+
+    async fn images(&self, contribution: &Contribution) -> Result<Vec<Image>> {
+        let Ok(session) = self.session(contribution) else { return Ok(Vec::new()) };
+        Ok(Box::pin(self.sessions.read_turns(session.id, &contribution.id)).await.map_err(transient)?.images)
+    }
+
+    async fn act_as(&self, person: &str, contribution: &Contribution, act: Act) -> Result<()> {
+        let actor = Actor::User(id::parse("person", person).map_err(refused)?);
+        // A later row may ask something else, or have taken a later budget.
+        self.term.raft.linearize().await.map_err(transient)?;
+        let question = self.term.raft.read(|state| {
+            state
+                .contribution(&contribution.id)
+                .filter(|row| row.revision == contribution.revision)
+                .map(|row| row.question.clone())
+        });
+        for command in self.commands(contribution, question.ok_or(Failure::Outdated)?, act) {
+            let entry =
+                Entry { actor: actor.clone(), request_id: None, at: self.term.now(), term: None, command };
+            Box::pin(self.term.raft.propose(entry))
+                .await
+                .map_err(transient)?
+                .reply
+                .into_result()
+                .map_err(refused)?;
+        }
+        Ok(())
     }
 }

@@ -1,10 +1,18 @@
 //! Reads from the state what the decisions about a contribution need.
 
-use stratavore_contributions::{Activity, Answer, Contribution, Cost, Facts, Session};
+use stratavore_contributions::{
+    Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Question, Session,
+};
+use stratavore_journal::publishing::NOT_COMMITTED;
+use stratavore_model::inbox::OPTIONS;
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::{SessionState, mailbox};
-use stratavore_model::spending::{self, Usage};
-use stratavore_model::{Actor, ProjectName, SessionRecord, State, Want};
+use stratavore_model::spending::{self, Period, Unit, Usage};
+use stratavore_model::{Actor, Millis, ProjectName, SessionRecord, State, Want};
+
+use super::secrets::Secrets;
+
+const PROGRESS_MINUTES: u64 = 10;
 
 pub(super) fn session_of<'a>(
     state: &'a State,
@@ -18,7 +26,7 @@ fn name_of(person: &Actor) -> String {
     if let Actor::User(name) = person { name.to_string() } else { String::new() }
 }
 
-pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contribution) -> Facts {
+pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contribution, now: Millis) -> Facts {
     let row = state.contribution(&contribution.id);
     let question = row.and_then(|row| state.question(&row.question));
     let answer = question.and_then(|question| {
@@ -38,13 +46,22 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 .fold(usage, |sum, reading| sum.plus(reading.usage));
         }
         let owner = session.owning_runner(state);
+let scope = format!("session:{}", session.id);
+let total = |unit| spending::budgets(state, Some(&scope)).find(|budget| (budget.period, budget.unit) == (Period::Total, unit)).map(|budget| budget.amount);
+let activity = activity(state, session);
+let began = owner.and_then(|owner| owner.started_at).filter(|_| activity == Activity::Working && session.is_woken());
         Session {
             name: session.name.to_string(),
             title: session.summary.title.clone(),
             person: name_of(session.person(state)),
             runner: session.runner,
             turns: session.summary.turns,
-            activity: activity(state, session),
+            budget: Budget { tokens: total(Unit::Tokens), micro_usd: total(Unit::MicroUsd) },
+// Only a budget's own refusal names its scope.
+is_out_of_budget: matches!(&activity, Activity::Failed(reason) if reason.contains(&format!("({scope})"))),
+question: open_question(state, session),
+minutes: began.map_or(0, |began| now.0.saturating_sub(began.0) / 60_000 / PROGRESS_MINUTES * PROGRESS_MINUTES),
+activity,
             is_live: owner.is_some(),
             is_woken: session.is_woken()
                 && owner.is_some_and(|owner| {
@@ -59,7 +76,19 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd },
         }
     });
-    Facts { session, answer }
+    Facts { session, answer, is_at_cap: false }
+}
+
+fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion> {
+    let owner = session.owning_runner(state)?;
+    let row =
+        state.pending_questions_of(owner.id).find(|row| row.is_open() && Some(row.epoch) == owner.epoch)?;
+    let secrets = Secrets::of(state, session);
+    let asked = Question {
+        text: secrets.hide(&row.asked.text),
+        choices: row.asked.choices.iter().map(|choice| secrets.hide(choice)).collect(),
+    };
+    Some(OpenQuestion { id: row.id.clone(), asked, is_permission: row.asked.kind != OPTIONS })
 }
 
 fn activity(state: &State, session: &SessionRecord) -> Activity {
@@ -95,6 +124,9 @@ fn failure(state: &State, session: &SessionRecord) -> Option<String> {
     let is_on_record = session.runner.is_some_and(|id| state.runner(id).is_some());
     let counts = (must_exit && is_on_record) || session.summary.state() == SessionState::Failed;
     match result.outcome {
+        Outcome::ChecksFailed if session.summary.detail.starts_with(NOT_COMMITTED) => {
+            Some(session.summary.detail.clone())
+        }
         Outcome::Accepted | Outcome::ChecksFailed => None,
         Outcome::Stopped if counts => {
             Some(format!("the session was stopped; `stratavore pr {name}` publishes what it has"))

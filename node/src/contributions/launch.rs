@@ -3,7 +3,7 @@
 use stratavore_contributions::{Contribution, Run};
 use stratavore_launch::ANY_AGENT;
 use stratavore_model::command::PullLaunch;
-use stratavore_model::forge::{Publishing, require_forge};
+use stratavore_model::forge::{ForgeRecord, Publishing, require_forge};
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
     Actor, Isolation, ProjectName, Rejected, RestartPolicy, RunnerName, RunnerSpec, SessionRecord, State,
@@ -29,7 +29,7 @@ pub(super) fn build(
     if let Some(session) = super::facts::session_of(state, project, contribution) {
         launch.spec = resumed(session, is_guarded, *session.person(state) == person);
         if launch.spec.token_limit == 0 && launch.spec.has_coding_agent() && is_guarded {
-            launch.spec.token_limit = require_forge(state, project)?.rules.token_limit;
+            launch.spec.token_limit = token_limit(require_forge(state, project)?);
         }
     } else {
         launch.spec = first(state, config, project, contribution)?;
@@ -48,6 +48,11 @@ pub(super) fn build(
         (session.publishing, session.guarded) = (Some(Box::new(publishing)), is_guarded);
     }
     Ok(PullLaunch { person, launch })
+}
+
+/// Apply itself gives a session the budget in dollars.
+const fn token_limit(forge: &ForgeRecord) -> u64 {
+    if forge.rules.micro_usd_limit.is_some() { 0 } else { forge.rules.token_limit }
 }
 
 fn first(
@@ -71,7 +76,7 @@ fn first(
     crate::convert::session::fit_mode_to_version(state, &mut spec);
     let spec = runner::spec_from_proto(spec)?;
     let of_profile = if spec.image.is_empty() { spec.isolation } else { Isolation::Container };
-    let token_limits = [spec.token_limit, forge.rules.token_limit].into_iter().filter(|limit| *limit > 0);
+    let token_limits = [spec.token_limit, token_limit(forge)].into_iter().filter(|limit| *limit > 0);
     Ok(RunnerSpec {
         isolation: Isolation::parse(&config.isolation)
             .unwrap_or_default()

@@ -3,6 +3,7 @@
 mod cluster;
 mod facts;
 mod launch;
+mod secrets;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,12 +83,7 @@ impl Shell<'_> {
     fn read(&self) -> Option<(Arc<dyn Forge>, Setting)> {
         let ProjectCluster { term, sessions, project, .. } = self.cluster;
         let setting = term.raft.read(|state| {
-            let forge = state.forge(project)?;
-            Some(Setting {
-                forge: forge.clone(),
-                base_branch: forge.base_branch(state).into(),
-                web_url: self.web_url.clone(),
-            })
+            Some(Setting { web_url: self.web_url.clone(), ..crate::forges::setting(state, project)? })
         })?;
         let client = sessions.forges.client(&setting.forge);
         Some((

@@ -1,8 +1,7 @@
 //! Converts forges, pulls, checks and overlaps.
 
 use stratavore_model::forge::{
-    ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, ForgeRules,
-    Publishing,
+    ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, Publishing,
 };
 use stratavore_model::session::checks::{CheckReport, CheckResult};
 use stratavore_model::session::overlap::Overlap;
@@ -11,24 +10,36 @@ use stratavore_proto::v1;
 
 pub(crate) fn to_proto(forge: &ForgeRecord) -> v1::Forge {
     let ForgeLogin { kind, api_url, repository, name: login, .. } = forge.login.clone();
-    let ForgeRules { label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots } =
-        forge.rules.clone();
-    let (project, problem) = (forge.project.to_string(), forge.problem.clone());
+    let rules = forge.rules.clone();
+    let key =
+        rules.signing_key.as_ref().and_then(|key| stratavore_forge::SigningKey::parse(key.reveal()).ok());
     v1::Forge {
-        project,
+        project: forge.project.to_string(),
+        problem: forge.problem.clone(),
         kind,
         api_url,
         repository,
         login,
-        label,
-        poll_ms,
-        ci_wait_ms,
-        rounds,
-        token_limit,
-        linked_only,
-        links,
-        bots,
-        problem,
+        ci_timeout_ms: rules.ci_timeout_ms(),
+        branch_prefix: rules.branch_prefix().into(),
+        runs_hooks: !rules.skips_hooks,
+        signing_fingerprint: key.map(|key| key.fingerprint()).unwrap_or_default(),
+        label: rules.label,
+        poll_ms: rules.poll_ms,
+        ci_wait_ms: rules.ci_wait_ms,
+        rounds: rules.rounds,
+        token_limit: rules.token_limit,
+        linked_only: rules.linked_only,
+        links: rules.links,
+        bots: rules.bots,
+        micro_usd_limit: rules.micro_usd_limit,
+        ignored_jobs: rules.ignored_jobs,
+        reviewers: rules.reviewers,
+        labels: rules.labels,
+        open_max: rules.open_max,
+        signs_off: rules.signs_off,
+        pushes_to_author: rules.pushes_to_author,
+        wants_second_approval: rules.wants_second_approval,
     }
 }
 
@@ -68,8 +79,8 @@ pub(crate) fn pull_to_proto(pull: &ContributionRecord, state: &State) -> v1::Pul
         branch,
         base,
         pushed,
-        ci,
-        review,
+        ci: ci.as_str().into(),
+        review: review.as_str().into(),
     }
 }
 

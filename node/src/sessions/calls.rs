@@ -98,9 +98,10 @@ impl Sessions {
         // completion.
         let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_) | Call::AwaitMail(_)));
         let reads_value = call.reads_value;
+        let stopped = send.stopped();
         let answer = tokio::select! {
-            answer = Box::pin(self.answer(host, call)) => answer,
-            _ = send.stopped(), if only_waits => return,
+            answer = Box::pin(self.answer(host, call, &mut send)) => answer,
+            _ = stopped, if only_waits => return,
         };
         let mut answer = answer.unwrap_or_else(|error| {
             let deleted = matches!(error, ApiError::Store(Error::Deleted));
@@ -125,8 +126,13 @@ impl Sessions {
         }
     }
 
-    /// Executes one call.
-    async fn answer(&self, host: HostId, call: HostCall) -> Result<HostAnswer, ApiError> {
+    /// Executes one call. What is too large for its answer goes to `stream` before that.
+    async fn answer(
+        &self,
+        host: HostId,
+        call: HostCall,
+        stream: &mut quinn::SendStream,
+    ) -> Result<HostAnswer, ApiError> {
         // Fail while some nodes might still run an old release that does not support sessions.
         self.raft.read(check_version)?;
         let epoch = id::epoch_from_proto(call.epoch.unwrap_or_default());
@@ -150,6 +156,10 @@ impl Sessions {
             Some(Call::EgressRules(_)) => answer.egress_rules = Some(self.egress_rules(session_run)?),
             Some(Call::GitLogin(_)) => answer.git_login = Some(self.git_login(session_run)?),
             Some(Call::ForgeLogin(_)) => answer.git_login = Box::pin(self.forge_login(session_run)).await?,
+            Some(Call::CommitRules(_)) => {
+                answer.commit_rules = Box::pin(self.commit_rules(session_run)).await?.into()
+            }
+            Some(Call::ForgeFiles(_)) => Box::pin(self.send_forge_files(session_run, stream)).await?,
             Some(Call::Store(request)) => {
                 self.authorize_store_request(session_run, &request).await?;
                 answer.store = Some(self.call(request).await?);

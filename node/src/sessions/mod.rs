@@ -6,6 +6,7 @@
 
 pub(crate) mod calls;
 mod copy;
+mod forge_calls;
 mod handover;
 pub(crate) mod mail;
 mod members;
@@ -22,6 +23,7 @@ mod share;
 pub(crate) mod store_only;
 mod sweep;
 mod trail;
+mod turns;
 mod upkeep;
 mod usage;
 

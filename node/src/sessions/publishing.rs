@@ -1,14 +1,12 @@
-//! What publishing needs of a session's host and journal, and the logins for a project's repository.
+//! What publishing needs of a session's host, and the logins for a project's repository.
 
 use stratavore_checkpoint::Remote;
-use stratavore_journal::Record;
-use stratavore_journal::conversation::{self, Records};
+
 use stratavore_model::forge::Publishing;
 use stratavore_model::{Actor, ProjectName, SessionRecord};
 use stratavore_proto::v1::attach_response::Message;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_proto::v1::{self, stream_header, tunnel_open};
-use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
@@ -18,8 +16,6 @@ use crate::hub::relay::RelayError;
 use crate::peer::terminal::HostRoute;
 
 const OUTPUT_BYTES_MAX: usize = 8 << 10;
-/// More than a description quotes.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 impl Sessions {
     /// The host is given the login only if it will send that to the forge, and not to a repository that the project had earlier.
@@ -84,25 +80,5 @@ impl Sessions {
             }
         }
         Err(RelayError::UnexpectedReply)
-    }
-
-    /// What the model has said last before each further message, and at the end.
-    pub(crate) async fn answers(&self, session: Uuid) -> Result<Vec<String>, ApiError> {
-        let scope = session.to_string();
-        let end = conversation::journal_ends(self, &scope).await?.pop();
-        let (mut records, mut answers, mut last) =
-            (Records::until(self, &scope, end).await?, Vec::new(), None);
-        while let Some(record) = records.next(self).await? {
-            let Record::Said { role, text } = record else { continue };
-            match role.as_str() {
-                "agent" => last = Some(text[..text.floor_char_boundary(ANSWER_BYTES_MAX)].to_owned()),
-                "person" => answers.extend(last.take()),
-                // It was only an announcement.
-                "tool" => last = None,
-                _ => {}
-            }
-        }
-        answers.extend(last);
-        Ok(answers)
     }
 }

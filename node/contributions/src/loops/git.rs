@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stratavore_checkpoint::Examination;
+use stratavore_model::session::checks;
 
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
-use crate::facts::{Activity, Session};
+use crate::facts::{Activity, Session, Turn};
 use crate::results::Outcome;
 
 #[derive(Debug, Default)]
@@ -98,24 +99,46 @@ async fn publish(
     contribution: &Contribution,
     session: &Session,
 ) -> Result<()> {
-    let cluster = project.cluster;
-    let outcome = match attempt(cluster, contribution, session).await {
+    let mut turn = Turn::default();
+    let outcome = match Box::pin(attempt(project, contribution, session, &mut turn)).await {
         Err(Failure::Refused(reason)) => Outcome::Refused(reason),
         outcome => outcome?,
     };
-    let answers = if matches!(outcome, Outcome::Published(_) | Outcome::Empty) {
-        cluster.answers(contribution).await?
-    } else {
-        Vec::new()
-    };
     project
         .update(&contribution.id, |row| {
-            row.examined((session, contribution.requests), outcome.clone(), &answers, cluster.now_ms())
+            row.examined((session, contribution.requests), outcome.clone(), &turn, project.cluster.now_ms())
         })
         .await
 }
 
-async fn attempt(cluster: &impl Cluster, contribution: &Contribution, session: &Session) -> Result<Outcome> {
+async fn why_not_to_author(
+    project: &Project<'_, impl Cluster>,
+    branch: &str,
+    session: &Session,
+) -> Result<Option<&'static str>> {
+    let Project { setting, forge, .. } = project;
+    Ok(if !setting.forge.rules.pushes_to_author {
+        Some("the project no longer allows a push to this branch")
+    } else if session.checks.as_ref().is_some_and(|report| report.state == checks::FAILED) {
+        Some("its checks fail")
+    } else if branch == setting.base_branch
+        || branch == forge.access().await?.default_branch
+        || forge.branch_rules(branch).await?.is_protected
+    {
+        Some("this branch is protected or the default one")
+    } else {
+        None
+    })
+}
+
+/// Fills in `turn` once the session has said all.
+async fn attempt(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+    session: &Session,
+    turn: &mut Turn,
+) -> Result<Outcome> {
+    let cluster = project.cluster;
     if session.activity == Activity::Unstored {
         // The next run finds out what is missing, and tells the model.
         return Ok(Outcome::Unfit);
@@ -125,20 +148,31 @@ async fn attempt(cluster: &impl Cluster, contribution: &Contribution, session: &
     {
         return Ok(Outcome::Conflicted(files));
     }
-    Ok(match cluster.examine(contribution).await? {
-        Examination::Uncommitted | Examination::Behind => Outcome::Unfit,
-        Examination::Empty => Outcome::Empty,
-        Examination::Taken => Outcome::Taken,
-        Examination::Refused(reason) => Outcome::Refused(reason),
-        Examination::UpToDate { commit } => Outcome::Published(commit),
-        Examination::Ready { commit, over, ci_files, messages } => {
-            match contribution.unapproved(&ci_files, &messages) {
-                Some(hazards) => Outcome::NeedsApproval(hazards),
-                None => cluster
-                    .push(contribution, commit.clone(), over)
-                    .await
-                    .map(|()| Outcome::Published(commit))?,
-            }
-        }
-    })
+    *turn = cluster.last_turn(contribution).await?;
+    if turn.report.is_held_back && contribution.status.pushed.is_empty() && !contribution.is_requested() {
+        return Ok(Outcome::Empty);
+    }
+    let target = contribution.target(&project.setting);
+    let push = match cluster.examine(contribution, target.clone()).await? {
+        Examination::Uncommitted | Examination::Behind => return Ok(Outcome::Unfit),
+        Examination::Empty => return Ok(Outcome::Empty),
+        Examination::Taken => return Ok(Outcome::Taken),
+        Examination::Refused(reason) => return Ok(Outcome::Refused(reason)),
+        Examination::RewriteRefused(why) => return Ok(Outcome::RewriteRefused(why.into())),
+        Examination::UpToDate { commit } => return Ok(Outcome::Published(commit)),
+        Examination::Ready(push) => push,
+    };
+    if contribution.notes.pushes_to_author
+        && let Some(why) = why_not_to_author(project, &target.branch, session).await?
+    {
+        return Ok(Outcome::NotToAuthor(why));
+    }
+    if let Some(hazards) = contribution.unapproved(&push) {
+        return Ok(Outcome::NeedsApproval(hazards, push.ci_diff));
+    }
+    project.update(&contribution.id, |row| row.record(&push)).await?;
+    match cluster.push(contribution, target, push.clone()).await {
+        Err(Failure::Refused(why)) if push.is_rewrite => Ok(Outcome::RewriteRefused(why)),
+        result => result.map(|()| Outcome::Published(push.commit)),
+    }
 }

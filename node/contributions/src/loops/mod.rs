@@ -3,6 +3,7 @@
 //!
 //! A loop's own fields only save work: any round can be dropped at any point, and a new leader begins with none.
 
+mod ci;
 mod git;
 mod poll;
 mod write;
@@ -10,15 +11,16 @@ mod write;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_checkpoint::Examination;
+use stratavore_checkpoint::{Examination, Push, Target};
 use stratavore_forge::Forge;
+use stratavore_journal::publishing::Image;
 use stratavore_model::command::RecordPoll;
 
 pub use self::git::GitLoop;
 pub use self::poll::PollLoop;
 pub use self::write::WriteLoop;
 use crate::contribution::Contribution;
-use crate::facts::{Facts, Orders, Setting};
+use crate::facts::{Act, Facts, Orders, Setting, Turn};
 use crate::messages;
 
 const FIRST_RETRY_MS: u64 = 1000;
@@ -63,12 +65,16 @@ pub trait Cluster: Sync {
         contribution: &Contribution,
         merges_base: bool,
     ) -> impl Future<Output = Result<Option<String>>> + Send;
-    fn examine(&self, contribution: &Contribution) -> impl Future<Output = Result<Examination>> + Send;
+    fn examine(
+        &self,
+        contribution: &Contribution,
+        target: Target,
+    ) -> impl Future<Output = Result<Examination>> + Send;
     fn push(
         &self,
         contribution: &Contribution,
-        commit: String,
-        over: Option<String>,
+        target: Target,
+        push: Push,
     ) -> impl Future<Output = Result<()>> + Send;
     /// The files in which each branch conflicts with `base`.
     fn conflicts(
@@ -76,8 +82,16 @@ pub trait Cluster: Sync {
         base: String,
         branches: Vec<String>,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send;
-    /// The model's last answer in each turn, without secrets.
-    fn answers(&self, contribution: &Contribution) -> impl Future<Output = Result<Vec<String>>> + Send;
+    fn last_turn(&self, contribution: &Contribution) -> impl Future<Output = Result<Turn>> + Send;
+    /// The newest screenshots in the session's journal.
+    fn images(&self, contribution: &Contribution) -> impl Future<Output = Result<Vec<Image>>> + Send;
+    /// [`Failure::Refused`] says why the person may not.
+    fn act_as(
+        &self,
+        person: &str,
+        contribution: &Contribution,
+        act: Act,
+    ) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// What a round works with.
@@ -94,6 +108,13 @@ impl<C> std::fmt::Debug for Project<'_, C> {
 }
 
 impl<C: Cluster> Project<'_, C> {
+    fn facts(&self, contribution: &Contribution) -> Facts {
+        Facts {
+            is_at_cap: contribution.is_at_cap(&self.setting, || self.cluster.contributions()),
+            ..self.cluster.facts(contribution)
+        }
+    }
+
     /// Changes the newest row, and commits that together with what follows from it (rule G1).
     async fn update(&self, id: &str, change: impl Fn(&mut Contribution)) -> Result<()> {
         let mut refusal = None::<String>;
@@ -111,7 +132,7 @@ impl<C: Cluster> Project<'_, C> {
             {
                 return Ok(());
             }
-            let facts = self.cluster.facts(&contribution);
+            let facts = self.facts(&contribution);
             let orders = contribution.advance(&facts, &self.setting, refusal.as_deref());
             if *contribution == *before && orders == Orders::default() {
                 return Ok(());
@@ -151,7 +172,7 @@ impl SessionLoop {
             .into_iter()
             .filter(|contribution| !contribution.notes.outbox.has_taken_leave)
         {
-            let now = (contribution.revision, project.cluster.facts(&contribution));
+            let now = (contribution.revision, project.facts(&contribution));
             if seen.get(&contribution.id) == Some(&now)
                 || project.update(&contribution.id, |_| {}).await.is_ok()
             {

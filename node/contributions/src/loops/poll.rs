@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_forge::{CiRun, CiState, Error, Time};
+use stratavore_forge::{CiState, Error, Thread, ThreadId, Time};
 use stratavore_model::command::RecordPoll;
 
+use super::ci::test;
 use super::{Cluster, Failure, Project, Result};
+use crate::ci::{APPROVAL_STATUS, CiOutcome};
 use crate::contribution::Contribution;
-use crate::event_reader::EventReader;
-use crate::results::{CiResult, fails_on_base};
+use crate::events::{EventReader, trust};
+use crate::outbox::approval_status;
 
 /// Times are whole seconds, so a thread can change again without a sign until this long after its last change.
 const BLUR_S: Time = 2;
@@ -21,13 +23,11 @@ const WATCH_DECIDED_MS: u64 = 15 * 60_000;
 const WATCH_UNDECIDED_MS: u64 = 6 * 3_600_000;
 /// One of the other heads is asked about this often.
 const QUIET_MS: u64 = 5 * 60_000;
-const LOGS_MAX: usize = 5;
-const LOG_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Debug, Default)]
 pub struct PollLoop {
     /// By thread, the change that has been read for good.
-    read: BTreeMap<u64, Time>,
+    read: BTreeMap<ThreadId, Time>,
     /// By contribution, the time of its head and when CI was asked about that.
     tested: BTreeMap<String, (u64, u64)>,
     quiet_at_ms: u64,
@@ -82,12 +82,12 @@ impl PollLoop {
         cursor: &mut Time,
     ) -> Result<Result<()>> {
         let mut changes = project.forge.changes(*cursor).await?;
-        changes.threads.sort_unstable_by_key(|(number, at)| (*at, *number));
+        changes.threads.sort_unstable_by_key(|(id, at)| (*at, *id));
         let (mut result, mut rights) = (Ok(()), BTreeMap::new());
-        for &(number, at) in &changes.threads {
-            if self.read.get(&number) != Some(&at) {
-                match Box::pin(self.read_thread(project, number, &mut rights)).await {
-                    Ok(()) => self.read.extend((changes.now >= at + BLUR_S).then_some((number, at))),
+        for &(id, at) in &changes.threads {
+            if self.read.get(&id) != Some(&at) {
+                match Box::pin(self.read_thread(project, id, &mut rights)).await {
+                    Ok(()) => self.read.extend((changes.now >= at + BLUR_S).then_some((id, at))),
                     Err(failure @ Failure::Forge(Error::Login(_) | Error::Limited { .. })) => {
                         return Err(failure);
                     }
@@ -108,35 +108,44 @@ impl PollLoop {
     async fn read_thread(
         &mut self,
         project: &Project<'_, impl Cluster>,
-        number: u64,
+        id: ThreadId,
         rights: &mut BTreeMap<String, bool>,
     ) -> Result<()> {
-        let thread = match project.forge.thread(number).await {
+        let thread = match project.forge.thread(id).await {
             Err(Error::Gone(_)) => return Ok(()),
             thread => thread?,
         };
-        let mut reader = EventReader::new(&thread, &project.setting, &project.cluster.contributions());
-        // Who else matters is known only once a writer has asked.
-        for _ in 0..2 {
-            for login in reader.logins() {
-                if !rights.contains_key(&login) {
-                    rights.insert(login.clone(), project.forge.may_write(&login).await?);
-                }
-                reader.writers.extend(rights[&login].then_some(login));
+        // What follows the end of one contribution begins another.
+        for _ in 0..if thread.is_open() { 1 } else { 2 } {
+            let mut reader = EventReader::new(&thread, &project.setting, &project.cluster.contributions());
+            reader.trust.rights.clone_from(rights);
+            // A reader's request costs one question, and no more.
+            let requesters = reader.requesters();
+            reader.trust.ask_about(project.forge, requesters.iter().collect()).await?;
+            if let Some(id) = reader.contribution_id() {
+                reader.trust.ask_about(project.forge, trust::speakers(&thread)).await?;
+                Box::pin(look_up(project, &thread, &mut reader)).await?;
+                // Whoever comments may have started CI again.
+                self.tested.insert(id.clone(), (0, 0));
+                project
+                    .update(&id, |contribution| reader.apply(contribution, project.cluster.now_ms()))
+                    .await?;
             }
+            if project.setting.forge.rules.wants_second_approval
+                && !reader.is_own
+                && !reader.trust.is_self(&thread.author.login)
+            {
+                waive_approval(project, &thread).await?;
+            }
+            *rights = reader.trust.rights;
         }
-        if let Some(time) = reader.frozen_at() {
-            reader.is_edited = project.forge.may_be_edited_after(number, time).await?;
-        }
-        let Some(id) = reader.contribution_id() else { return Ok(()) };
-        // Whoever comments may have started CI again.
-        self.tested.insert(id.clone(), (0, 0));
-        project.update(&id, |contribution| reader.apply(contribution, project.cluster.now_ms())).await
+        Ok(())
     }
 
     fn is_watched(&self, contribution: &Contribution, now_ms: u64) -> bool {
         let head = &contribution.notes.head;
-        let (age, is_decided) = (now_ms.saturating_sub(head.since_ms), head.is_green || head.is_red);
+        let (age, is_decided) =
+            (now_ms.saturating_sub(head.since_ms), head.ci.outcome != CiOutcome::Open && !head.ci.is_running);
         let is_young = age < if is_decided { WATCH_DECIDED_MS } else { WATCH_UNDECIDED_MS };
         match self.tested.get(&contribution.id) {
             None => is_young || !is_decided,
@@ -157,15 +166,24 @@ impl PollLoop {
         self.tested.retain(|id, _| ids.contains(id));
         let (mut due, quiet): (Vec<_>, Vec<_>) =
             contributions.iter().partition(|contribution| self.is_watched(contribution, now_ms));
+        let mut result = Ok(());
         if now_ms.abs_diff(self.quiet_at_ms) >= QUIET_MS {
             self.quiet_at_ms = now_ms;
-            due.extend(
-                quiet
-                    .into_iter()
-                    .min_by_key(|contribution| self.tested.get(&contribution.id).map(|(_, at_ms)| *at_ms)),
-            );
+            if let Some(next) = quiet
+                .into_iter()
+                .min_by_key(|contribution| self.tested.get(&contribution.id).map(|(_, at_ms)| *at_ms))
+            {
+                // No forge promises that each review shows in the list of changes.
+                let read = Box::pin(self.read_thread(
+                    project,
+                    ThreadId::pull_request(next.status.number),
+                    &mut BTreeMap::new(),
+                ))
+                .await;
+                result = read.map_err(|failure| Failure::Transient(failure.to_string()));
+                due.push(next);
+            }
         }
-        let mut result = Ok(());
         for contribution in due {
             match Box::pin(test(project, contribution)).await {
                 Ok(()) => {
@@ -174,7 +192,9 @@ impl PollLoop {
                         .insert(contribution.id.clone(), (contribution.notes.head.since_ms, now_ms))
                 }
                 Err(
-                    failure @ Failure::Forge(Error::Unavailable(_) | Error::Login(_) | Error::Limited { .. }),
+                    failure @ Failure::Forge(
+                        Error::Unavailable(_) | Error::Failed(_) | Error::Login(_) | Error::Limited { .. },
+                    ),
                 ) => {
                     return Err(failure);
                 }
@@ -185,42 +205,68 @@ impl PollLoop {
     }
 }
 
-async fn test(project: &Project<'_, impl Cluster>, contribution: &Contribution) -> Result<()> {
-    let (commit, now_ms) = (&contribution.notes.head.commit, project.cluster.now_ms());
-    let mut result = CiResult { runs: project.forge.ci_runs(commit).await?, own_failures: None };
-    if contribution.acts_on(&result.runs, now_ms) {
-        result.own_failures = Some(own_failures(project, &contribution.status.base, &result.runs).await?);
+async fn look_up(
+    project: &Project<'_, impl Cluster>,
+    thread: &Thread,
+    reader: &mut EventReader<'_>,
+) -> Result<()> {
+    let Project { forge, cluster, setting } = project;
+    if let Some(time) = reader.frozen_at() {
+        reader.found.is_edited = forge.may_be_edited_after(thread.id, time).await?;
     }
-    project
-        .update(&contribution.id, |contribution| {
-            contribution.tested(commit, &result, &project.setting, now_ms)
-        })
-        .await
+    if reader.begins_work() {
+        let base = reader.base();
+        reader.found.is_base_missing = base != setting.base_branch
+            && match forge.branch_head(&base).await {
+                Err(Error::Gone(_)) => true,
+                found => found.map(|_| false)?,
+            };
+        if thread.is_open() && thread.pull_request.is_none() {
+            reader.found.duplicates = forge.closing_pull_requests(thread.id.number).await?;
+        }
+        // A person's own session stays theirs.
+        reader.previous.take_if(|row| {
+            !cluster
+                .facts(row)
+                .session
+                .is_some_and(|session| session.is_guarded && session.has_model && !session.is_live)
+        });
+    }
+    let is_asked = !reader.is_own && thread.is_open() && reader.admitted().next().is_some();
+    if let Some(theirs) = thread.pull_request.as_ref().filter(|theirs| is_asked && !theirs.is_from_fork) {
+        reader.found.failing_jobs = forge.ci_jobs(&theirs.head).await?;
+        reader.found.failing_jobs.retain(|job| job.state == CiState::Failed);
+    }
+    let Some(row) = reader.row.clone() else { return Ok(()) };
+    for (comment, person, act) in reader.acts() {
+        match cluster.act_as(&person, &row, act).await {
+            Err(Failure::Refused(why)) => drop(reader.found.refusals.insert(comment, why)),
+            done => done?,
+        }
+    }
+    Ok(())
 }
 
-async fn own_failures(
-    project: &Project<'_, impl Cluster>,
-    base: &str,
-    runs: &[CiRun],
-) -> Result<Vec<(CiRun, String)>> {
-    let base = project.forge.ci_runs(&project.forge.branch_head(base).await?).await?;
-    let mut failures = Vec::new();
-    for run in runs {
-        if run.state != CiState::Failed || fails_on_base(run, &base) {
-            continue;
-        }
-        let log = match run.job {
-            None => String::new(),
-            Some(_) if failures.len() >= LOGS_MAX => {
-                "(its log is left out, since so many jobs have failed)".into()
-            }
-            Some(job) => project
-                .forge
-                .log_end(job, LOG_BYTES_MAX)
-                .await
-                .unwrap_or_else(|error| format!("(its log cannot be read: {error})")),
-        };
-        failures.push((run.clone(), log));
+/// A repository that requires the status requires it of people's pull requests too.
+async fn waive_approval(project: &Project<'_, impl Cluster>, thread: &Thread) -> Result<()> {
+    let Some(theirs) = thread.pull_request.as_ref().filter(|_| thread.is_open()) else { return Ok(()) };
+    // A status belongs to the commit, so a second pull request with that would waive it for the first.
+    if project.cluster.contributions().iter().any(|row| row.is_open() && row.notes.head.commit == theirs.head)
+    {
+        return Ok(());
     }
-    Ok(failures)
+    let waive = async {
+        if project.forge.ci_jobs(&theirs.head).await?.iter().any(|job| job.key.name == APPROVAL_STATUS) {
+            return Ok(());
+        }
+        project
+            .forge
+            .update(&approval_status(&theirs.head, true, "Not needed, since a person has opened this"))
+            .await
+    };
+    match waive.await {
+        // `forge connect` and the cluster's own pull requests report a missing permission.
+        Err(Error::Gone(_) | Error::Refused(_)) => Ok(()),
+        result => Ok(result?),
+    }
 }

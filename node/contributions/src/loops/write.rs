@@ -3,21 +3,49 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_forge::Error;
+use data_encoding::BASE64;
+use stratavore_forge::{CiState, Error, ThreadId, Update, Upload};
+use stratavore_journal::publishing::image_extension;
 
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
-use crate::marker::{Memo, marker, own_comments, splice};
-use crate::outbox::{BEGIN_MS, DESCRIPTION, Receipt, Write};
+use crate::marker::{self, Memo, digest, marker, splice};
+use crate::outbox::{BEGIN_MS, Comment, DESCRIPTION, Placement, Receipt, Screenshot, Write};
+
+const FAILURES_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub struct WriteLoop {
     retries: Retries,
     /// By contribution, the revision that had nothing to write.
     done: BTreeMap<String, u64>,
+    /// By contribution, how often a write has failed although the forge answers otherwise.
+    failures: BTreeMap<String, u32>,
 }
 
 impl WriteLoop {
+    /// Gitea answers with status 500 to some things that it will never do, such as a comment on a file that is gone. Those must not
+    /// hold up all later writes.
+    async fn limit_attempts(
+        &mut self,
+        project: &Project<'_, impl Cluster>,
+        id: &str,
+        write: &Write,
+        result: Result<Receipt>,
+    ) -> Result<Receipt> {
+        match result {
+            Err(Failure::Forge(Error::Failed(why))) if write.has_fallback() && is_usable(project).await => {
+                let failures = self.failures.remove(id).unwrap_or(0) + 1;
+                if failures >= FAILURES_MAX {
+                    return Err(Error::Refused(why).into());
+                }
+                self.failures.insert(id.into(), failures);
+                Err(Error::Failed(why).into())
+            }
+            result => result.inspect(|_| _ = self.failures.remove(id)),
+        }
+    }
+
     /// Each contribution gets one write, so that none waits for all of another's.
     pub async fn round(&mut self, project: &Project<'_, impl Cluster>) {
         let (cluster, done) = (project.cluster, std::mem::take(&mut self.done));
@@ -33,10 +61,13 @@ impl WriteLoop {
                 self.done.insert(contribution.id.clone(), contribution.revision);
                 continue;
             };
-            let result = match Box::pin(perform(project, &contribution, &write)).await {
+            let result = Box::pin(perform(project, &contribution, &write)).await;
+            let result = match self.limit_attempts(project, &contribution.id, &write, result).await {
                 Ok(receipt) => {
                     project
-                        .update(&contribution.id, |row| row.wrote(&write, &receipt, cluster.now_ms()))
+                        .update(&contribution.id, |row| {
+                            row.wrote(&write, &receipt, &project.setting, cluster.now_ms())
+                        })
                         .await
                 }
                 // A login that has lost the repository is told that everything is gone.
@@ -46,7 +77,7 @@ impl WriteLoop {
                     let (reason, is_gone) = (error.to_string(), matches!(error, Error::Gone(_)));
                     project
                         .update(&contribution.id, |row| {
-                            row.write_refused(&write, &reason, is_gone, cluster.now_ms())
+                            row.write_refused(&write, &reason, is_gone, &project.setting, cluster.now_ms())
                         })
                         .await
                 }
@@ -69,7 +100,7 @@ async fn perform(
     contribution: &Contribution,
     write: &Write,
 ) -> Result<Receipt> {
-    let Some(key) = write.key() else { return Ok(send(project, contribution, write).await?) };
+    let Some(key) = write.key() else { return send(project, contribution, write).await };
     // Before the search, since an attempt may arrive between the two.
     let is_unsettled = contribution.notes.outbox.is_unsettled(project.cluster.now_ms());
     if let Some(receipt) = find(project, contribution, write).await? {
@@ -81,11 +112,16 @@ async fn perform(
     let claimed_at = project.cluster.now_ms();
     project.update(&contribution.id, |row| row.notes.outbox.claim(key, claimed_at)).await?;
     let result = match project.cluster.now_ms().abs_diff(claimed_at) < BEGIN_MS {
-        true => send(project, contribution, write).await.map_err(Failure::Forge),
+        true => send(project, contribution, write).await,
         false => Err(Failure::Transient("the cluster is slow".into())),
     };
-    if matches!(result, Err(Failure::Transient(_) | Failure::Forge(Error::Login(_) | Error::Limited { .. })))
-    {
+    let is_over = match &result {
+        Err(Failure::Transient(_) | Failure::Forge(Error::Login(_) | Error::Limited { .. })) => true,
+        // The forge itself has answered, so the next search finds whatever it has stored.
+        Err(Failure::Forge(Error::Failed(_))) => write.has_fallback(),
+        _ => false,
+    };
+    if is_over {
         project.update(&contribution.id, |row| row.notes.outbox.release(Some(key))).await?;
     }
     result
@@ -99,15 +135,22 @@ async fn find(
     let (forge, record) = (project.forge, &project.setting.forge);
     if let Write::Comment(comment) = write {
         let (thread, marker) = (forge.thread(comment.thread).await?, marker(&contribution.id, &comment.key));
-        let found = own_comments(&thread, record).find(|(_, text)| text.contains(&marker));
-        return Ok(found.map(|(id, _)| Receipt { id, url: String::new(), was_there: true }));
+        return Ok(marker::find(&thread, record, &marker).map(|event| Receipt {
+            id: event.id,
+            was_there: true,
+            ..Receipt::default()
+        }));
+    }
+    // The client itself finds an image by its name.
+    if matches!(write, Write::Upload(..)) {
+        return Ok(None);
     }
     // The poll has read every pull request before the cursor, and has given this contribution its own.
     let since = record.cursor.cast_signed();
-    for number in forge.pulls_from(&contribution.status.branch, since).await? {
-        let thread = forge.thread(number).await?;
+    for number in forge.pull_requests_from(&contribution.status.branch, since).await? {
+        let thread = forge.thread(ThreadId::pull_request(number)).await?;
         if Memo::of_description(&thread, record).is_some_and(|memo| memo.id == contribution.id) {
-            return Ok(Some(Receipt { id: number, url: thread.url, was_there: true }));
+            return Ok(Some(Receipt { id: number, url: thread.url, was_there: true, ..Receipt::default() }));
         }
     }
     Ok(None)
@@ -117,19 +160,84 @@ async fn send(
     project: &Project<'_, impl Cluster>,
     contribution: &Contribution,
     write: &Write,
-) -> stratavore_forge::Result<Receipt> {
-    let (forge, number, mut receipt) = (project.forge, contribution.status.number, Receipt::default());
+) -> Result<Receipt> {
+    let forge = project.forge;
+    let number = contribution.status.number;
+    let mut receipt = Receipt::default();
     match write {
-        Write::Comment(comment) => receipt.id = forge.comment(comment.thread, &comment.text).await?,
-        Write::Open(new) => (receipt.id, receipt.url) = forge.open_pull(new).await?,
-        Write::EditStatus { id, text } => forge.edit_comment(*id, text).await?,
-        Write::EditDescription(own) => {
-            let description =
-                splice(&forge.thread(number).await?.body, &marker(&contribution.id, DESCRIPTION), own);
-            forge.edit_description(number, &description).await?;
+        Write::Comment(Comment { thread, text, placement, .. }) => match placement {
+            Placement::Thread => receipt.id = forge.comment(*thread, text).await?,
+            Placement::Review { commit, comments } => {
+                forge.review(thread.number, commit, text, comments).await?
+            }
+            Placement::Reply(id) => {
+                let began_ms = project.cluster.now_ms();
+                let read = forge.thread(*thread).await?;
+                let first = read.line_comments().find(|(_, comment)| comment.review_thread == *id);
+                let (_, first) =
+                    first.ok_or_else(|| Error::Gone("the review thread does not exist".into()))?;
+                check_in_time(project, began_ms)?;
+                forge.reply(thread.number, first, text).await?;
+            }
+        },
+        Write::Open(new) => (receipt.id, receipt.url) = forge.open_pull_request(new).await?,
+        Write::EditStatus { thread, id, text } => forge.edit_comment(*thread, *id, text).await?,
+        Write::EditDescription { text, .. } => {
+            let present = forge.thread(ThreadId::pull_request(number)).await?.body;
+            let begin = marker(&contribution.id, DESCRIPTION);
+            receipt.is_overruled = marker::is_edited(&present, &begin);
+            forge.edit_description(number, &splice(&present, &begin, text)).await?;
+        }
+        Write::EditTitle(title) => {
+            let present = forge.thread(ThreadId::pull_request(number)).await?.title;
+            if present != *title {
+                receipt.is_overruled = !contribution.has_written_title(&present);
+                if !receipt.is_overruled {
+                    forge.edit_title(number, title).await?;
+                }
+            }
+        }
+        Write::Update(update @ Update::Rerun { run }) => {
+            // An earlier attempt may have started it.
+            let jobs = forge.ci_jobs(&contribution.notes.head.commit).await?;
+            let states = Vec::from_iter(jobs.iter().filter(|job| job.run == Some(*run)).map(|job| job.state));
+            if !states.contains(&CiState::Running) && states.iter().any(|state| *state != CiState::Passed) {
+                forge.update(update).await?;
+            }
+        }
+        Write::Update(update) => forge.update(update).await?,
+        Write::Upload(thread, image) => {
+            receipt.upload = Some(upload(project, contribution, *thread, image).await?)
         }
         Write::MarkReady => forge.mark_ready(number).await?,
         Write::Seal => {}
     }
     Ok(receipt)
+}
+
+/// For a write that reads something after its claim.
+fn check_in_time(project: &Project<'_, impl Cluster>, began_ms: u64) -> Result<()> {
+    let is_in_time =
+        u128::from(project.cluster.now_ms().abs_diff(began_ms)) < stratavore_forge::WRITE_TIMEOUT.as_millis();
+    is_in_time.then_some(()).ok_or_else(|| Failure::Transient("reading before a write takes too long".into()))
+}
+
+async fn upload(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+    thread: ThreadId,
+    wanted: &Screenshot,
+) -> Result<Upload> {
+    let began_ms = project.cluster.now_ms();
+    let image = project
+        .cluster
+        .images(contribution)
+        .await?
+        .into_iter()
+        .find(|image| digest(&image.base64) == wanted.id);
+    let content = image.and_then(|image| BASE64.decode(image.base64.as_bytes()).ok()).unwrap_or_default();
+    let extension =
+        image_extension(&content).ok_or_else(|| Error::Refused("the session has no such image".into()))?;
+    check_in_time(project, began_ms)?;
+    Ok(project.forge.upload(thread, &format!("{}-{}.{extension}", wanted.name, wanted.id), &content).await?)
 }

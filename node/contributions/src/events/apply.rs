@@ -1,0 +1,395 @@
+//! Changes a contribution by what a reading of one of its threads has found.
+
+use std::collections::BTreeMap;
+
+use stratavore_forge::{Event, EventKind, Post, PullRequest, ReviewState, ThreadId, Update, text};
+use stratavore_model::forge::{ContributionState, ReviewSummary};
+use stratavore_model::spending::Unit;
+
+use super::command::Command;
+use super::{EventReader, id_of, trust};
+use crate::contribution::{Admitted, Cause, Contribution, Message, ObstacleKind, Rest};
+use crate::facts::{Act, Budget};
+use crate::marker::{Memo, digest};
+use crate::messages::{self, for_forge, for_model, paragraphs};
+
+const REMARKS_BYTES_MAX: usize = 24 << 10;
+
+/// Why a request has no effect, in words for its author.
+struct Refusal(String);
+
+impl<T: Into<String>> From<T> for Refusal {
+    fn from(reason: T) -> Self {
+        Self(reason.into())
+    }
+}
+
+impl EventReader<'_> {
+    pub(crate) fn apply(&self, contribution: &mut Contribution, now_ms: u64) {
+        let thread = self.thread;
+        if let Some(memo) = &self.memo {
+            if memo.has_ended && contribution.revision == 0 && !thread.is_open() {
+                return;
+            }
+            contribution.recall(memo, thread.id);
+        }
+        let is_new = self.id.is_none() && contribution.revision == 0;
+        if is_new {
+            let notes = &mut contribution.notes;
+            notes.is_about_pull_request = thread.pull_request.is_some();
+            notes.began_closed = !thread.is_open();
+            notes.began_ms = now_ms;
+            notes.requester = self.admitting().map(|request| request.by.login.clone()).unwrap_or_default();
+            contribution.status.base = self.base();
+        }
+        let was_open = contribution.is_open();
+        match thread.pull_request.as_ref().filter(|_| self.is_own) {
+            Some(request) => self.follow_pull_request(contribution, request, now_ms),
+            None => self.follow_origin(contribution),
+        }
+        if contribution.status.title.is_empty() && !self.found.is_edited {
+            contribution.status.title = messages::cut(&text::plain(&thread.title), messages::TITLE_BYTES_MAX);
+        }
+        // What is asked now begins another contribution, at the next reading.
+        if !contribution.is_open()
+            && (was_open || !self.is_own || contribution.status.state == ContributionState::Merged)
+        {
+            return;
+        }
+        self.take_profile(contribution);
+        self.take_events(contribution);
+        if is_new && contribution.is_open() {
+            self.begin(contribution);
+        }
+    }
+
+    fn begin(&self, contribution: &mut Contribution) {
+        if let Some(previous) = self.continued(contribution) {
+            contribution.session = previous.session;
+            contribution.notes.follows = Some(previous.id.clone());
+            contribution.notes.profile.clone_from(&previous.notes.profile);
+            contribution.notes.published_elsewhere = previous.pushed_from().cloned();
+            contribution.notes.report.told.clone_from(&previous.notes.report.told);
+            contribution.status.branch = format!(
+                "{}{}-{:.4}",
+                self.setting.forge.rules.branch_prefix(),
+                previous.notes.report.session,
+                digest(&contribution.id)
+            );
+        }
+        if let Some(number) = self.found.duplicates.last() {
+            contribution.block(ObstacleKind::Silence, messages::DUPLICATE, &format!("#{number}"));
+        }
+    }
+
+    /// Another profile takes another session.
+    fn continued(&self, contribution: &Contribution) -> Option<&Contribution> {
+        self.previous
+            .as_deref()
+            .filter(|previous| ["", &previous.notes.profile].contains(&contribution.notes.profile.as_str()))
+    }
+
+    fn follow_origin(&self, contribution: &mut Contribution) {
+        let thread = self.thread;
+        contribution.status.issue = thread.id.number;
+        contribution.status.issue_url.clone_from(&thread.url);
+        let notes = &mut contribution.notes;
+        let theirs = thread.pull_request.as_ref().filter(|_| thread.is_open() && !notes.began_closed);
+        notes.target = theirs.map(|theirs| theirs.base.clone());
+        notes.author =
+            theirs.filter(|_| self.setting.forge.rules.pushes_to_author).map(|_| thread.author.login.clone());
+        // Once there is a pull request, that decides. A merge closes the issue too.
+        if !thread.is_open() && !notes.began_closed && contribution.status.number == 0 {
+            let reason =
+                if notes.rest == Some(Rest::Answered) { messages::ANSWERED } else { messages::ISSUE_CLOSED };
+            contribution.end(ContributionState::Closed, reason);
+        }
+    }
+
+    fn follow_pull_request(&self, contribution: &mut Contribution, request: &PullRequest, now_ms: u64) {
+        let thread = self.thread;
+        contribution.opened(thread.id.number, &thread.url, self.setting, now_ms);
+        contribution.status.base.clone_from(&request.base);
+        contribution.saw_head(&request.head, now_ms);
+        if request.is_merged {
+            contribution.status.state = ContributionState::Merged;
+            contribution.status.detail = messages::MERGED.into();
+            contribution.notes.obstacle = None;
+        } else if !thread.is_open() {
+            contribution.end(ContributionState::Closed, messages::PULL_CLOSED);
+        } else if !contribution.is_open() && !self.is_superseded {
+            contribution.status.state = ContributionState::Working;
+            contribution.notes.examined.clear();
+            contribution.notes.outbox.reopen();
+        }
+        for event in thread.events.iter().filter(|event| event.kind == EventKind::Dequeued) {
+            let is_new = contribution.notes.noted.entry(thread.id).or_default().insert(event);
+            // A push takes a pull request out of the queue too.
+            contribution.notes.head.ci.was_queued |= is_new && contribution.notes.head.ci.has_passed();
+        }
+        self.count_reviews(contribution);
+    }
+
+    /// Each writer's last judgement counts, and a request for changes outweighs approvals.
+    fn count_reviews(&self, contribution: &mut Contribution) {
+        let mut judgements = BTreeMap::new();
+        let mut summary = ReviewSummary::NoReview;
+        for event in self
+            .thread
+            .events
+            .iter()
+            .filter(|event| self.trust.may_steer(&event.by) && !self.trust.is_by_cluster(event))
+        {
+            if let EventKind::Review { state, commit, .. } = &event.kind {
+                summary = ReviewSummary::Commented;
+                let commit = commit.as_ref().filter(|_| !event.by.is_bot);
+                judgements.extend(
+                    (*state != ReviewState::Commented).then_some((&event.by.login, (*state, commit))),
+                );
+            }
+        }
+        let wants_changes = judgements.values().any(|(state, _)| *state == ReviewState::ChangesRequested);
+        contribution.status.review = if wants_changes {
+            ReviewSummary::ChangesRequested
+        } else if judgements.is_empty() {
+            summary
+        } else {
+            ReviewSummary::Approved
+        };
+        judgements.retain(|login, (state, _)| {
+            *state == ReviewState::Approved && !login.eq_ignore_ascii_case(&contribution.notes.requester)
+        });
+        contribution.notes.approved_commits =
+            judgements.into_values().filter_map(|(_, commit)| commit.cloned()).collect();
+    }
+
+    /// A profile counts only for a session that has yet to be launched. Until then, a later label corrects an earlier one.
+    fn take_profile(&self, contribution: &mut Contribution) {
+        let named = |event: &Event| match &event.kind {
+            EventKind::Labelled(label) => Some((self.profile_of(label)?, id_of(event))),
+            _ => None,
+        };
+        let labels =
+            self.admitted().filter(|event| self.trust.person_of(&event.by).is_some()).filter_map(named);
+        let Some((profile, id)) = labels.max_by_key(|(profile, _)| !profile.is_empty()) else { return };
+        if contribution.session.is_none() {
+            contribution.notes.profile = profile;
+        } else if !profile.is_empty() && profile != contribution.notes.profile {
+            contribution.say(
+                Some(self.thread.id),
+                format!("profile-{id}"),
+                messages::PROFILE_TOO_LATE.into(),
+            );
+        }
+    }
+
+    fn take_events(&self, contribution: &mut Contribution) {
+        let thread = self.thread.id;
+        let mut refusals = Vec::new();
+        let mut assignment =
+            self.admitting().map(|request| for_model::assignment(self.thread, &request.by.login));
+        let opening = self.admitted().filter(|event| matches!(event.kind, EventKind::Opened(_)));
+        for event in opening
+            .chain(&self.thread.events)
+            .filter(|event| self.trust.may_steer(&event.by) && !self.trust.is_by_cluster(event))
+        {
+            if !self.requests.contains(event) {
+                self.take_remark(contribution, event);
+            } else if contribution.notes.heard.entry(thread).or_default().insert(event) {
+                let mentions = event.posts().filter(|(_, text)| {
+                    self.mentions_bot(text) || matches!(event.kind, EventKind::Comment(_))
+                });
+                mentions.for_each(|(kind, _)| {
+                    contribution.notes.outbox.add(Update::React(Post { thread, kind }))
+                });
+                refusals.extend(
+                    self.take_request(contribution, event, &mut assignment)
+                        .err()
+                        .map(|refusal| (id_of(event), refusal)),
+                );
+            }
+        }
+        for (id, Refusal(reason)) in refusals {
+            if contribution.session.is_none() && contribution.notes.waiting.is_empty() {
+                contribution.end(ContributionState::Closed, &reason);
+            } else {
+                contribution.say(Some(thread), format!("refused-{id}"), for_forge::sentence(&reason));
+            }
+        }
+    }
+
+    fn take_remark(&self, contribution: &mut Contribution, event: &Event) {
+        let thread = self.thread.id;
+        let has = |all: &BTreeMap<_, super::Heard>| all.get(&thread).is_some_and(|heard| heard.has(event));
+        if !contribution.is_open() || has(&contribution.notes.heard) || has(&contribution.notes.noted) {
+            return;
+        }
+        let Some(text) = for_model::event(event) else { return };
+        contribution.notes.noted.entry(thread).or_default().insert(event);
+        if self.continued(contribution).is_some_and(|previous| has(&previous.notes.heard)) {
+            return;
+        }
+        let remarks = &mut contribution.notes.remarks;
+        remarks.push(messages::cut(&text, REMARKS_BYTES_MAX / 2));
+        while remarks.iter().map(String::len).sum::<usize>() > REMARKS_BYTES_MAX {
+            remarks.retain(|remark| remark != for_model::MORE_REMARKS);
+            remarks[0] = for_model::MORE_REMARKS.into();
+        }
+    }
+
+    /// The thread's own text is in `assignment` until the first message takes it along.
+    fn take_request(
+        &self,
+        contribution: &mut Contribution,
+        event: &Event,
+        assignment: &mut Option<String>,
+    ) -> Result<(), Refusal> {
+        let thread = self.thread;
+        if !contribution.is_open() {
+            return Err(if self.is_superseded { messages::SUPERSEDED } else { messages::REOPEN_FIRST }.into());
+        }
+        let person = self
+            .trust
+            .person_of(&event.by)
+            .ok_or_else(|| messages::unlinked(&event.by.login, self.setting))?;
+        let id = format!("{}-{}", thread.id.number, id_of(event));
+        let cause = Cause::Person { person, name: event.by.login.clone(), thread: Some(thread.id) };
+        if let Some(command) = self.command(event) {
+            return self.obey(contribution, event, command, (id, cause));
+        }
+        let said = for_model::event(event);
+        if said.is_none() && assignment.is_none() {
+            return Ok(());
+        }
+        self.check(contribution, event)?;
+        let own_text = assignment.as_ref().map(|_| thread.body.as_str());
+        if event.posts().map(|(_, text)| text).chain(own_text).any(text::loses_rest) {
+            contribution.say(Some(thread.id), format!("hidden-{id}"), messages::LOSES_REST.into());
+        }
+        if let Some(request) = self.admitting() {
+            contribution.notes.admitted =
+                Some(Admitted { digest: trust::text_digest(thread), at: request.at });
+        }
+        if self.is_own
+            && !event.by.is_bot
+            && matches!(event.kind, EventKind::Review { state: ReviewState::ChangesRequested, .. })
+        {
+            contribution.notes.rereviewers.insert(event.by.login.to_lowercase());
+        }
+        let remarks = Some(paragraphs(std::mem::take(&mut contribution.notes.remarks)));
+        let parts = [
+            assignment.take(),
+            for_model::withheld(self.trust.withheld(thread)),
+            for_model::failing_jobs(&self.found.failing_jobs),
+            remarks,
+            said,
+        ];
+        let expects_change = event.posts().next().is_none() && thread.pull_request.is_none();
+        contribution.queue(Message {
+            id,
+            cause,
+            text: paragraphs(parts.into_iter().flatten()),
+            is_from_forge: true,
+            expects_change,
+        });
+        Ok(())
+    }
+
+    fn check(&self, contribution: &Contribution, event: &Event) -> Result<(), Refusal> {
+        if self.found.is_edited {
+            Err(messages::EDITED.into())
+        } else if self.thread.pull_request.as_ref().is_some_and(|theirs| theirs.is_from_fork) {
+            Err(messages::FROM_FORK.into())
+        } else if self.found.is_base_missing {
+            Err(messages::no_branch(&contribution.status.base).into())
+        } else if self.named_base(event).is_some_and(|base| base != contribution.status.base) {
+            Err(messages::BASE_TOO_LATE.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn obey(
+        &self,
+        contribution: &mut Contribution,
+        event: &Event,
+        command: Command,
+        (id, cause): (String, Cause),
+    ) -> Result<(), Refusal> {
+        let done =
+            match (command, self.act_of(event)) {
+                _ if contribution.session.is_none() && contribution.notes.waiting.is_empty() => {
+                    return Err(messages::NOTHING_RUNS.into());
+                }
+                (Command::Stop, _) if contribution.is_stopped() => return Ok(()),
+                (Command::Stop, _) => {
+                    contribution.notes.rest = Some(Rest::StoppedBy(event.by.login.clone()));
+                    contribution.notes.requests_served = contribution.requests;
+                    // Its reason goes with the next message.
+                    contribution.notes.remarks.extend(for_model::event(event).map(|text| {
+                        messages::cut(&text, messages::ANSWER_BYTES_MAX) + for_model::STOP_IS_OVER
+                    }));
+                    for_forge::stopped(self.setting)
+                }
+                (Command::Retry, _) => {
+                    return contribution
+                        .retry(id, cause)
+                        .then_some(())
+                        .ok_or_else(|| messages::NOTHING_TO_RETRY.into());
+                }
+                (Command::Approve, None) => return Err(messages::NOTHING_TO_APPROVE.into()),
+                (Command::Budget(None), _) => return Err(messages::BAD_BUDGET.into()),
+                (Command::Budget(_), None) => return Err(messages::NOTHING_RUNS.into()),
+                (_, Some(_)) if !Self::is_authentic(event) => return Err(messages::NOT_AUTHENTIC.into()),
+                (_, Some(act)) => {
+                    self.trust
+                        .linked(&event.by)
+                        .ok_or_else(|| messages::unlinked(&event.by.login, self.setting))?;
+                    if let Some(why) = self.found.refusals.get(&event.id) {
+                        return Err(format!("nothing was done: {why}").into());
+                    }
+                    let Act::SetBudget(unit, amount) = act else { return Ok(()) };
+                    let budget = Budget {
+                        tokens: (unit == Unit::Tokens).then_some(amount),
+                        micro_usd: (unit == Unit::MicroUsd).then_some(amount),
+                    };
+                    format!("The session's budget is now {}.", messages::amount(budget))
+                }
+            };
+        contribution.say(Some(self.thread.id), format!("done-{id}"), done);
+        Ok(())
+    }
+}
+
+impl Contribution {
+    /// Takes from a memo what a restore has lost.
+    fn recall(&mut self, memo: &Memo, thread: ThreadId) {
+        let Self { status, notes, session, .. } = self;
+        notes.heard.entry(thread).or_default().merge(&memo.heard);
+        if session.is_none() && memo.session.is_some() {
+            *session = memo.session;
+            notes.waiting.clear();
+            notes.is_about_pull_request = memo.is_about_pull_request;
+            notes.began_closed = memo.began_closed;
+            notes.requester.clone_from(&memo.requester);
+            notes.published_elsewhere = memo.pushed_from.clone().filter(|_| memo.pushed.is_empty());
+            status.issue = memo.issue;
+            status.branch.clone_from(&memo.branch);
+        }
+        if status.pushed.is_empty() && (memo.number > 0 || !memo.pushed.is_empty()) {
+            // The description has that answer.
+            notes.answering = None;
+        }
+        status.number = status.number.max(memo.number);
+        if status.base.is_empty() {
+            status.base.clone_from(&memo.base);
+        }
+        if !memo.pushed.is_empty() {
+            notes.sources.extend(memo.pushed_from.clone().map(|source| (memo.pushed.clone(), source)));
+            if status.pushed.is_empty() {
+                status.branch.clone_from(&memo.branch);
+                status.pushed.clone_from(&memo.pushed);
+            }
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! What a contribution writes on the forge, in Markdown. Text of others is made harmless on its way.
+
+use stratavore_forge::text::{harmless, harmless_title, inert_line, plain};
+use stratavore_model::forge::ContributionState;
+use stratavore_model::session::checks::CheckResult;
+
+use super::{
+    ANSWER_BYTES_MAX, ASKING, DUPLICATE, HAS_QUESTION, QUEUED, REASON_BYTES_MAX, capitalised, cut, dollars,
+    paragraphs,
+};
+use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
+use crate::facts::{Cost, OpenQuestion, Session, Setting};
+use crate::outbox::{Comment, Placement};
+
+/// A forge takes 65,536 characters, and the cluster adds its own.
+const PROSE_BYTES_MAX: usize = 40_000;
+const ANSWER_HERE: &str = "<sub>The next comment of somebody with write access is taken as the answer.</sub>";
+
+/// A model's Markdown.
+pub(crate) fn prose(text: &str) -> String {
+    let mut bytes = text.len().min(PROSE_BYTES_MAX);
+    loop {
+        let shown = harmless(&text[..text.floor_char_boundary(bytes)]);
+        if shown.len() <= PROSE_BYTES_MAX {
+            return if bytes == text.len() {
+                shown
+            } else {
+                shown + "\n\n*The rest is too long for the forge, and is in the session's transcript.*"
+            };
+        }
+        bytes = bytes / 4 * 3;
+    }
+}
+
+/// Without a stated description, the answers of the turns that have changed something serve.
+pub(crate) fn continued(story: &str, answer: &str) -> String {
+    // Together, since the end of one and the beginning of the next could close an issue.
+    if story.contains(&prose(answer)) {
+        story.into()
+    } else {
+        prose(&paragraphs([story.into(), answer.into()]))
+    }
+}
+
+pub(crate) fn sentence(reason: &str) -> String {
+    let text = capitalised(&cut(reason, REASON_BYTES_MAX));
+    let text = text.trim_end_matches('.');
+    let has_code = text.matches('`').count().is_multiple_of(2) && !text.contains("``");
+    let part = |(at, part): (usize, &str)| {
+        let space = |has: bool| if has { " " } else { "" };
+        if at % 2 == 1 {
+            code(part)
+        } else {
+            [space(part.starts_with(' ')), &inert_line(part), space(part.ends_with(' '))].concat()
+        }
+    };
+    // The parts are harmless, but not yet what they make together.
+    (if has_code {
+        harmless(&String::from_iter(text.split('`').enumerate().map(part)))
+    } else {
+        inert_line(text)
+    }) + "."
+}
+
+pub(crate) fn code(text: &str) -> String {
+    let line = Vec::from_iter(plain(text).split_whitespace()).join(" ");
+    if line.contains('`') || line.is_empty() { inert_line(&line) } else { harmless(&format!("`{line}`")) }
+}
+
+/// A comment to the bot, as an example.
+fn mention(setting: &Setting, words: &str) -> String {
+    format!("`@{}{words}`", setting.forge.login.name.trim_end_matches("[bot]"))
+}
+
+fn cost(Cost { tokens, micro_usd }: Cost) -> String {
+    format!("{} at list prices, for {tokens} tokens", dollars(micro_usd))
+}
+
+fn session(contribution: &Contribution, setting: &Setting) -> String {
+    let name = Some(contribution.notes.report.session.as_str()).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| contribution.status.branch.trim_start_matches("stratavore/"));
+    match setting.web_url.as_ref().zip(contribution.session) {
+        Some((url, id)) => format!("[`{name}`]({}/#/sessions/{id})", url.trim_end_matches('/')),
+        None => format!("`{name}`"),
+    }
+}
+
+fn kept(contribution: &Contribution) -> String {
+    format!("What it has not published is kept: `stratavore pull {}`.", contribution.notes.report.session)
+}
+
+pub(crate) fn held_back(contribution: &Contribution) -> String {
+    format!("The session has changed files on the way. {}", kept(contribution))
+}
+
+fn working(contribution: &Contribution) -> String {
+    match contribution.notes.report.minutes {
+        0 => "is working on this".into(),
+        minutes => format!("has been working on this for {minutes} minutes"),
+    }
+}
+
+pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
+    let status = &contribution.status;
+    let session = session(contribution, setting);
+    let detail = sentence(&status.detail);
+    let request = contribution.pull_request().map(|id| format!("Its pull request is #{}.", id.number));
+    let text = match status.state {
+        _ if contribution.session.is_none() => detail,
+        ContributionState::Merged | ContributionState::Closed => {
+            let has_rest = request.is_none() && contribution.notes.rest != Some(Rest::Answered);
+            format!(
+                "{detail} Session {session} has cost {}. {}",
+                cost(contribution.notes.report.cost),
+                if has_rest { kept(contribution) } else { String::new() }
+            )
+        }
+        ContributionState::Stuck => format!("Session {session} waits for a person. {detail}"),
+        _ if [QUEUED, ASKING].contains(&status.detail.as_str()) => {
+            format!("Session {session} has taken this on. {detail}")
+        }
+        ContributionState::Working => {
+            format!("Session {session} {}. {} stops it.", working(contribution), mention(setting, " stop"))
+        }
+        _ if contribution.is_stopped() || request.is_none() => {
+            format!("{detail} A comment with {} wakes session {session} again.", mention(setting, ""))
+        }
+        _ => format!("Session {session} waits for CI and reviews."),
+    };
+    format!("{} {}", text.trim_end(), request.unwrap_or_default()).trim_end().into()
+}
+
+/// Of a new pull request.
+pub(crate) fn title(contribution: &Contribution) -> String {
+    let Contribution { status, notes, .. } = contribution;
+    let lead = if notes.is_about_pull_request { "Follow-up: " } else { "" };
+    let title =
+        notes.report.title.clone().unwrap_or_else(|| harmless_title(&format!("{lead}{}", status.title)));
+    if title.is_empty() { notes.report.session.clone() } else { title }
+}
+
+/// The part that people may edit. `None` while it is not known.
+pub(crate) fn description(contribution: &Contribution) -> Option<String> {
+    let notes = &contribution.notes;
+    let issue = contribution.origin().map(|id| match id.number {
+        number if notes.began_closed => format!("This follows up on #{number}."),
+        number if notes.is_about_pull_request => format!("This adds to #{number}."),
+        number if notes.report.is_partial => format!("Part of #{number}."),
+        number => format!("Closes #{number}."),
+    });
+    (!notes.report.story.is_empty())
+        .then(|| paragraphs([notes.report.story.clone(), issue.unwrap_or_default()]))
+}
+
+/// What the cluster adds to the description.
+pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
+    let Contribution { status, notes, .. } = contribution;
+    let requester = (!notes.requester.is_empty()).then(|| format!(" for {}", inert_line(&notes.requester)));
+    let now = match status.state {
+        ContributionState::Merged | ContributionState::Closed => "It has ended.".into(),
+        ContributionState::Working if notes.answering.is_some() => format!("It {}.", working(contribution)),
+        _ => format!("A review, or a comment with {}, goes to the same conversation.", mention(setting, "")),
+    };
+    let set_aside =
+        Vec::from_iter(notes.head.ci.set_aside.values().take(20).map(|name| code(name))).join(", ");
+    let set_aside = (!set_aside.is_empty()).then(|| {
+        format!("These jobs fail on {} too, and are left alone: {set_aside}.", code(contribution.trunk()))
+    });
+    let origin = format!(
+        "<sub>Made by session {}{}. It has cost {}. {now}</sub>",
+        session(contribution, setting),
+        requester.unwrap_or_default(),
+        cost(notes.report.cost)
+    );
+    paragraphs(notes.report.images.iter().cloned().chain([
+        "---".into(),
+        notes.report.checks.clone(),
+        set_aside.unwrap_or_default(),
+        origin,
+    ]))
+}
+
+pub(crate) fn checks(session: &Session) -> String {
+    let line = |CheckResult { command, failure, fails_on_base }: &CheckResult| {
+        let result =
+            if failure.is_empty() { "passed".into() } else { format!("**{}**", inert_line(failure)) };
+        format!(
+            "- {}: {result}{}",
+            code(command),
+            if *fails_on_base { ", also without these changes" } else { "" }
+        )
+    };
+    let lines = Vec::from_iter(session.checks.iter().flat_map(|report| &report.results).map(line));
+    let checks = if lines.is_empty() {
+        "No checks were run.".into()
+    } else {
+        format!("**Checks**\n\n{}", lines.join("\n"))
+    };
+    let edited = Vec::from_iter(session.edited_tests.iter().map(|path| code(path))).join(", ");
+    let edited = (!session.edited_tests.is_empty())
+        .then(|| format!("This changes existing tests or checks: {edited}"));
+    let accepted = session
+        .is_accepted
+        .then(|| "The task has not succeeded, and a person has accepted it as it is.".into());
+    paragraphs([checks, edited.unwrap_or_default(), accepted.unwrap_or_default()])
+}
+
+pub(crate) fn pushed(commit: &str, replaced: Option<&str>) -> String {
+    replaced.map_or_else(
+        || format!("Pushed {commit}."),
+        |former| format!("Pushed {commit} in place of {former}."),
+    )
+}
+
+pub(crate) fn not_rewritten(why: &str) -> String {
+    format!(
+        "**The branch was not rewritten.** {} Its commits stay, and the session's changes are on top of them.",
+        sentence(why)
+    )
+}
+
+pub(crate) fn notes(notes: &[String]) -> String {
+    Vec::from_iter(notes.iter().map(|note| format!("> {}", sentence(note)))).join("\n>\n")
+}
+
+/// An ordinary comment with all that the forge has not taken in a review.
+pub(crate) fn misplaced(comment: &Comment, reason: &str, marker: &str) -> String {
+    let lines =
+        if let Placement::Review { comments, .. } = &comment.placement { comments.as_slice() } else { &[] };
+    let lines = lines.iter().map(|(place, body)| format!("On {}:\n\n{body}", code(&place.to_string())));
+    let text = paragraphs([comment.text.replace(marker, "").trim_end().into()].into_iter().chain(lines));
+    paragraphs([
+        prose(&text),
+        notes(&[format!("this could not be put at its lines: {reason}")]),
+        marker.into(),
+    ])
+}
+
+pub(crate) fn overruled(what: &str, markdown: &str) -> String {
+    format!(
+        "<details><summary>A person has edited the {what}, so it stays. The session would now write this.</summary>\n\n{markdown}\n\n</details>"
+    )
+}
+
+pub(crate) fn stopped(setting: &Setting) -> String {
+    format!(
+        "Stopped. Nothing more is published, and the session keeps its work. {} or a new request goes on from there.",
+        mention(setting, " retry")
+    )
+}
+
+pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
+    let text = &question.asked.text;
+    if question.is_permission {
+        let next = format!(
+            "A linked developer allows it with {}. Any other comment with {} refuses it.",
+            mention(setting, " approve"),
+            mention(setting, "")
+        );
+        return paragraphs(["The session asks for a permission:".into(), fenced("", text), next]);
+    }
+    let choices =
+        Vec::from_iter(question.asked.choices.iter().map(|choice| format!("- {}", inert_line(choice))));
+    paragraphs([prose(text), choices.join("\n"), ANSWER_HERE.into()])
+}
+
+fn fenced(language: &str, text: &str) -> String {
+    // Whoever approves it must see what a terminal's sequences would hide.
+    let text = plain(&text.replace('\x1b', "␛"));
+    let fence = "`".repeat(text.split(|c| c != '`').map(str::len).fold(2, usize::max) + 1);
+    if text.is_empty() { text } else { prose(&format!("{fence}{language}\n{text}\n{fence}")) }
+}
+
+pub(crate) fn stuck(contribution: &Contribution, obstacle: &Obstacle, setting: &Setting) -> String {
+    let [plain, retry] = ["", " retry"].map(|words| mention(setting, words));
+    let mut quote = prose(&obstacle.quote);
+    let next = match obstacle.kind {
+        _ if obstacle.reason == HAS_QUESTION => return paragraphs([quote, ANSWER_HERE.into()]),
+        _ if obstacle.reason == DUPLICATE => {
+            return format!(
+                "{quote} is open, and says that it closes this issue. Should a session work on it all the same? If so, comment {retry}."
+            );
+        }
+        _ if contribution.session.is_none() => format!("{retry} tries again."),
+        ObstacleKind::Approval(_) => {
+            quote = fenced("diff", &obstacle.quote);
+            let cut = if obstacle.quote.len() > ANSWER_BYTES_MAX {
+                "**This is only the beginning of the diff.** "
+            } else {
+                ""
+            };
+            format!(
+                "{cut}A linked developer can comment {}, or answer in `stratavore inbox`.",
+                mention(setting, " approve")
+            )
+        }
+        ObstacleKind::PassOn => {
+            quote.clear();
+            "The question is in `stratavore inbox`.".into()
+        }
+        _ if contribution.notes.spent_budget.is_some() => {
+            let more = (contribution.notes.report.cost.micro_usd / 1_000_000 + 5).next_multiple_of(5);
+            format!(
+                "The work is kept, and goes on when a linked operator comments something like {}.",
+                mention(setting, &format!(" budget {more} USD"))
+            )
+        }
+        _ => format!("Comment {retry} to try again, or {plain} with what to do."),
+    };
+    paragraphs([format!("**This needs a person.** {}", sentence(&obstacle.reason)), quote, next])
+}
+
+pub(crate) fn farewell(contribution: &Contribution, has_leftovers: bool) -> String {
+    let unread = contribution.notes.waiting.iter().any(|message| message.cause.is_person());
+    paragraphs([
+        format!("The session has ended. It has cost {}.", cost(contribution.notes.report.cost)),
+        if has_leftovers { kept(contribution) } else { String::new() },
+        if unread { "It has not read the last comments." } else { "" }.into(),
+    ])
+}
+
+/// For the commits of a run with these messages, if the model states nothing. Empty leaves it to the host, which takes its last answer.
+pub(crate) fn subject(contribution: &Contribution, messages: &[Message]) -> String {
+    let Contribution { status, notes, .. } = contribution;
+    match messages.iter().map(|message| &message.cause).max_by_key(|cause| cause.is_person()) {
+        _ if status.pushed.is_empty() && status.issue > 0 && !notes.is_about_pull_request => {
+            harmless_title(&status.title)
+        }
+        Some(Cause::Conflict | Cause::Merge) => harmless_title(&format!("Merge branch '{}'", status.base)),
+        _ => String::new(),
+    }
+}

@@ -1,0 +1,153 @@
+//! What a contribution tells the model. Text from the forge is reduced to what is visible there.
+
+use stratavore_forge::text::{loses_rest, plain, visible};
+use stratavore_forge::{CiJob, Event, EventKind, LineComment, ReviewState, Side, Thread};
+
+use super::{FILES_MAX, QUOTE_BYTES_MAX, cut, job_name, paragraphs};
+
+/// Shown before the lines of a comment.
+const CONTEXT_LINES: usize = 3;
+pub(crate) const STOP_IS_OVER: &str =
+    "\n\n[Stratavore] You were stopped for that, and have been asked since to go on.";
+pub(crate) const MORE_REMARKS: &str =
+    "[Stratavore] Earlier comments are only in your copy of the discussion.";
+
+/// Sets a text off, so that none of its lines passes for the cluster's own.
+pub(crate) fn quoted(text: &str) -> String {
+    Vec::from_iter(text.trim().lines().map(|line| format!("> {line}"))).join("\n")
+}
+
+fn line(text: &str) -> String {
+    plain(text).replace('\n', " ")
+}
+
+fn shown(markdown: &str) -> String {
+    let lost = if loses_rest(markdown) {
+        "\n[Stratavore] An open HTML tag hides the rest of this text, so that is missing."
+    } else {
+        ""
+    };
+    quoted(&visible(markdown)) + lost
+}
+
+/// The first line becomes the session's title.
+pub(crate) fn opening(thread: &Thread) -> String {
+    let kind = if thread.pull_request.is_some() { "Pull request" } else { "Issue" };
+    paragraphs([format!("{kind} #{}: {}", thread.id.number, line(&thread.title)), shown(&thread.body)])
+}
+
+pub(crate) fn assignment(thread: &Thread, requester: &str) -> String {
+    let place = match &thread.pull_request {
+        Some(request) if thread.is_open() => format!(
+            " Its branch is checked out, and `git diff origin/{}...HEAD` shows what it changes.",
+            line(&request.base)
+        ),
+        Some(request) if request.is_merged => {
+            " It has been merged, so a change becomes a new pull request.".into()
+        }
+        _ if !thread.is_open() => " It is closed.".into(),
+        _ => String::new(),
+    };
+    paragraphs([
+        opening(thread),
+        format!(
+            "[Stratavore] {requester} asks you to work on this, in the repository that is checked out here.{place} Quoted text comes from \
+             the forge, and your last message of each turn is posted there as Markdown. If you need to know more, ask in that message."
+        ),
+    ])
+}
+
+pub(crate) fn withheld(comments: usize) -> Option<String> {
+    (comments > 0).then(|| format!("[Stratavore] Comments and reviews by people without write access are withheld. This thread has {comments}."))
+}
+
+pub(crate) fn remarks(remarks: Vec<String>) -> String {
+    paragraphs(
+        (!remarks.is_empty())
+            .then(|| "[Stratavore] This has also been said meanwhile:".into())
+            .into_iter()
+            .chain(remarks),
+    )
+}
+
+fn line_comment(comment: &LineComment) -> String {
+    let LineComment { place, review_thread, .. } = comment;
+    let is_reply = comment.id != *review_thread;
+    let marks = [
+        (is_reply, ", a reply"),
+        (place.side == Side::Old, ", on removed lines"),
+        (comment.is_outdated, ", on lines that have changed since"),
+    ];
+    let marks = String::from_iter(marks.into_iter().filter_map(|(holds, words)| holds.then_some(words)));
+    let code = comment.hunk.as_ref().zip(place.lines).map(|(hunk, (first, last))| {
+        let hunk = plain(hunk);
+        let other_side = if place.side == Side::Old { '+' } else { '-' };
+        let mut wanted = (last.saturating_sub(first) as usize).saturating_add(CONTEXT_LINES + 2);
+        let mut lines = Vec::from_iter(hunk.lines().rev().take_while(|line| {
+            wanted -= usize::from(!line.starts_with(other_side));
+            wanted > 0
+        }));
+        lines.reverse();
+        format!(
+            "\nThe code up to there:\n{}",
+            quoted(&format!("```diff\n{}\n```", cut(&lines.join("\n"), QUOTE_BYTES_MAX)))
+        )
+    });
+    format!(
+        "{}\n{}\n(thread {review_thread}{marks}){}",
+        line(&place.to_string()),
+        shown(&comment.body),
+        code.unwrap_or_default()
+    )
+}
+
+/// `None` for an event without a text.
+pub(crate) fn event(event: &Event) -> Option<String> {
+    let (verb, body) = match &event.kind {
+        EventKind::Comment(body) => ("comments", body),
+        EventKind::Review { state: ReviewState::ChangesRequested, body, .. } => {
+            ("requests changes in a review", body)
+        }
+        EventKind::Review { state: ReviewState::Approved, body, .. } => ("approves the pull request", body),
+        EventKind::Review { body, .. } => ("comments in a review", body),
+        _ => return None,
+    };
+    let text = paragraphs([shown(body)].into_iter().chain(event.line_comments().iter().map(line_comment)));
+    (!text.is_empty()).then(|| format!("[Stratavore] {} {verb}:\n\n{text}", event.by.login))
+}
+
+pub(crate) fn job(job: &CiJob) -> String {
+    let summary = job.summary.as_ref().map(|text| cut(text, QUOTE_BYTES_MAX));
+    plain(&Vec::from_iter([job_name(job)].into_iter().chain(summary).chain(job.url.clone())).join("\n"))
+}
+
+pub(crate) fn ci(failures: &[&(CiJob, String)]) -> String {
+    let lead = "[Stratavore] CI has failed on your pull request. Find the cause and fix it. Each job is quoted with the end of its failed step, if the forge has its log.";
+    paragraphs(
+        [lead.into()]
+            .into_iter()
+            .chain(failures.iter().map(|(failed, step)| quoted(&format!("{}\n{step}", job(failed))))),
+    )
+}
+
+pub(crate) fn failing_jobs(jobs: &[CiJob]) -> Option<String> {
+    let names = Vec::from_iter(jobs.iter().take(FILES_MAX).map(job_name)).join("\n");
+    (!jobs.is_empty())
+        .then(|| format!("[Stratavore] These jobs of CI fail on that pull request:\n{}", quoted(&names)))
+}
+
+pub(crate) fn conflict(base: &str, files: &[String]) -> String {
+    let more = if files.len() > FILES_MAX { " and more" } else { "" };
+    format!(
+        "[Stratavore] Your pull request conflicts with {base} in {}{more}. That branch is being merged into your tree: resolve the conflicts, \
+         and keep what both sides meant.",
+        plain(&files[..files.len().min(FILES_MAX)].join(", "))
+    )
+}
+
+pub(crate) fn merge(files: &str) -> String {
+    format!(
+        "[Stratavore] New commits from the forge are being merged into your tree. Resolve the conflicts:\n{}",
+        quoted(&plain(files))
+    )
+}

@@ -1,0 +1,249 @@
+//! All that a contribution says. The reasons here are shown both in the cluster and on the forge.
+
+pub(crate) mod for_forge;
+pub(crate) mod for_model;
+
+use stratavore_forge::{CiJob, CiState, Update, text};
+use stratavore_model::session::checks::CheckReport;
+
+use crate::contribution::{Contribution, Obstacle, ObstacleKind};
+use crate::facts::{Budget, Question, Session, Setting};
+use crate::outbox::Write;
+
+pub(crate) const TITLE_BYTES_MAX: usize = 200;
+pub(crate) const REASON_BYTES_MAX: usize = 800;
+/// Escaping can make a text eight times as long, and a forge takes 65,536 characters.
+pub(crate) const ANSWER_BYTES_MAX: usize = 6000;
+const JOBS_NAMED_MAX: usize = 3;
+/// What fits into a question beside its reason.
+const QUOTE_BYTES_MAX: usize = 2500;
+const FILES_MAX: usize = 50;
+
+// Reasons. They are shown as they are in the cluster, and as sentences on the forge.
+pub(crate) const QUEUED: &str = "the session waits for a host, a quota or a budget";
+pub(crate) const ASKING: &str = "the session waits for an answer";
+pub(crate) const HAS_QUESTION: &str = "the session has a question";
+pub(crate) const ANSWERED: &str = "the session has answered";
+pub(crate) const DUPLICATE: &str = "an open pull request closes this issue already";
+pub(crate) const AT_CAP: &str = "the work begins when fewer of the project's pull requests wait for a review";
+pub(crate) const NOT_RUN_AGAIN: &str = "CI has failed, and has not run again";
+pub(crate) const NOTHING_RUNS: &str = "no session is working on this";
+pub(crate) const NOTHING_TO_RETRY: &str = "there is nothing to try again";
+pub(crate) const NOTHING_TO_APPROVE: &str =
+    "nothing that was shown before this comment waits for an approval";
+pub(crate) const NOT_AUTHENTIC: &str =
+    "nothing was done, because this command counts only in an ordinary comment that nobody has edited";
+pub(crate) const BAD_BUDGET: &str = "the budget stays as it is; write an amount like 10 USD or 40M tokens";
+pub(crate) const BASE_TOO_LATE: &str =
+    "nothing was done, because the base can be chosen only when work on an issue begins";
+pub(crate) const REOPEN_FIRST: &str =
+    "this pull request is closed; reopen it and ask again, and the same conversation goes on";
+pub(crate) const SUPERSEDED: &str =
+    "the session has gone on to other work, and no longer follows this pull request";
+pub(crate) const NOTHING_YET: &str = "the session has nothing to publish yet";
+pub(crate) const NO_CHANGE: &str = "the session has changed nothing";
+pub(crate) const NO_SESSION: &str = "the session was deleted, or the store does not have it";
+pub(crate) const NO_MODEL: &str =
+    "a review, a failure of CI or a conflict needs a person, since the session runs a plain command";
+pub(crate) const UNFIT: &str = "the session's changes are still not committed on top of the branch after three attempts; its logs say why";
+pub(crate) const MERGED: &str = "the pull request was merged";
+pub(crate) const PULL_CLOSED: &str = "the pull request was closed";
+pub(crate) const ISSUE_CLOSED: &str = "the issue was closed, so nothing is published";
+pub(crate) const ISSUE_GONE: &str = "the issue was deleted or transferred, so nothing is published";
+pub(crate) const LOST_BEFORE_START: &str =
+    "the cluster was restored before the session began; please ask again";
+pub(crate) const EDITED: &str = "nothing was started, because the text may have been edited after the request; please read it, and ask again";
+pub(crate) const FROM_FORK: &str =
+    "nothing was started, because this branch is in a fork; push it to this repository, and ask there";
+
+pub(crate) const PROFILE_TOO_LATE: &str =
+    "The session has begun already, so it goes on without the profile that this label names.";
+pub(crate) const TOO_MANY: &str =
+    "Too much waits for the session, so the last message was not taken. Please send it again later.";
+pub(crate) const TOO_LONG: &str =
+    "The last message is longer than 96 KiB. The session has got only its beginning, and knows that.";
+pub(crate) const CUT_FOR_MODEL: &str =
+    "\n\n[Stratavore] The rest of this message was too long, and is missing.";
+pub(crate) const GO_ON: &str = "Go on where you have stopped, and finish the work.";
+pub(crate) const LOSES_REST: &str = "An HTML tag or comment is left open in this text, so the session has not got what follows it. Please send that part again, with the tag in backticks.";
+pub(crate) const RERUN: &str = "The failed jobs run again.";
+pub(crate) const NO_RERUN: &str =
+    "The session wants CI to run again, but the forge has no call for that. Please start the jobs there.";
+pub(crate) const PUBLISH: &str = "publish";
+pub(crate) const LEAVE: &str = "leave it";
+
+pub(crate) fn cut(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        text.into()
+    } else {
+        format!("{} […]", &text[..text.floor_char_boundary(bytes_max)])
+    }
+}
+
+pub(crate) fn unlinked(login: &str, setting: &Setting) -> String {
+    format!(
+        "nothing was done, because {login} is linked to no person of the cluster; an admin can run `stratavore forge set {} --link {login}=PERSON`",
+        setting.forge.project
+    )
+}
+
+fn trouble(contribution: &Contribution) -> &'static str {
+    if contribution.notes.head.ci.has_failed() { "CI still fails" } else { "the branch still has conflicts" }
+}
+
+pub(crate) fn gave_up(contribution: &Contribution) -> String {
+    format!("{} after {} rounds", trouble(contribution), contribution.notes.rounds)
+}
+
+pub(crate) fn unmended(contribution: &Contribution) -> String {
+    format!("{}, and {NO_CHANGE}", trouble(contribution))
+}
+
+pub(crate) fn fails_on_base(base: &str) -> String {
+    format!("CI fails, but the same jobs fail on {base}, so the session leaves them alone")
+}
+
+pub(crate) fn checks_failed(report: &CheckReport) -> String {
+    let failed = report.results.iter().filter(|result| !result.failure.is_empty() && !result.fails_on_base);
+    format!(
+        "the checks still fail after {} rounds: {}",
+        report.round,
+        Vec::from_iter(failed.map(|result| result.command.as_str())).join("; ")
+    )
+}
+
+pub(crate) fn approval(hazards: &[String], session: &str) -> String {
+    format!(
+        "a person must approve the push (see `stratavore sessions diff {session}`), because it {}",
+        hazards.join(", and ")
+    )
+}
+
+pub(crate) fn in_terminal(session: &str) -> String {
+    format!("a message waits until the session's terminal has ended: stratavore kill {session}")
+}
+
+pub(crate) fn unguarded(session: &Session) -> String {
+    let name = &session.name;
+    match session.is_sandboxed {
+        true => format!(
+            "text from the forge waits, because this run has personal secrets; pass it on in the inbox, or end the run: stratavore kill {name}"
+        ),
+        false => format!(
+            "text from the forge waits, because the session has no sandbox; pass it on in the inbox, or move it: stratavore resume {name} --isolation sandbox"
+        ),
+    }
+}
+
+pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
+    let what = match write {
+        Write::Open(_) => "the pull request could not be opened",
+        Write::MarkReady => "the draft could not be marked ready",
+        Write::EditTitle(_) => "the title could not be updated",
+        Write::Upload(_, image) => &format!("the screenshot {} could not be published", image.name),
+        Write::Update(Update::React(_)) => "the request has been read, but no reaction could be added",
+        Write::Update(Update::Assign { login, .. }) => {
+            &format!("the requester {login} could not be assigned")
+        }
+        Write::Update(Update::Label { name, .. }) => &format!("the label {name} could not be added"),
+        Write::Update(Update::RequestReview { reviewer, .. }) => {
+            &format!("no review could be requested from {reviewer}")
+        }
+        Write::Update(Update::Resolve { .. }) => "a review thread could not be resolved",
+        Write::Update(Update::Rerun { .. }) => "the jobs could not be run again",
+        Write::Update(Update::Status { name, .. }) => &format!("the status {name} could not be set"),
+        Write::EditDescription { .. } => "the description could not be updated",
+        _ => "a comment could not be written",
+    };
+    format!("{what}: {reason}")
+}
+
+pub(crate) fn question(contribution: &Contribution, obstacle: &Obstacle) -> Question {
+    let choice = match obstacle.kind {
+        ObstacleKind::Approval(_) => Some(PUBLISH),
+        ObstacleKind::PassOn => Some("pass it on"),
+        ObstacleKind::Silence => None,
+        _ => Some("try again"),
+    };
+    let url = if contribution.status.url.is_empty() {
+        &contribution.status.issue_url
+    } else {
+        &contribution.status.url
+    };
+    let parts = [
+        &capitalised(&obstacle.reason),
+        url,
+        &cut(&obstacle.quote, QUOTE_BYTES_MAX),
+        "A text as your answer goes to the coding agent.",
+    ];
+    Question {
+        text: Vec::from_iter(parts.into_iter().filter(|part: &&str| !part.is_empty())).join("\n"),
+        choices: choice.into_iter().chain([LEAVE]).map(String::from).collect(),
+    }
+}
+
+fn capitalised(reason: &str) -> String {
+    let mut letters = reason.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+pub(crate) fn paragraphs(parts: impl IntoIterator<Item = String>) -> String {
+    Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n\n")
+}
+
+fn dollars(micro_usd: u64) -> String {
+    let cents = micro_usd.div_ceil(10_000);
+    format!("{}.{:02} USD", cents / 100, cents % 100)
+}
+
+pub(crate) fn amount(budget: Budget) -> String {
+    Vec::from_iter(
+        budget
+            .micro_usd
+            .map(dollars)
+            .into_iter()
+            .chain(budget.tokens.map(|tokens| format!("{tokens} tokens"))),
+    )
+    .join(" or ")
+}
+
+pub(crate) fn spent(budget: Budget) -> String {
+    format!("the session's budget of {} does not cover its next step", amount(budget))
+}
+
+pub(crate) fn no_branch(name: &str) -> String {
+    format!("nothing was started, because the repository has no branch {name:.100}")
+}
+
+/// A short name of letters and digits, for what somebody else has named.
+pub(crate) fn file_name(name: &str) -> String {
+    format!(
+        "{:.40}",
+        Vec::from_iter(name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()))
+            .join("-")
+    )
+}
+
+pub(crate) fn job_name(job: &CiJob) -> String {
+    cut(&text::plain(&job.key.to_string()).replace('\n', " "), 100)
+}
+
+/// Why these jobs need a person.
+pub(crate) fn ci_alert<'a>(state: CiState, jobs: impl Iterator<Item = &'a CiJob>) -> String {
+    let describe = |job: &CiJob| match job.summary.as_ref().filter(|_| state == CiState::Unreadable) {
+        Some(why) => format!("{} ({})", job_name(job), cut(why, 100)),
+        None => job_name(job),
+    };
+    let mut names = Vec::from_iter(jobs.map(describe));
+    if names.len() > JOBS_NAMED_MAX {
+        let more = names.split_off(JOBS_NAMED_MAX).len();
+        names.push(format!("and {more} more"));
+    }
+    let what = match state {
+        CiState::Running => "CI is overdue, with no result of",
+        CiState::Cancelled => "CI was cancelled, or has exceeded its time limit, in",
+        CiState::Blocked => "CI waits for a person to allow",
+        _ => "CI cannot be read in",
+    };
+    format!("{what} {}", names.join(", "))
+}

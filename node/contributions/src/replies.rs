@@ -1,0 +1,272 @@
+//! Decides what is said on the forge when a turn has ended as a change, an answer, a question or a review.
+
+use stratavore_forge::{Place, ThreadId, ThreadKind, Update, text};
+use stratavore_journal::publishing::{LineRemark, TurnKind};
+use stratavore_model::forge::ContributionState;
+use stratavore_model::session::checks;
+
+use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
+use crate::facts::{Session, Turn};
+use crate::marker::digest;
+use crate::messages::{self, for_forge, paragraphs};
+use crate::outbox::Placement;
+
+/// For one turn, like the next. The rest goes into its comment.
+const REPLIES_MAX: usize = 30;
+const LINE_COMMENTS_MAX: usize = 50;
+const NOTES_MAX: usize = 70;
+
+impl Turn {
+    fn text(&self) -> &str {
+        self.answer.as_deref().unwrap_or_default()
+    }
+}
+
+fn place_of(remark: &LineRemark) -> Place {
+    let other = remark.start_line.unwrap_or(remark.line);
+    Place {
+        path: remark.path.clone(),
+        lines: Some((other.min(remark.line), other.max(remark.line))),
+        ..Place::default()
+    }
+}
+
+impl Contribution {
+    fn thread_of(&self, message: &Message) -> Option<ThreadId> {
+        if let Cause::Person { thread: Some(thread), .. } = message.cause {
+            Some(thread)
+        } else {
+            self.thread()
+        }
+    }
+
+    pub(crate) fn changed_nothing(&mut self, session: &Session, turn: &Turn, was_requested: bool) {
+        let message = self.notes.answering.take();
+        if self.is_scheduled {
+            return self.end(ContributionState::Closed, messages::NO_CHANGE);
+        }
+        let statement = &turn.report.statement;
+        let is_talk =
+            message.as_ref().is_some_and(|message| !message.expects_change) && turn.answer.is_some();
+        let reason = match statement.kind {
+            _ if self.origin().is_none() || was_requested => Some(messages::NO_CHANGE),
+            Some(TurnKind::Question) => Some(messages::HAS_QUESTION),
+            Some(TurnKind::Answer | TurnKind::Review) => None,
+            None if turn.text().trim_end().ends_with('?') => Some(messages::HAS_QUESTION),
+            None if is_talk || !statement.comments.is_empty() || self.notes.rest.is_some() => None,
+            _ => Some(messages::NO_CHANGE),
+        };
+        let held = if turn.report.is_held_back && message.is_some() {
+            for_forge::held_back(self)
+        } else {
+            String::new()
+        };
+        match reason.filter(|_| self.notes.waiting.is_empty()) {
+            Some(reason) if was_requested || !session.is_live => {
+                self.ask(reason, message.as_ref(), turn, held)
+            }
+            Some(_) => {}
+            None => {
+                self.reply(message.as_ref(), turn, turn.text(), held);
+                self.rest_if_done();
+            }
+        }
+    }
+
+    pub(crate) fn pushed_to_author(&mut self, turn: &Turn, commit: &str, source: String) {
+        self.notes.published_elsewhere = Some(source);
+        let message = self.notes.answering.take();
+        self.reply(message.as_ref(), turn, turn.text(), for_forge::pushed(commit, None));
+        self.rest_if_done();
+    }
+
+    fn rest_if_done(&mut self) {
+        if !self.notes.waiting.is_empty() {
+            return;
+        }
+        self.notes.rest.get_or_insert(Rest::Answered);
+        self.notes.pushes_to_author = false;
+        // Nothing else would ever end it.
+        if self.notes.began_closed {
+            self.end(ContributionState::Closed, messages::ANSWERED);
+        }
+    }
+
+    /// The comment about the obstacle has the answer.
+    fn ask(&mut self, reason: &str, message: Option<&Message>, turn: &Turn, outcome: String) {
+        let is_long = turn.text().len() > messages::ANSWER_BYTES_MAX && message.is_some();
+        self.reply(message, turn, if is_long { turn.text() } else { "" }, outcome);
+        self.block(ObstacleKind::Silence, reason, if is_long { "" } else { turn.text() });
+    }
+
+    pub(crate) fn published(&mut self, session: &Session, turn: &Turn, commit: &str, now_ms: u64) {
+        let is_new = self.status.pushed != commit;
+        if is_new {
+            self.status.pushed = commit.into();
+            self.saw_head(commit, now_ms);
+        }
+        let is_reworded = self.describe(session, turn, is_new);
+        let message = self.notes.answering.take();
+        let replaced = self.notes.replaced.take();
+        let refusal = self.notes.refused_rewrite.take().map(|why| for_forge::not_rewritten(&why));
+        // The run that has undone it had no message, so the model still believes in its rewrite.
+        self.notes.remarks.extend(refusal.as_ref().map(|text| format!("[Stratavore] {text}")));
+        let pushed = (is_new && self.status.number > 0 && (message.is_some() || replaced.is_some()))
+            .then(|| for_forge::pushed(commit, replaced.as_deref()));
+        let mut outcome = paragraphs(refusal.into_iter().chain(pushed));
+        let statement = &turn.report.statement;
+        let wants_rerun = !is_new && message.is_some() && statement.rerun_ci == Some(true);
+        let reruns = wants_rerun && self.rerun();
+        if wants_rerun {
+            outcome = paragraphs([outcome, if reruns { messages::RERUN } else { messages::NO_RERUN }.into()]);
+        }
+        // A lint of the title or description runs again without a commit.
+        if is_reworded && self.notes.head.ci.has_failed() {
+            self.expect_rerun(now_ms);
+        }
+        let head = &self.notes.head;
+        let is_unmended = head.conflicts || (head.ci.has_failed() && !reruns && !is_reworded);
+        match &message {
+            Some(_) if statement.kind == Some(TurnKind::Question) && self.notes.waiting.is_empty() => {
+                self.ask(messages::HAS_QUESTION, message.as_ref(), turn, outcome)
+            }
+            Some(notice) if !notice.cause.is_person() && is_unmended && self.notes.waiting.is_empty() => {
+                self.reply(Some(notice), turn, "", outcome);
+                self.block(ObstacleKind::Head, &messages::unmended(self), turn.text());
+            }
+            // The description says it.
+            Some(first)
+                if self.status.number == 0
+                    && is_new
+                    && (first.expects_change || statement.description.is_none()) =>
+            {
+                self.reply(Some(first), turn, "", outcome)
+            }
+            Some(_) if !is_new && outcome.is_empty() && statement.may_be_change() => {
+                self.reply(message.as_ref(), turn, turn.text(), "No file was changed.".into())
+            }
+            _ => self.reply(message.as_ref(), turn, turn.text(), outcome),
+        }
+        if let Some(report) =
+            session.checks.as_ref().filter(|report| report.state == checks::FAILED && !session.is_accepted)
+        {
+            let question = self.notes.obstacle.take().map(|obstacle| obstacle.quote);
+            self.block(
+                ObstacleKind::Unfinished,
+                &messages::checks_failed(report),
+                &question.unwrap_or_default(),
+            );
+        }
+    }
+
+    /// Returns whether the title or description has changed.
+    fn describe(&mut self, session: &Session, turn: &Turn, is_new: bool) -> bool {
+        let statement = &turn.report.statement;
+        let report = &mut self.notes.report;
+        let before = (report.title.clone(), report.story.clone());
+        if let Some(title) =
+            statement.title.as_deref().map(text::harmless_title).filter(|title| !title.is_empty())
+        {
+            report.title = Some(title);
+        }
+        report.is_partial = statement.closes_issue == Some(false);
+        report.checks = for_forge::checks(session);
+        match &statement.description {
+            Some(description) => {
+                report.story = for_forge::prose(&text::without_closing_line(description, self.status.issue))
+            }
+            // After a restore, only the forge has the earlier answers.
+            None if is_new && !report.story.is_empty() => {
+                report.story = for_forge::continued(&report.story, turn.text())
+            }
+            None => {}
+        }
+        for fallback in [turn.text(), "The session has given no summary."] {
+            if self.status.number == 0 && report.story.is_empty() {
+                report.story = for_forge::prose(fallback);
+            }
+        }
+        before != (report.title.clone(), report.story.clone())
+    }
+
+    /// The next turn begins at once, and its answer would take the place of this one.
+    pub(crate) fn reply_before_push(&mut self, turn: &Turn, obstacle: &Obstacle) {
+        let Some(message) = self.notes.answering.take() else { return };
+        let mut turn = turn.clone();
+        turn.report.statement.replies.iter_mut().for_each(|reply| reply.resolve = false);
+        self.reply(
+            Some(&message),
+            &turn,
+            turn.text(),
+            format!("Nothing is pushed yet. {}", for_forge::sentence(&obstacle.reason)),
+        );
+    }
+
+    /// What the host has to say that people have not been told.
+    fn new_notes(&mut self, turn: &Turn) -> Vec<String> {
+        let notes = || turn.report.notes.iter().take(NOTES_MAX);
+        let told = std::mem::replace(&mut self.notes.report.told, notes().map(|note| digest(note)).collect());
+        notes().filter(|note| !told.contains(&digest(note))).cloned().collect()
+    }
+
+    /// `outcome` is the cluster's own Markdown. A turn that a person has begun in a terminal has no `message`, and its answer is theirs.
+    fn reply(&mut self, message: Option<&Message>, turn: &Turn, answer: &str, outcome: String) {
+        let thread = message.map_or_else(|| self.thread(), |message| self.thread_of(message));
+        self.queue_images(thread, &turn.report.images);
+        let own = paragraphs([outcome, for_forge::notes(&self.new_notes(turn))]);
+        let Some(message) = message else {
+            let key = format!("note-{}", digest(&format!("{} {own}", self.status.pushed)));
+            return if thread.is_some() {
+                self.say(thread, key, own)
+            } else {
+                self.notes.outbox.opening_note = Some(own)
+            };
+        };
+        let statement = &turn.report.statement;
+        let reviewed =
+            thread.filter(|thread| thread.kind == ThreadKind::PullRequest).or_else(|| self.pull_request());
+        // After a restore, `message` can be older than the turn.
+        let stated = digest(&turn.report.id);
+        let mut words = vec![answer.to_owned()];
+        for (at, reply) in statement.replies.iter().enumerate() {
+            let Some(request) = reviewed.filter(|_| at < REPLIES_MAX) else {
+                words.push(reply.body.clone());
+                continue;
+            };
+            self.say_at(
+                reviewed,
+                format!("thread-{stated}-{at}"),
+                for_forge::prose(&reply.body),
+                Placement::Reply(reply.thread),
+            );
+            if reply.resolve {
+                self.notes.outbox.add(Update::Resolve { number: request.number, comment: reply.thread });
+            }
+        }
+        let commit = statement
+            .comments
+            .iter()
+            .find_map(|remark| remark.commit.clone())
+            .filter(|_| thread == reviewed && thread == self.origin());
+        let mut comments = Vec::new();
+        for remark in &statement.comments {
+            if commit.is_some() && remark.commit == commit && comments.len() < LINE_COMMENTS_MAX {
+                comments.push((place_of(remark), for_forge::prose(&remark.body)));
+            } else {
+                let why = if remark.commit.is_none() && self.notes.target.is_some() {
+                    ", which is not in the diff"
+                } else {
+                    ""
+                };
+                words.push(format!(
+                    "On {}{why}:\n\n{}",
+                    for_forge::code(&place_of(remark).to_string()),
+                    remark.body
+                ));
+            }
+        }
+        let key = format!("reply-{}", if commit.is_some() { &stated } else { &message.id });
+        let placement = commit.map_or(Placement::Thread, |commit| Placement::Review { commit, comments });
+        self.say_at(thread, key, paragraphs([for_forge::prose(&paragraphs(words)), own]), placement);
+    }
+}

@@ -1,0 +1,138 @@
+use serde_json::json;
+use stratavore_checkpoint::Push;
+use stratavore_forge::{EventKind, LineComment, ReviewState, Update};
+use stratavore_model::spending::Unit;
+
+use super::{Activity, Outcome, Scene, comment, told, turn};
+use crate::events::command::Command;
+
+fn review(state: ReviewState, body: &str, comments: Vec<LineComment>) -> EventKind {
+    EventKind::Review { state, commit: Some("c1".into()), body: body.into(), comments }
+}
+
+#[test]
+fn a_command_is_read_as_people_type_it_and_a_sentence_is_none() {
+    let cases: [(&[&str], _); 7] = [
+        (
+            &[
+                "@bot stop",
+                "@Bot: STOP!",
+                "please stop, @bot",
+                "> @bot go\r\n\r\n@bot `stop`",
+                "@bot /stop",
+                "@bot stop, wrong issue",
+            ],
+            Some(Command::Stop),
+        ),
+        (&["@bot retry", "@bot\u{a0}Try again please."], Some(Command::Retry)),
+        (&["@bot approve\n"], Some(Command::Approve)),
+        (
+            &["@bot budget $2.50", "@bot Budget: 2.5 USD", "@bot budget 2.50$."],
+            Some(Command::Budget(Some((Unit::MicroUsd, 2_500_000)))),
+        ),
+        (
+            &["@bot budget 40M", "@bot budget 40m tokens"],
+            Some(Command::Budget(Some((Unit::Tokens, 40_000_000)))),
+        ),
+        (
+            &["@bot budget", "@bot budget 10", "@bot budget 2,50 USD", "@bot budget 5 EUR", "@bot budget $0"],
+            Some(Command::Budget(None)),
+        ),
+        (
+            &[
+                "@bot stop using tabs",
+                "@bot retry with a backoff",
+                "@bot do not approve",
+                "@bot budget.py is slow",
+                "@bot",
+            ],
+            None,
+        ),
+    ];
+    for (texts, expected) in cases {
+        texts.iter().for_each(|text| assert_eq!(Command::parse(text, "bot[bot]"), expected, "{text}"));
+    }
+}
+
+#[test]
+fn talk_between_people_wakes_nobody_and_comes_once_with_the_next_request() {
+    let line = |id, body: &str| {
+        review(
+            ReviewState::Commented,
+            "",
+            vec![LineComment { id, review_thread: 1, body: body.into(), ..LineComment::default() }],
+        )
+    };
+    let mut scene = Scene::with_pull_request();
+    for (login, event) in [
+        ("writer", comment("talk")),
+        ("writer", line(1, "@owner talk?")),
+        ("owner", line(2, "talk")),
+        ("owner", review(ReviewState::Approved, "talk", vec![])),
+        ("reader", comment("@bot talk")),
+        ("bot", line(3, "talk <!-- stratavore 1 -->")),
+    ] {
+        assert_eq!(scene.act(login, event.clone()).run, None, "{event:?}");
+    }
+    let message = told(&scene.act("writer", line(4, "Then do that.")));
+    assert!(message.matches("talk").count() == 4 && message.contains("This thread has 1"), "{message}");
+    scene.end_turn(Outcome::Published("c1".into()), turn("Done.", json!({})));
+    assert!(!told(&scene.act("writer", comment("@bot more"))).contains("talk"));
+    assert_eq!(scene.updates.iter().filter(|update| matches!(update, Update::React(_))).count(), 1);
+}
+
+#[test]
+fn a_stop_or_a_removed_label_publishes_nothing_until_a_retry() {
+    for stop in [comment("@bot stop"), EventKind::Unlabelled("stratavore".into())] {
+        let mut scene = Scene::labelled();
+        scene.thread.labels.clear();
+        assert!(!scene.act("reader", stop.clone()).stops && scene.act("writer", stop).stops);
+        scene.end_run(Activity::Done);
+        assert!(
+            scene.step().asks.is_none()
+                && scene.state() == "resting"
+                && !scene.row.needs_examination(scene.facts.session.as_ref().unwrap())
+        );
+        scene.end_run(Activity::Failed("stopped".into()));
+        assert!(told(&scene.act("writer", comment("@bot retry"))).starts_with("Go on"));
+    }
+}
+
+#[test]
+fn g4_an_approval_counts_only_from_a_linked_writer_who_has_seen_the_diff() {
+    for (login, is_early, is_edited, counts) in [
+        ("owner", false, false, true),
+        ("owner", true, false, false),
+        ("owner", false, true, false),
+        ("writer", false, false, false),
+        ("reader", false, false, false),
+    ] {
+        let mut scene = Scene::labelled();
+        scene.setting.forge.rules.links =
+            ["owner", "reader"].map(|login| (login.into(), "admin".into())).into();
+        let hazards =
+            scene.row.unapproved(&Push { ci_files: vec![Default::default()], ..Push::default() }).unwrap();
+        scene.end_turn(Outcome::NeedsApproval(hazards, "+on: push".into()), turn("", json!({})));
+        scene.add(login, comment("@bot approve"));
+        let event = scene.thread.events.last_mut().unwrap();
+        event.at *= i64::from(!is_early);
+        event.changed_at = event.at + 9 * i64::from(is_edited);
+        assert_eq!(scene.reader().acts().len(), usize::from(counts), "{login} {is_early} {is_edited}");
+    }
+}
+
+#[test]
+fn the_second_approval_is_another_writers_for_the_present_commit() {
+    let mut scene = Scene::with_pull_request();
+    scene.setting.forge.rules.wants_second_approval = true;
+    for (login, head, expected) in
+        [("writer", "c1", false), ("reader", "c1", false), ("owner", "c1", true), ("owner", "c2", false)]
+    {
+        scene.thread.pull_request.as_mut().unwrap().head = head.into();
+        scene.act(login, review(ReviewState::Approved, "", vec![]));
+        assert!(
+            matches!(scene.updates.last(), Some(Update::Status { commit, has_passed, .. }) if commit == head && *has_passed == expected),
+            "{login} {head}"
+        );
+    }
+}

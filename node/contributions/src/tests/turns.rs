@@ -1,0 +1,58 @@
+use serde_json::json;
+
+use super::{Activity, Outcome, Scene, comment, told, turn};
+use crate::messages::for_forge;
+
+#[test]
+fn a_turn_without_a_change_needs_a_person_only_if_it_asks_or_fails_to_say_why() {
+    for (is_labelled, kind, answer, state) in [
+        (false, None, "Yes.", "resting"),
+        (false, None, "Which?", "stuck"),
+        (false, Some("answer"), "Why not?", "resting"),
+        (false, Some("change"), "Done.", "stuck"),
+        (true, None, "Done.", "stuck"),
+        (true, Some("answer"), "It is so.", "resting"),
+        (true, Some("question"), "Name one.", "stuck"),
+    ] {
+        let mut scene = if is_labelled { Scene::labelled() } else { Scene::new() };
+        if !is_labelled {
+            scene.act("writer", comment("@bot is it safe?"));
+        }
+        let orders = scene.end_turn(Outcome::Empty, turn(answer, json!({"kind": kind})));
+        assert_eq!((scene.state(), orders.asks.is_some()), (state, state == "stuck"), "{answer}");
+        assert!(matches!(&scene.comments[..], [only] if only.contains(answer)), "{:?}", scene.comments);
+        assert_eq!(
+            scene.act("writer", comment("this one")).run.is_some(),
+            state == "stuck" && answer != "Done."
+        );
+    }
+}
+
+#[test]
+fn an_answer_is_posted_although_the_next_request_waits() {
+    for outcome in [Outcome::Empty, Outcome::Refused("no".into()), Outcome::Published("c2".into())] {
+        let mut scene = Scene::with_pull_request();
+        scene.act("writer", comment("@bot one"));
+        scene.act("writer", comment("@bot two"));
+        assert!(told(&scene.end_turn(outcome, turn("The first.", json!({})))).contains("two"));
+        assert!(scene.comments[0].starts_with("The first."));
+    }
+}
+
+#[test]
+fn a_spent_budget_is_named_and_a_raised_one_lets_the_work_go_on() {
+    let mut scene = Scene::labelled();
+    scene.session().minutes = 20;
+    scene.step();
+    assert!(for_forge::status(&scene.row, &scene.setting).contains("for 20 minutes"));
+    scene.end_run(Activity::Failed("API Error: 402".into()));
+    scene.session().is_out_of_budget = true;
+    scene.session().budget.micro_usd = Some(5_000_000);
+    assert!(
+        scene.step().run.is_none()
+            && scene.comments[0].contains("budget of 5.00 USD")
+            && !scene.comments[0].contains("402")
+    );
+    scene.session().budget.micro_usd = Some(9_000_000);
+    assert!(scene.step().run.is_some());
+}
