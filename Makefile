@@ -51,7 +51,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories check-forge optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -119,10 +119,14 @@ demo-workflow: quick ## five tasks, one with three attempts, become one branch o
 	@chaos/demos/workflow.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-forge: export PATH := $(CACHE)/bin:$(PATH)
-demo-forge: quick ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict
+demo-forge: quick ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict; KEEP=1 leaves it open
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude && chaos/tools/conda.sh gitea
 	@$(UP_BUILD) --quiet $(CHAOS)
-	@"$(UP_DIR)/stratavore-chaos" forge
+	@"$(UP_DIR)/stratavore-chaos" forge $(if $(KEEP),--keep)
+
+check-forge: packages cargo ## try the forge client on the scratch repository REPO=URL, with the token in FORGE_TOKEN, and report what differs
+	@$(UP_BUILD) --quiet $(CHAOS)
+	@"$(UP_DIR)/stratavore-chaos" check-forge "$(REPO)"
 
 demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))

@@ -92,7 +92,13 @@ enum Command {
         press: String,
     },
     /// Take one issue on a private Gitea through CI, a review and a conflict to its merge. For demo-forge.
-    Forge,
+    Forge {
+        /// Leave the forge running until Enter is pressed, to look at it in a browser.
+        #[arg(long)]
+        keep: bool,
+    },
+    /// Try the forge client on a scratch repository, with the token in FORGE_TOKEN. For check-forge.
+    CheckForge { url: String },
 }
 
 /// Arguments that are passed unchanged to the simulator.
@@ -144,9 +150,20 @@ fn main() -> ExitCode {
         }
         Command::Consume { port, password } => consume(port, &password),
         Command::Telegram { question, press } => telegram(&question, &press),
-        Command::Forge => {
+        Command::CheckForge { url } => {
+            let differences = stratavore_test_forge::conformance::check(
+                &url,
+                &std::env::var("FORGE_TOKEN").unwrap_or_default(),
+            );
+            std::process::exit(i32::from(differences > 0))
+        }
+        Command::Forge { keep } => {
             kill_children_on_signal();
-            stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
+            let farm = stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
+            if keep {
+                println!("\nSee {}, and press Enter to end it.", farm.repo.pulls()[0].url);
+                std::io::stdin().read_line(&mut String::new()).ok();
+            }
             ExitCode::SUCCESS
         }
     }

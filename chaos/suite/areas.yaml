@@ -94,6 +94,7 @@ forge:
     - "programs/forge::"
     - "test-forge/faults::on_gitea"
     - "test-forge/gitea::"
+    - "test-forge/github::the_check_of_a_scratch"
     - "test-forge/issues::on_gitea"
     - "test-forge/pulls::on_gitea"
     - "test-forge/github::only_a_server_with_limits"

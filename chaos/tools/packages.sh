@@ -21,7 +21,7 @@ sandboxes=(unshare bwrap podman runc)
 case "${1:-}" in
   build) ;;
   npm) wanted+=(npm) ;;
-  demos) wanted+=(npm unshare tmux curl bwrap) ;;
+  demos) wanted+=(npm unshare tmux curl bwrap ssh) ;;
   history) wanted+=("${history[@]}") ;;
   postgres) wanted+=(initdb) ;;
   chaos) wanted+=(unshare ip bwrap) ;;

@@ -65,7 +65,27 @@ impl Bare {
         }
         script.push_str("\nget-mark :1\nreset refs/new\n\n");
         let id = run(&mut self.command(&["fast-import", "--quiet"]), script.as_bytes()).expect("a commit");
-        String::from_utf8_lossy(&id).trim().to_owned()
+        let id = String::from_utf8_lossy(&id).trim().to_owned();
+        let key = self.key_of(user);
+        if !key.exists() {
+            return id;
+        }
+        let mut sign = self.command(&[
+            "-c",
+            &format!("user.name={user}"),
+            "-c",
+            &format!("user.email={user}@example.invalid"),
+            "-c",
+            "gpg.format=ssh",
+        ]);
+        sign.args(["commit-tree", &format!("-S{}", key.display()), &format!("{id}^{{tree}}"), "-m", message])
+            .args(parent.iter().flat_map(|parent| ["-p", parent]));
+        String::from_utf8_lossy(&run(&mut sign, b"").expect("a signed commit")).trim().to_owned()
+    }
+
+    /// A user signs their commits once this file exists.
+    pub(crate) fn key_of(&self, user: &str) -> PathBuf {
+        self.0.join(format!("key-of-{user}"))
     }
 
     pub(crate) fn log(&self, range: &str) -> Vec<Commit> {

@@ -21,7 +21,7 @@ const SETTINGS: &str = "[database]\nDB_TYPE = sqlite3\nSQLITE_JOURNAL_MODE = WAL
     [security]\nINSTALL_LOCK = true\nPASSWORD_HASH_ALGO = pbkdf2_v1\n[cron.update_checker]\nENABLED = false\n\
     [queue]\nTYPE = channel\n[indexer]\nISSUE_INDEXER_TYPE = db\n[log]\nLEVEL = Warn\n\
     [repository]\nENABLE_PUSH_CREATE_USER = true\nDEFAULT_PUSH_CREATE_PRIVATE = true\n\
-    [server]\nOFFLINE_MODE = true\nDISABLE_SSH = true\n";
+    [attachment]\nALLOWED_TYPES = */*\nMAX_SIZE = 300\n[server]\nOFFLINE_MODE = true\nDISABLE_SSH = true\n";
 
 /// The files of a Gitea with one administrator, for a test that starts the server itself.
 #[derive(Debug)]
@@ -196,14 +196,17 @@ impl Gitea {
         }
     }
 
-    /// Signs in and sends a form as a browser does, for what the API lacks.
-    pub(crate) fn submit(&self, user: &str, path: &str, fields: &[(&str, &str)]) {
+    /// Signs in and sends a form as a browser does, for what the API lacks. Without fields, it only opens the page.
+    pub(crate) fn submit(&self, user: &str, path: &str, fields: &[(&str, &str)]) -> String {
+        let mut page = String::new();
         let _running = self.keep_running();
         let mut cookies = BTreeMap::<String, String>::new();
         let login = [("user_name", user), ("password", PASSWORD)];
-        for (method, path, fields) in
-            [("POST", "/user/login", &login[..]), ("GET", "/user/settings", &[]), ("POST", path, fields)]
-        {
+        for (method, path, fields) in [
+            ("POST", "/user/login", &login[..]),
+            ("GET", "/user/settings", &[]),
+            (if fields.is_empty() { "GET" } else { "POST" }, path, fields),
+        ] {
             let mut form = url::form_urlencoded::Serializer::new(String::new());
             let body =
                 form.extend_pairs(fields).extend_pairs(cookies.get_key_value("_csrf")).finish().into_bytes();
@@ -218,6 +221,8 @@ impl Gitea {
             let set = reply.headers.get_all("set-cookie").into_iter();
             let pairs = set.filter_map(|cookie| cookie.to_str().ok()?.split(';').next()?.split_once('='));
             cookies.extend(pairs.map(|(name, value)| (name.into(), value.into())));
+            page = reply.text();
         }
+        page
     }
 }

@@ -3,6 +3,8 @@
 //! All calls block, and panic if they fail. The users are `writer`, `reader` and `bot`, and `owner` owns the repositories. The product
 //! goes through [`TestForge::url`], where its requests are logged and meet the faults. What a test does as a user goes around that.
 
+mod ci;
+pub mod conformance;
 mod fake;
 mod front;
 mod git;
@@ -10,6 +12,7 @@ pub mod gitea;
 mod message;
 pub mod openapi;
 mod repo;
+mod team;
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -42,6 +45,7 @@ struct Inner {
     server: Server,
     token: Mutex<String>,
     dir: tempfile::TempDir,
+    runner: Mutex<ci::Runner>,
 }
 
 #[derive(Clone)]
@@ -97,7 +101,8 @@ impl TestForge {
             Kind::Gitea => Server::Gitea(gitea::Gitea::start(dir.path(), front).into()),
             Kind::GitHub => Server::Fake(fake::Fake::new(dir.path(), front).into()),
         });
-        let forge = Self(Arc::new(Inner { front, server, token: Mutex::default(), dir }));
+        let forge =
+            Self(Arc::new(Inner { front, server, token: Mutex::default(), dir, runner: Mutex::default() }));
         forge.new_token();
         forge
     }
@@ -141,7 +146,7 @@ impl TestForge {
         token
     }
 
-    /// On the fake, a token without scopes is fine-grained: it may do all but read check runs.
+    /// On the fake, a token without scopes is fine-grained: it may do all but read check runs. `-actions` takes that permission away too.
     pub fn token_with(&self, user: &str, scopes: &[&str]) -> String {
         match &self.0.server {
             Server::Gitea(gitea) => gitea.new_token(user, scopes),

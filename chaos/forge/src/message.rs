@@ -48,7 +48,7 @@ impl Request {
 
     pub fn is_write(&self) -> bool {
         match self.path.rsplit('/').next() {
-            Some("git-upload-pack" | "access_tokens") => false,
+            Some("git-upload-pack" | "access_tokens" | "markdown") => false,
             // Before a large push, git sends an empty one.
             Some("git-receive-pack") => self.body != b"0000",
             Some("graphql") => crate::text(&self.value()["query"]).starts_with("mutation"),

@@ -148,6 +148,8 @@ fn check_rules(schema: &Value, value: &Value) -> Checked {
             "format" if rule == "uri" => url::Url::parse(text(value)).is_ok(),
             "minLength" => Some(text(value).chars().count() as u64) >= rule.as_u64(),
             "maxLength" => Some(text(value).chars().count() as u64) <= rule.as_u64(),
+            "minimum" => value.as_f64() >= rule.as_f64(),
+            "maximum" => value.as_f64() <= rule.as_f64(),
             "minItems" => Some(items(value).len() as u64) >= rule.as_u64(),
             "required" => match items(rule).iter().map(text).find(|key| value.get(key).is_none()) {
                 Some(key) => return Err(format!(".{key}: missing")),

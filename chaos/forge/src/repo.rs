@@ -9,15 +9,13 @@ use stratavore_forge::Address;
 
 use crate::git::{self, Bare, Commit};
 use crate::gitea::PASSWORD;
-use crate::{
-    CiState, Kind, OWNER, ReviewState, Server, TestForge, USERS, fake, items, number, text, wait_for,
-};
+use crate::{Kind, OWNER, ReviewState, Server, TestForge, USERS, fake, items, number, text, wait_for};
 
 const CONFLICT_CHECK_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
 pub struct Repo {
-    forge: TestForge,
+    pub(crate) forge: TestForge,
     name: Arc<Mutex<String>>,
 }
 
@@ -289,7 +287,16 @@ impl Repo {
     /// Gitea looks only after a push, and keeps a result that failed or was overtaken by the next push. So a long wait is answered
     /// with an empty commit on `main`, which makes it look again and leaves a real conflict in place.
     pub fn merge(&self, user: &str, pull: u64) {
-        let (method, body) = self.forge.either(("POST", json!({"Do": "merge"})), ("PUT", json!({})));
+        self.merge_by("merge", user, pull);
+    }
+
+    pub fn squash(&self, user: &str, pull: u64) {
+        self.merge_by("squash", user, pull);
+    }
+
+    fn merge_by(&self, style: &str, user: &str, pull: u64) {
+        let (method, body) =
+            self.forge.either(("POST", json!({"Do": style})), ("PUT", json!({"merge_method": style})));
         let mut waiting_since = Instant::now();
         wait_for("the pull request to be mergeable", || {
             if waiting_since.elapsed() > CONFLICT_CHECK_WAIT {
@@ -365,22 +372,6 @@ impl Repo {
         Ok(())
     }
 
-    /// Posts a commit status.
-    pub fn post_ci(&self, commit: &str, name: &str, state: CiState, summary: &str) {
-        let status =
-            json!({"context": name, "state": conclusion(state).unwrap_or("pending"), "description": summary});
-        self.api(OWNER, "POST", &format!("/statuses/{commit}"), status);
-    }
-
-    /// On the fake, a check run of Actions whose log has `bytes` and ends in `end`. On Gitea, a status with `end` as its summary.
-    pub fn post_job(&self, commit: &str, name: &str, state: CiState, end: &str, bytes: usize) {
-        if self.forge.kind() == Kind::Gitea {
-            return self.post_ci(commit, name, state, end);
-        }
-        let log = crate::Reply { filler: bytes.saturating_sub(end.len()), ..crate::Reply::new(200, end) };
-        self.in_fake(|repository| repository.add_job(commit, name, conclusion(state), log));
-    }
-
     pub fn labels(&self) -> Vec<String> {
         names(&self.list("/labels?"))
     }
@@ -444,23 +435,23 @@ impl Repo {
         self.bare().log(range)
     }
 
-    fn bare(&self) -> Bare {
+    pub(crate) fn bare(&self) -> Bare {
         match &self.forge.0.server {
             Server::Gitea(gitea) => Bare(gitea.files.repository(&self.name())),
             Server::Fake(_) => self.in_fake(|repository| repository.git.clone()),
         }
     }
 
-    fn in_fake<T>(&self, act: impl FnOnce(&mut fake::Repository) -> T) -> T {
+    pub(crate) fn in_fake<T>(&self, act: impl FnOnce(&mut fake::Repository) -> T) -> T {
         let name = self.name();
         act(self.forge.fake().find(&name).expect("the repository"))
     }
 
-    fn get(&self, path: &str) -> Value {
+    pub(crate) fn get(&self, path: &str) -> Value {
         self.api(OWNER, "GET", path, Value::Null)
     }
 
-    fn list(&self, path: &str) -> Vec<Value> {
+    pub(crate) fn list(&self, path: &str) -> Vec<Value> {
         let mut all = std::collections::BTreeMap::new();
         for page in 1.. {
             let (known, answer) = (
@@ -507,12 +498,4 @@ fn issue(item: &Value) -> Issue {
 
 fn names(labels: &[Value]) -> Vec<String> {
     labels.iter().map(|label| text(&label["name"]).into()).collect()
-}
-
-fn conclusion(state: CiState) -> Option<&'static str> {
-    match state {
-        CiState::Pending => None,
-        CiState::Passed => Some("success"),
-        CiState::Failed => Some("failure"),
-    }
 }

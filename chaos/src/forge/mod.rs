@@ -1,6 +1,7 @@
 //! A test farm whose project `web` is connected to a private forge.
 
 pub mod story;
+pub mod team;
 
 use std::ops::Deref;
 

@@ -1,4 +1,4 @@
-//! The product's two GraphQL calls. They are recognised by a word, and not parsed.
+//! The product's GraphQL calls. They are recognised by a word, and not parsed.
 
 use serde_json::json;
 
@@ -14,6 +14,12 @@ impl Fake {
         let error = |kind: &str| {
             Reply::json(200, &json!({"data": null, "errors": [{"type": kind, "message": kind}]}))
         };
+        let id = text(&body["variables"]["id"]);
+        let own_id = id.rsplit('_').next().and_then(|id| id.parse::<u64>().ok()).unwrap_or(0);
+        let has = |pull: &super::pulls::Pull| {
+            pull.reviews.iter().any(|review| review["node_id"] == id)
+                || (id.starts_with("PRRT_") && pull.comments.iter().any(|comment| comment["id"] == own_id))
+        };
         let found = state
             .repositories
             .iter_mut()
@@ -21,10 +27,9 @@ impl Fake {
             .find_map(|repository| {
                 let writes = repository.require_writer(&login).is_ok() && login.may("pull_requests", true);
                 Some((
-                    repository
-                        .issues
-                        .values_mut()
-                        .find(|issue| issue.fields["node_id"] == body["variables"]["id"])?,
+                    repository.issues.values_mut().find(|issue| {
+                        issue.fields["node_id"] == id || issue.pull.as_ref().is_some_and(has)
+                    })?,
                     writes,
                 ))
             });
@@ -33,7 +38,24 @@ impl Fake {
             (query, _) if query.contains("lastEditedAt") => {
                 json!({"node": {"lastEditedAt": issue.last_edited_at}})
             }
+            (query, Some(pull)) if query.contains("reviewThreads") => {
+                let firsts = pull.comments.iter().filter(|comment| {
+                    comment["in_reply_to_id"].is_null() && body["variables"]["after"].is_null()
+                });
+                // A BigInt is sent as a text.
+                let nodes = Vec::from_iter(firsts.map(|first| json!({"id": format!("PRRT_{}", first["id"]), "comments": {"nodes": [{"fullDatabaseId": first["id"].to_string()}]}})));
+                json!({"node": {"reviewThreads": {"pageInfo": {"endCursor": nodes.last().map(|_| "end")}, "nodes": nodes}}})
+            }
             _ if !writes => return error("FORBIDDEN"),
+            (query, Some(pull)) if query.contains("resolveReviewThread") && id.starts_with("PRRT_") => {
+                pull.resolved.retain(|other| *other != own_id);
+                pull.resolved.push(json!(own_id));
+                json!({"resolveReviewThread": {"clientMutationId": null}})
+            }
+            (query, _) if query.contains("addReaction") => {
+                issue.react(own_id, &login.user, "eyes");
+                json!({"addReaction": {"clientMutationId": null}})
+            }
             (query, Some(pull)) if query.contains("markPullRequestReadyForReview") => {
                 pull.is_draft = false;
                 issue.touch();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::pulls::Pull;
 use super::repository::unserved;
-use super::{Call, Failure, Outcome, Repository, created, date, merged, new_id, not_found, require};
+use super::{Call, Failure, Outcome, Repository, created, date, merged, new_id, not_found, require, user};
 use crate::{items, now, text};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -16,6 +16,9 @@ pub(crate) struct Issue {
     pub(super) pull: Option<Pull>,
     comments: Vec<Value>,
     events: Vec<Value>,
+    /// By the id of what they are on. None moves the time of change.
+    #[serde(default)]
+    pub(super) reactions: std::collections::BTreeMap<u64, Vec<Value>>,
 }
 
 impl Issue {
@@ -43,6 +46,29 @@ impl Issue {
         }
         if let Some(state) = call.body["state"].as_str() {
             self.set_state(state);
+        }
+    }
+
+    pub(super) fn react(&mut self, id: u64, login: &str, content: &str) -> (u16, Value) {
+        let all = self.reactions.entry(id).or_default();
+        let reaction = json!({"user": user(login), "content": content});
+        let is_new = !all.contains(&reaction);
+        all.extend(is_new.then(|| reaction.clone()));
+        (if is_new { 201 } else { 200 }, reaction)
+    }
+
+    pub(crate) fn dequeue(&mut self) {
+        self.events.push(json!({"id": new_id(), "event": "removed_from_merge_queue", "actor": user("github-merge-queue[bot]"), "created_at": date(now())}));
+        self.touch();
+    }
+
+    /// The event's actor is the assignee, and not who has acted.
+    fn assign(&mut self, call: &Call<'_>, login: &str) {
+        let assignees = items(&self.fields["assignees"]);
+        if !assignees.contains(&user(login)) {
+            self.fields["assignees"] = assignees.iter().cloned().chain([user(login)]).collect();
+            self.events.push(json!({"id": new_id(), "event": "assigned", "actor": user(login), "assignee": user(login), "assigner": call.user(), "created_at": date(now())}));
+            self.touch();
         }
     }
 
@@ -117,7 +143,37 @@ impl Repository {
         listed
     }
 
+    fn answer_reactions(&mut self, call: &Call<'_>) -> Outcome {
+        let id = call.number("comment_id").or_else(|| call.number("issue_number")).ok_or_else(not_found)?;
+        let has = |comments: &[Value]| comments.iter().any(|comment| comment["id"] == id);
+        let is_there =
+            |issue: &&mut Issue| match call.operation.id().rsplit_once("-for-").map(|(_, what)| what) {
+                Some("issue") => issue.fields["number"] == id,
+                Some("issue-comment") => has(&issue.comments),
+                _ => issue.pull.as_ref().is_some_and(|pull| has(&pull.comments)),
+            };
+        let issue = self.issues.values_mut().find(is_there).ok_or_else(not_found)?;
+        Ok(if call.request.method == "GET" {
+            (200, json!(issue.reactions.entry(id).or_default()))
+        } else {
+            issue.react(id, &call.login.user, text(&call.body["content"]))
+        })
+    }
+
+    /// Only its references, which have no ids.
+    fn timeline(&self, number: u64) -> Value {
+        let refers = |other: &&Issue| {
+            text(&other.fields["body"])
+                .split(|c: char| c != '#' && !c.is_ascii_digit())
+                .any(|word| word == format!("#{number}"))
+        };
+        self.issues.values().filter(refers).map(|other| json!({"event": "cross-referenced", "source": {"type": "issue", "issue": other.json(&self.url())}})).collect()
+    }
+
     pub(super) fn answer_issues(&mut self, call: &Call<'_>) -> Outcome {
+        if call.operation.id().starts_with("reactions/") {
+            return self.answer_reactions(call);
+        }
         if let Some(number) = call.number("issue_number") {
             return self.answer_issue(number, call);
         }
@@ -175,6 +231,16 @@ impl Repository {
         let body = match call.operation.id() {
             "issues/get" => issue.json(&url),
             "issues/list-events" => json!(issue.events),
+            "issues/list-events-for-timeline" => self.timeline(number),
+            "issues/add-assignees" => {
+                // Whoever cannot be assigned is ignored.
+                let logins = items(&call.body["assignees"])
+                    .iter()
+                    .map(text)
+                    .filter(|login| self.collaborators.contains_key(*login));
+                logins.for_each(|login| issue.assign(call, login));
+                return Ok((201, issue.json(&url)));
+            }
             "issues/list-comments" => json!(issue.comments),
             "issues/update" => {
                 if issue.fields["user"] != call.user() {

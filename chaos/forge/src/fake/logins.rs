@@ -68,9 +68,13 @@ impl Logins {
 
     pub(crate) fn new_token(&mut self, user: &str, scopes: &[&str]) -> String {
         let mut login = Login { user: user.into(), ..Login::default() };
-        if scopes.is_empty() {
+        if scopes.iter().all(|scope| scope.starts_with('-')) {
             let all = ["contents", "issues", "pull_requests", "statuses", "actions"];
-            login.permissions = all.into_iter().map(|name| (name, "write")).collect();
+            login.permissions = all
+                .into_iter()
+                .filter(|name| !scopes.contains(&format!("-{name}").as_str()))
+                .map(|name| (name, "write"))
+                .collect();
         } else {
             login.scopes = Some(scopes.join(", "));
         }

@@ -1,15 +1,17 @@
 //! A GitHub Enterprise Server in memory. Its routes are those of GitHub's description, and its handlers go by their `operationId`.
 
+mod actions;
 mod graphql;
 mod issues;
 mod logins;
 mod pulls;
 mod repository;
 mod rest;
+mod rules;
 mod saved;
 mod smart_http;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -47,6 +49,10 @@ pub(crate) struct State {
     pub(crate) options: Options,
     pub(crate) logins: logins::Logins,
     repositories: Vec<Repository>,
+    /// By their paths.
+    pub(crate) attachments: BTreeMap<String, Reply>,
+    /// By user.
+    signing_keys: BTreeMap<String, String>,
 }
 
 /// A valid request of somebody who is logged in.
@@ -97,7 +103,14 @@ impl Fake {
             app_token_life: Duration::from_secs(3600),
             app_permissions,
         };
-        let state = State { options, logins: logins::Logins::new(), repositories: Vec::new() }.into();
+        let state = State {
+            options,
+            logins: logins::Logins::new(),
+            repositories: Vec::new(),
+            attachments: BTreeMap::new(),
+            signing_keys: BTreeMap::new(),
+        }
+        .into();
         Self {
             dir: dir.into(),
             url: front.url.clone(),
@@ -109,7 +122,32 @@ impl Fake {
 
     pub(crate) fn create_repository(&self, name: &str) {
         let repository = Repository::create(&self.dir, &self.url, name);
+        repository.write_hook();
         self.state.lock().repositories.push(repository);
+    }
+
+    pub(crate) fn add_signing_key(&self, login: &str, public: &str) {
+        let keys = &mut self.state.lock().signing_keys;
+        keys.insert(login.into(), public.trim().into());
+        let host = url::Url::parse(&self.url).expect("a URL").host_str().expect("a host").to_owned();
+        let lines = keys
+            .iter()
+            .map(|(login, key)| format!("{}+{login}@users.noreply.{host} {key}\n", user(login)["id"]));
+        std::fs::write(self.dir.join("signers"), String::from_iter(lines)).expect("the list of signers");
+    }
+
+    /// A classic token is sent on to a signed link. No other login opens a private repository's attachment.
+    fn attachment(&self, request: &Request) -> Option<Reply> {
+        let state = self.state.lock();
+        let content = state.attachments.get(&request.path)?;
+        if request.parameter("jwt").is_some() {
+            return Some(content.clone());
+        }
+        state
+            .logins
+            .of(request)?
+            .scopes
+            .map(|_| Reply::new(302, "").with("location", format!("{}?jwt=signed", request.path)))
     }
 
     pub(crate) fn answer(&self, request: &Request) -> Reply {
@@ -122,7 +160,9 @@ impl Fake {
         } else if let Some((name, path)) = request.path[1..].split_once(".git/") {
             self.git(name, path, request)
         } else {
-            self.log(request).unwrap_or_else(|| Reply::new(404, "Not Found"))
+            self.log(request)
+                .or_else(|| self.attachment(request))
+                .unwrap_or_else(|| Reply::new(404, "Not Found"))
         };
         reply.with("x-github-request-id", new_id())
     }
@@ -132,7 +172,7 @@ impl Fake {
         if !request.header("authorization").is_empty() {
             self.violation(request, "a token was sent to the store of logs");
         }
-        self.state.lock().repositories.iter().find_map(|repository| Some(repository.jobs.get(&id)?.1.clone()))
+        self.state.lock().repositories.iter().find_map(|repository| repository.log_of(id).cloned())
     }
 
     fn violation(&self, request: &Request, what: &str) -> Reply {

@@ -8,7 +8,7 @@ use stratavore_forge::text::closed_issues;
 
 use super::issues::Issue;
 use super::repository::unserved;
-use super::{Call, Outcome, Repository, created, date, merged, new_id, not_found, require, user};
+use super::{Call, Failure, Outcome, Repository, created, date, merged, new_id, not_found, require, user};
 use crate::git::Bare;
 use crate::{OWNER, items, now, text};
 
@@ -19,18 +19,56 @@ pub(super) struct Pull {
     base: String,
     pub(super) is_draft: bool,
     pub(super) merged_at: Value,
-    reviews: Vec<Value>,
-    comments: Vec<Value>,
+    pub(super) reviews: Vec<Value>,
+    pub(super) comments: Vec<Value>,
+    /// The ids of the first comments of resolved threads.
+    #[serde(default)]
+    pub(super) resolved: Vec<Value>,
+    #[serde(default)]
+    reviewers: Vec<Value>,
 }
 
 impl Pull {
+    /// Adds the hunk up to the comment's last line. A comment outside the diff fails its whole review.
+    fn place(&self, git: &Bare, commit: &str, comment: &Value) -> Result<Value, Failure> {
+        require(
+            git.attempt(&["merge-base", "--is-ancestor", commit, &self.head]).is_ok(),
+            422,
+            "The commitOID is not part of the pull request",
+        )?;
+        let diff = git.run(&["diff", &format!("{}...{commit}", self.base), "--", text(&comment["path"])]);
+        let (own, other) = if comment["side"] == "LEFT" { ('-', '+') } else { ('+', '-') };
+        let last = crate::number(&comment["line"]);
+        let first = comment["start_line"].as_u64();
+        require(first < Some(last), 422, "The start line must precede the end line")?;
+        let up_to_line = |hunk: &str| {
+            let start: u64 = hunk.split(own).nth(1)?.split([',', ' ']).next()?.parse().ok()?;
+            first.unwrap_or(last).checked_sub(start)?;
+            let (end, _) = hunk
+                .lines()
+                .enumerate()
+                .skip(1)
+                .filter(|(_, line)| !line.starts_with([other, '\\']))
+                .nth((last - start) as usize)?;
+            Some(format!("@@{}", Vec::from_iter(hunk.lines().take(end + 1)).join("\n")))
+        };
+        let hunk = diff
+            .split("\n@@")
+            .skip(1)
+            .find_map(up_to_line)
+            .ok_or_else(|| (422, "Line could not be resolved".to_owned()))?;
+        Ok(merged(comment.clone(), json!({"diff_hunk": hunk, "original_start_line": first})))
+    }
+
     fn review(&mut self, call: &Call<'_>, state: &str, body: &str, comments: &[Value]) {
         let (id, by) = (new_id(), json!({"user": call.user(), "commit_id": self.head}));
         for comment in comments {
             let own = created(json!({"pull_request_review_id": id, "original_line": comment["line"]}));
             self.comments.push(merged(comment.clone(), merged(own, by.clone())));
         }
-        let mut review = merged(by, json!({"id": id, "state": state, "body": body}));
+        let mut review =
+            merged(by, json!({"id": id, "node_id": format!("PRR_{id}"), "state": state, "body": body}));
+        self.reviewers.retain(|reviewer| *reviewer != call.user());
         if state != "PENDING" {
             review["submitted_at"] = date(now());
         }
@@ -39,6 +77,10 @@ impl Pull {
 }
 
 impl Repository {
+    pub(crate) fn resolved_threads(&self, number: u64) -> usize {
+        self.issues[&number].pull.as_ref().map_or(0, |pull| pull.resolved.len())
+    }
+
     pub(crate) fn notice_pushes(&mut self) {
         let refs = self.git.run(&["for-each-ref", "--format=%(refname:strip=2) %(objectname)", "refs/heads"]);
         self.heads = refs
@@ -65,6 +107,7 @@ impl Repository {
         let end = |branch: &str, commit: &str| json!({"ref": branch, "label": format!("{OWNER}:{branch}"), "sha": commit, "repo": self.json(), "user": user(OWNER)});
         let own = json!({
             "html_url": format!("{}/pull/{}", self.url(), issue.fields["number"]), "draft": pull.is_draft, "merged_at": pull.merged_at,
+            "requested_reviewers": pull.reviewers,
             "head": end(&pull.branch, &pull.head), "base": end(&pull.base, self.heads.get(&pull.base)?),
         });
         Some(merged(issue.fields.clone(), own))
@@ -104,6 +147,31 @@ impl Repository {
             "pulls/get" => return self.whole_pull(200, number),
             "pulls/list-reviews" => return Ok((200, json!(pull.reviews))),
             "pulls/list-review-comments" => return Ok((200, json!(pull.comments))),
+            "pulls/get-review" => {
+                return pull
+                    .reviews
+                    .iter()
+                    .find(|review| review["id"].as_u64() == call.number("review_id"))
+                    .map(|review| (200, review.clone()))
+                    .ok_or_else(not_found);
+            }
+            "pulls/request-reviewers" => {
+                for login in items(&call.body["reviewers"]).iter().map(text) {
+                    require(
+                        self.collaborators.contains_key(login),
+                        422,
+                        "Reviews may only be requested from collaborators.",
+                    )?;
+                    require(
+                        issue.fields["user"] != user(login),
+                        422,
+                        "Review cannot be requested from pull request author.",
+                    )?;
+                    pull.reviewers.retain(|other| *other != user(login));
+                    pull.reviewers.push(user(login));
+                }
+                return Ok((201, json!(self.pull_in_list(&self.issues[&number]))));
+            }
             "pulls/update" => {
                 if !is_author {
                     as_writer?;
@@ -119,7 +187,12 @@ impl Repository {
                     "APPROVE" => "APPROVED",
                     _ => "CHANGES_REQUESTED",
                 };
-                pull.review(call, state, text(&call.body["body"]), items(&call.body["comments"]));
+                let commit = call.body["commit_id"].as_str().unwrap_or(&pull.head);
+                let comments: Result<Vec<_>, _> = items(&call.body["comments"])
+                    .iter()
+                    .map(|comment| pull.place(&self.git, commit, comment))
+                    .collect();
+                pull.review(call, state, text(&call.body["body"]), &comments?);
                 (200, json!(pull.reviews.last()))
             }
             "pulls/create-reply-for-review-comment" => {
@@ -127,7 +200,7 @@ impl Repository {
                 let first = pull
                     .comments
                     .iter()
-                    .find(|comment| comment["id"].as_u64() == id)
+                    .find(|comment| comment["id"].as_u64() == id && comment["in_reply_to_id"].is_null())
                     .ok_or_else(not_found)?;
                 let reply = merged(first.clone(), json!({"in_reply_to_id": id, "body": call.body["body"]}));
                 pull.review(call, "COMMENTED", "", &[reply]);
@@ -185,8 +258,9 @@ impl Repository {
             pull.branch,
             text(&issue.fields["title"])
         );
+        let second: &[&str] = if call.body["merge_method"] == "squash" { &[] } else { &["-p", &pull.head] };
         let commit =
-            self.git.run(&["commit-tree", tree.trim(), "-p", base, "-p", &pull.head, "-m", &message]);
+            self.git.run(&[&["commit-tree", tree.trim(), "-m", &message, "-p", base], second].concat());
         self.git.run(&["update-ref", &format!("refs/heads/{}", pull.base), &commit, base]);
         let mut closed = vec![format!("#{number}")];
         if pull.base == "main" {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::issues::Issue;
 use super::logins::{APP_USER, Login};
-use super::{Call, Failure, Outcome, created, merged, new_id, not_found, require, user};
+use super::{Call, Failure, Outcome, merged, new_id, not_found, require, user};
 use crate::git::Bare;
-use crate::{OWNER, Reply, text};
+use crate::{OWNER, text};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Repository {
@@ -23,17 +23,19 @@ pub(crate) struct Repository {
     #[serde(skip)]
     pub(crate) git: Bare,
     pub(super) heads: BTreeMap<String, String>,
-    protected: BTreeSet<String>,
+    pub(super) protected: BTreeSet<String>,
+    /// The rules of rulesets, each with the pattern of its branches.
+    #[serde(default)]
+    pub(super) rules: Vec<(String, Value)>,
     /// With whether each may write.
-    collaborators: BTreeMap<String, bool>,
+    pub(super) collaborators: BTreeMap<String, bool>,
     pub(super) labels: Vec<Value>,
     pub(crate) issues: BTreeMap<u64, Issue>,
     pub(super) last_number: u64,
     /// By commit and context.
-    statuses: BTreeMap<String, BTreeMap<String, Value>>,
-    /// Each with its log. It is the only job of a workflow run with the same id.
+    pub(super) statuses: BTreeMap<String, BTreeMap<String, Value>>,
     #[serde(skip)]
-    pub(super) jobs: BTreeMap<u64, (Value, Reply)>,
+    pub(super) runs: Vec<super::actions::Run>,
 }
 
 impl Repository {
@@ -54,7 +56,8 @@ impl Repository {
             issues: BTreeMap::new(),
             last_number: 0,
             statuses: BTreeMap::new(),
-            jobs: BTreeMap::new(),
+            runs: Vec::new(),
+            rules: Vec::new(),
         }
     }
 
@@ -87,23 +90,51 @@ impl Repository {
         )
     }
 
-    pub(crate) fn protect(&mut self, pattern: &str, is_protected: bool) {
-        self.protected.remove(pattern);
-        self.protected.extend(is_protected.then(|| pattern.to_owned()));
-        let refusal = "echo \"error: GH006: Protected branch update failed for $1.\" >&2; exit 1";
-        let cases: Vec<_> =
-            self.protected.iter().map(|pattern| format!("refs/heads/{pattern}) {refusal};;\n")).collect();
-        let hook = self.git.0.join("hooks/update");
-        fs::write(&hook, format!("#!/bin/sh\ncase $1 in\n{}esac\n", cases.concat())).expect("a hook");
-        fs::set_permissions(hook, fs::Permissions::from_mode(0o755)).expect("a hook");
-    }
-
-    pub(crate) fn add_job(&mut self, commit: &str, name: &str, conclusion: Option<&str>, log: Reply) {
-        let (id, status) = (new_id(), if conclusion.is_some() { "completed" } else { "in_progress" });
-        self.jobs.insert(id, (json!({"id": id, "head_sha": commit, "name": name, "status": status, "conclusion": conclusion}), log));
+    fn create_object(&self, call: &Call<'_>) -> Outcome {
+        self.require_writer(&call.login)?;
+        let body = &call.body;
+        let git = |args: &[&str], input: &[u8]| {
+            crate::git::run(&mut self.git.command(args), input)
+                .map(|id| json!({"sha": String::from_utf8_lossy(&id).trim()}))
+                .map_err(|why| (422, why))
+        };
+        let entry = |item: &Value| {
+            format!(
+                "{} {} {}\t{}\n",
+                text(&item["mode"]),
+                text(&item["type"]),
+                text(&item["sha"]),
+                text(&item["path"])
+            )
+        };
+        let made = match call.operation.id() {
+            "git/create-blob" => git(
+                &["hash-object", "-w", "--stdin"],
+                &data_encoding::BASE64.decode(text(&body["content"]).as_bytes()).expect("base64"),
+            )?,
+            "git/create-tree" => {
+                git(&["mktree"], String::from_iter(crate::items(&body["tree"]).iter().map(entry)).as_bytes())?
+            }
+            "git/create-commit" => {
+                git(&["commit-tree", text(&body["tree"])], text(&body["message"]).as_bytes())?
+            }
+            _ => {
+                require(
+                    text(&body["ref"]).matches('/').count() >= 2,
+                    422,
+                    "Reference name must contain at least three slash-separated components.",
+                )?;
+                git(&["update-ref", text(&body["ref"]), text(&body["sha"]), ""], b"")
+                    .map(|_| json!({"ref": body["ref"], "object": {"sha": body["sha"]}}))?
+            }
+        };
+        Ok((201, made))
     }
 
     pub(super) fn answer(&mut self, call: &Call<'_>) -> Outcome {
+        if call.operation.id().starts_with("git/create-") {
+            return self.create_object(call);
+        }
         require(
             call.request.method == "GET" || call.login.user == OWNER,
             403,
@@ -140,53 +171,14 @@ impl Repository {
                 let name = call.argument("ref");
                 let head = name
                     .strip_prefix("heads/")
-                    .and_then(|branch| self.heads.get(branch))
+                    .map_or_else(
+                        || self.git.resolve(&format!("refs/{name}")),
+                        |branch| self.heads.get(branch).cloned(),
+                    )
                     .ok_or_else(not_found)?;
                 json!({"ref": format!("refs/{name}"), "object": {"type": "commit", "sha": head}})
             }
-            _ => return Err(unserved()),
-        };
-        Ok((200, body))
-    }
-
-    pub(super) fn answer_ci(&mut self, call: &Call<'_>) -> Outcome {
-        let name = call.request.parameter("head_sha").unwrap_or_else(|| call.argument("ref"));
-        let commit = self.heads.get(&name).unwrap_or(&name);
-        let jobs =
-            self.jobs.values().rev().map(|(job, _)| job).filter(|job| job["head_sha"] == *commit).cloned();
-        let counted = |key: &str, list: Vec<Value>| json!({"total_count": list.len(), key: list});
-        let body = match call.operation.id() {
-            "repos/create-commit-status" => {
-                self.require_writer(&call.login)?;
-                let status = created(call.body.clone());
-                self.statuses
-                    .entry(call.argument("sha"))
-                    .or_default()
-                    .insert(text(&status["context"]).into(), status.clone());
-                return Ok((201, status));
-            }
-            "repos/get-combined-status-for-ref" => {
-                let all: Vec<_> =
-                    self.statuses.get(commit).into_iter().flat_map(BTreeMap::values).cloned().collect();
-                let worst = ["failure", "pending", "success"]
-                    .into_iter()
-                    .find(|state| all.iter().any(|one| one["state"] == *state));
-                merged(
-                    counted("statuses", all),
-                    json!({"sha": commit, "state": worst.unwrap_or("pending"), "repository": self.json()}),
-                )
-            }
-            "checks/list-for-ref" => counted(
-                "check_runs",
-                jobs.map(|job| merged(job, json!({"app": {"slug": "github-actions"}}))).collect(),
-            ),
-            "actions/list-workflow-runs-for-repo" => counted("workflow_runs", jobs.collect()),
-            "actions/list-jobs-for-workflow-run" => {
-                let (job, _) =
-                    call.number("run_id").and_then(|id| self.jobs.get(&id)).ok_or_else(not_found)?;
-                counted("jobs", vec![merged(job.clone(), json!({"run_id": job["id"]}))])
-            }
-            _ => return Err(unserved()),
+            _ => return self.answer_rules(call),
         };
         Ok((200, body))
     }

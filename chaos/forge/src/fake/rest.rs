@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use serde_json::{Value, json};
 
 use super::logins::{APP_USER, Login};
-use super::{Call, Fake, Outcome, not_found, require};
+use super::{Call, Fake, Outcome, not_found, require, user};
 use crate::openapi::Operation;
 use crate::{Reply, Request, now};
 
@@ -25,6 +25,16 @@ impl Fake {
         let Some(login) = self.state.lock().logins.of(request) else {
             return Reply::error(401, "Bad credentials");
         };
+        if operation.id() == "markdown/render" {
+            let markdown = request.value()["text"].clone();
+            return Reply::new(
+                200,
+                format!(
+                    "<p><img src=\"{}?jwt=signed\"></p>",
+                    crate::text(&markdown).trim_start_matches("![](").trim_end_matches(')')
+                ),
+            );
+        }
         let options = self.state.lock().options.clone();
         let call = Call { request, operation: &operation, body: request.value(), login, options };
         let mut reply = Reply::default();
@@ -40,6 +50,9 @@ impl Fake {
                         json!({"message": "Moved Permanently", "url": url})
                     },
                 )
+            }
+            Err((422, why)) if request.path.ends_with("/reviews") => {
+                (422, json!({"message": "Unprocessable Entity", "errors": [why]}))
             }
             Err((422, why)) => {
                 (422, json!({"message": "Validation Failed", "errors": [{"code": "custom", "message": why}]}))
@@ -87,6 +100,18 @@ impl Fake {
                 return Err((403, "Resource not accessible by integration".into()));
             }
             "users/get-authenticated" => return Ok((200, call.user())),
+            "users/get-by-username" => return Ok((200, user(&call.argument("username")))),
+            "users/list-ssh-signing-keys-for-user" => {
+                return Ok((
+                    200,
+                    state
+                        .signing_keys
+                        .get(&call.argument("username"))
+                        .into_iter()
+                        .map(|key| json!({"key": key}))
+                        .collect(),
+                ));
+            }
             "apps/create-installation-access-token" => return state.logins.installation_token(call),
             _ => {}
         }
@@ -102,6 +127,7 @@ impl Fake {
         }
         let permission = match id.split('/').next() {
             Some("pulls") => "pull_requests",
+            Some("reactions") => "issues",
             Some("git") => "contents",
             Some(same @ ("issues" | "checks" | "actions")) => same,
             _ if id.contains("status") => "statuses",
@@ -121,7 +147,7 @@ impl Fake {
             ("actions/download-job-logs-for-workflow-run", _) => {
                 let job = call
                     .number("job_id")
-                    .filter(|job| repository.jobs.contains_key(job))
+                    .filter(|job| repository.log_of(*job).is_some())
                     .ok_or_else(not_found)?;
                 Err((302, format!("{}/logs/{job}", self.store_url)))
             }

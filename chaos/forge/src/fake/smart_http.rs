@@ -30,6 +30,7 @@ impl Fake {
         backend.arg("http-backend").env("GIT_PROJECT_ROOT", &self.dir).envs([
             ("GIT_HTTP_EXPORT_ALL", "1"),
             ("PATH_INFO", &format!("/{}/{path}", repository.id)),
+            ("SCOPES", login.scopes.as_deref().unwrap_or_default()),
             ("REMOTE_USER", &login.user),
             ("REQUEST_METHOD", &request.method),
             ("QUERY_STRING", &request.query),

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use stratavore_forge::ThreadId;
 use stratavore_test_forge::{Reply, TestForge};
 
 use crate::{Setup, client_with, push};
@@ -20,8 +21,8 @@ on_both!(
 async fn a_lost_answer_repeats_no_write(Setup { forge, repo, client }: &Setup) {
     repo.open_issue("writer", "title", "");
     forge.lose_answers(2);
-    client.comment(ISSUE, "one").await.unwrap();
-    assert_fails!(client.comment(ISSUE, "two"), Unavailable(_));
+    client.comment(ThreadId::issue(ISSUE), "one").await.unwrap();
+    assert_fails!(client.comment(ThreadId::issue(ISSUE), "two"), Unavailable(_));
     forge.lose_answers(0);
     assert_eq!(repo.comments(ISSUE).len(), 2);
 }
@@ -31,7 +32,7 @@ async fn an_outage_passes(Setup { forge, client, .. }: &Setup) {
     assert_fails!(client.may_write("writer"), Unavailable(_));
     forge.set_away(false);
     forge.restart();
-    assert_eq!(client.thread(ISSUE).await.unwrap().events.len(), 2);
+    assert_eq!(client.thread(ThreadId::issue(ISSUE)).await.unwrap().events.len(), 2);
 }
 
 async fn odd_answers_are_errors_or_empty(Setup { forge, client, .. }: &Setup) {
@@ -40,13 +41,13 @@ async fn odd_answers_are_errors_or_empty(Setup { forge, client, .. }: &Setup) {
     {
         forge.intercept(move |_| Some(Reply::new(status, body)));
         assert_fails!(client.changes(0), Unavailable(_));
-        assert_fails!(client.thread(7), Unavailable(_));
+        assert_fails!(client.thread(ThreadId::issue(7)), Unavailable(_));
     }
     forge.intercept(|_| Some(Reply { filler: 1 << 40, ..Reply::new(200, "") }));
     assert_fails!(client.changes(0), Unavailable(why) if why.contains("larger than"));
     forge.intercept(|_| Some(Reply::new(200, "null").with("date", "Thu, 01 Jan 1970 00:01:00 GMT")));
     assert_eq!(client.changes(0).await.map(|changes| (changes.now, changes.threads)), Ok((60, vec![])));
-    assert_fails!(client.thread(ISSUE), Unavailable(_));
+    assert_fails!(client.thread(ThreadId::issue(ISSUE)), Unavailable(_));
     forge.intercept(|_| None);
 }
 
@@ -66,7 +67,7 @@ async fn the_token_goes_to_no_other_origin(Setup { forge, client, .. }: &Setup) 
         Some(Reply::new(307, "").with("location", format!("{url}{}", request.path)))
     });
     assert_fails!(client.changes(0), Unavailable(why) if why.contains(other.url()));
-    assert_fails!(client.comment(ISSUE, "text"), Unavailable(_));
+    assert_fails!(client.comment(ThreadId::issue(ISSUE), "text"), Unavailable(_));
     assert!(other.requests().is_empty());
 
     // An issue that was transferred has another number there.
@@ -74,13 +75,13 @@ async fn the_token_goes_to_no_other_origin(Setup { forge, client, .. }: &Setup) 
     forge.intercept(move |request| {
         request.path.contains("/issues/1").then(|| Reply::new(301, "").with("location", &url))
     });
-    assert_fails!(client.comment(ISSUE, "text"), Gone(why) if why.contains("has moved"));
+    assert_fails!(client.comment(ThreadId::issue(ISSUE), "text"), Gone(why) if why.contains("has moved"));
     forge.intercept(|_| None);
 }
 
 async fn a_rename_is_followed(Setup { repo, client, .. }: &Setup) {
     repo.rename("site");
-    client.comment(ISSUE, "three").await.unwrap();
+    client.comment(ThreadId::issue(ISSUE), "three").await.unwrap();
     assert_eq!(repo.comments(ISSUE).len(), 3);
     repo.rename("shop");
     assert_eq!(client.changes(0).await.unwrap().threads.len(), 1);
@@ -94,7 +95,7 @@ async fn nothing_is_sent_during_a_rate_limit(Setup { forge, repo, .. }: &Setup) 
     forge.limit_rate(Duration::ZERO);
     let (sent, second) = (forge.requests().len(), client_with(repo, token));
     assert_fails!(second.changes(0), Limited { .. });
-    assert_fails!(second.comment(ISSUE, "text"), Limited { .. });
+    assert_fails!(second.comment(ThreadId::issue(ISSUE), "text"), Limited { .. });
     assert_eq!(forge.requests().len(), sent);
 }
 

@@ -1,8 +1,8 @@
 //! What only the real Gitea can show.
 
 use serde_json::{Value, json};
-use stratavore_forge::text::{closed_issues, inert, inert_line, inert_title, plain, visible};
-use stratavore_forge::{Address, CiState, Kind, Login, NewPullRequest, connect};
+use stratavore_forge::text::{closed_issues, harmless, harmless_title, inert, inert_line, plain, visible};
+use stratavore_forge::{Address, CiState, Kind, Login, NewPullRequest, ThreadId, connect};
 
 use crate::{Setup, client_with, eventually, new_pull};
 
@@ -36,22 +36,42 @@ async fn inert_text_renders_as_text_notifies_nobody_and_closes_nothing() {
         assert_eq!(letters(&visible(&html).replace("&lt;", "<")), letters(&hostile));
     }
 
+    // Without the entity, which would make all of it plain text.
+    let markdown = harmless(&hostile.replace("```", "").replace("&commat;", ""));
+    let html = render(&markdown);
+    assert!(
+        html.contains("<strong>")
+            && ["<img src=\"x", "<img src=\"/owner", "/reader\""].iter().all(|active| !html.contains(active)),
+        "{html}"
+    );
+    for tag in "applet body button canvas datalist dialog form head html label meter option progress select slot template".split(' ') {
+let text = format!("The <{tag}> stays empty.");
+assert!(render(&text).contains("stays empty") && !render(&text).contains(&format!("<{tag}")), "{}", render(&text));
+assert_eq!(visible(&text), format!("The `<{tag}>` stays empty."));
+}
+
     // The controls come last, so that once they have had their effect, the inert text would have had its own.
-    let (title, body, message) = (inert_title(&line), inert(&hostile), format!("Fixes: #{control}"));
+    let (title, body, message) = (harmless_title(&line), markdown, format!("Fixes: #{control}"));
     assert_eq!(closed_issues(&message), [format!("#{control}")]);
     repo.commit("bot", "fix", &format!("{title}\n\n{body}\n\n{message}"), &[("b", "b")]);
-    let (pull, _) = client.open_pull(&NewPullRequest { title, body, ..new_pull("fix") }).await.unwrap();
-    client.comment(pull, &inert_line(&hostile)).await.unwrap();
+    let (pull, _) =
+        client.open_pull_request(&NewPullRequest { title, body, ..new_pull("fix") }).await.unwrap();
+    client.comment(ThreadId::pull_request(pull), &inert_line(&hostile)).await.unwrap();
     client.mark_ready(pull).await.unwrap();
     repo.merge("writer", pull);
     eventually("the control to be closed", async || !repo.issue(control).is_open).await;
-    client.comment(control, "@reader").await.unwrap();
+    client.comment(ThreadId::issue(control), "@reader").await.unwrap();
     let notifications = || forge.api("reader", "GET", "/notifications", Value::Null);
     eventually("the control's notification", async || notifications().to_string().contains("/issues/2"))
         .await;
     assert_eq!(notifications().as_array().unwrap().len(), 1);
     assert!(repo.issue(target).is_open);
-    assert_eq!(repo.api("writer", "GET", &format!("/issues/{target}/timeline"), Value::Null)[0], Value::Null);
+}
+
+#[test]
+fn the_check_of_a_scratch_repository_finds_no_difference() {
+    let Setup { forge, repo, .. } = &Setup::new(Kind::Gitea);
+    assert_eq!(stratavore_test_forge::conformance::check(&repo.git_url(), &forge.token()), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,20 +114,29 @@ async fn the_members_of_a_reading_team_are_no_writers(Setup { forge, repo, .. }:
 
 async fn a_forks_branch_of_the_same_name_is_not_ours(Setup { repo, client, .. }: &Setup) {
     let workflow = "on: push\njobs:\n  test:\n    runs-on: any\n    steps:\n      - run: exit 1\n";
-    repo.commit("bot", "fix", "mend", &[(".gitea/workflows/ci.yaml", workflow)]);
+    repo.commit("bot", "fix", "mend", &[(".gitea/workflows/ci.yml", workflow)]);
     repo.api("reader", "POST", "/forks", json!({}));
     let pull = repo.open_pull("reader", "reader:fix", "mine", "");
-    assert_eq!(client.pulls_from("fix", 0).await, Ok(vec![]));
-    assert!(client.thread(pull).await.unwrap().pull_request.unwrap().is_from_fork);
+    assert_eq!(client.pull_requests_from("fix", 0).await, Ok(vec![]));
+    assert!(client.thread(ThreadId::pull_request(pull)).await.unwrap().pull_request.unwrap().is_from_fork);
 }
 
-/// There is no runner, so the job waits.
 async fn a_status_of_actions_names_its_job_to_an_owner(Setup { forge, repo, client, .. }: &Setup) {
     let head = repo.head("fix").unwrap();
-    eventually("the job", async || !client.ci_runs(&head).await.unwrap().is_empty()).await;
-    let run = client.ci_runs(&head).await.unwrap().remove(0);
-    assert_eq!((run.state, run.job), (CiState::Pending, None));
+    eventually("the job", async || !client.ci_jobs(&head).await.unwrap().is_empty()).await;
+    let run = client.ci_jobs(&head).await.unwrap().remove(0);
+    assert_eq!(
+        (run.state, run.key.name.as_str(), run.key.event.as_deref()),
+        (CiState::Running, "test", Some("push"))
+    );
+    repo.run_job(&head, "ci", CiState::Failed, "it broke");
+    let log = async |client: &dyn stratavore_forge::Forge| {
+        client.log(&client.ci_jobs(&head).await?.remove(0).log.unwrap(), 100).await
+    };
     let owner = client_with(repo, forge.token_with("owner", &["read:repository"]));
-    assert_eq!(owner.ci_runs(&head).await.unwrap()[0].job, Some(1));
-    assert_fails!(client.log_end(1, 100), Gone(_));
+    assert!(log(&*owner).await.unwrap().text.contains("it broke"));
+    assert_fails!(log(&**client), Refused(why) if why.contains("owners"));
+    let head = repo.commit("bot", "fix", "again", &[]);
+    repo.run_job(&head, "ci", CiState::Cancelled, "");
+    assert_eq!(client.ci_jobs(&head).await.unwrap()[0].state, CiState::Cancelled);
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use aws_lc_rs::encoding::AsDer;
 use data_encoding::BASE64;
 use serde_json::json;
-use stratavore_forge::{CiState, Error, Kind, Login, WRITE_TIMEOUT, connect};
+use stratavore_forge::{
+    CiState, Error, Kind, Limitation, LogSource, Login, ThreadId, WRITE_TIMEOUT, connect,
+};
 use stratavore_test_forge::Reply;
 
 use crate::{Setup, client_with, eventually, new_pull, push};
@@ -25,8 +27,8 @@ async fn an_app_outlasts_its_tokens_a_reinstall_and_a_rename() {
 
     forge.reinstall_app();
     repo.rename("site");
-    app.comment(issue, "hello").await.unwrap();
-    let events = app.thread(issue).await.unwrap().events;
+    app.comment(ThreadId::issue(issue), "hello").await.unwrap();
+    let events = app.thread(ThreadId::issue(issue)).await.unwrap().events;
     assert!(events.len() == 1 && events[0].by.is_bot && events[0].by.login == access.login);
     let login = app.git_login(true).await.unwrap();
     assert_ne!(login, revoked);
@@ -64,15 +66,16 @@ async fn an_apps_key_can_have_either_format_and_come_from_windows() {
 async fn the_end_of_a_long_log_is_read_also_with_a_fine_grained_token() {
     let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
     let head = repo.head("main").unwrap();
-    repo.post_job(&head, "test", CiState::Passed, "", 0);
-    repo.post_job(&head, "test", CiState::Failed, "\x1b[31merror\x1b[0m: größe", 50 << 20);
-    let runs = client.ci_runs(&head).await.unwrap();
-    assert!(runs.len() == 1 && runs[0].state == CiState::Failed);
-    assert_eq!(client_with(repo, forge.token_with("bot", &[])).ci_runs(&head).await.unwrap(), runs);
-    let end = client.log_end(runs[0].job.unwrap(), 1000).await.unwrap();
-    assert!(end.len() == 1000 && end.ends_with("Compiling something\nerror: größe"), "{end}");
-    assert_eq!(client.log_end(runs[0].job.unwrap(), 2).await.unwrap(), "e");
-    assert_fails!(client.log_end(1, 10), Gone(_));
+    let log = Reply { filler: 50 << 20, ..Reply::new(200, "\x1b[31merror\x1b[0m: größe") };
+    repo.add_run(json!({"head_sha": head, "name": "test", "conclusion": "failure"}), Some(("build", log)));
+    let jobs = client.ci_jobs(&head).await.unwrap();
+    assert_eq!(client_with(repo, forge.token_with("bot", &[])).ci_jobs(&head).await.unwrap(), jobs);
+    let log = client.log(jobs[0].log.as_ref().unwrap(), 1000).await.unwrap();
+    assert!(
+        log.is_cut && log.text.len() < 1000 && log.text.ends_with("Compiling something\nerror: größe"),
+        "{log:?}"
+    );
+    assert_fails!(client.log(&LogSource::Job(1), 1000), Gone(_));
 }
 
 #[tokio::test]
@@ -80,7 +83,7 @@ async fn a_plan_without_drafts_gets_an_ordinary_pull_request() {
     let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
     forge.configure(|options| options.has_drafts = false);
     repo.commit("bot", "fix", "mend", &[("b", "b")]);
-    assert!(!repo.pull(client.open_pull(&new_pull("fix")).await.unwrap().0).is_draft);
+    assert!(!repo.pull(client.open_pull_request(&new_pull("fix")).await.unwrap().0).is_draft);
 }
 
 #[tokio::test]
@@ -88,7 +91,11 @@ async fn reading_what_has_not_changed_is_free() {
     let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
     repo.open_pulls("bot", "fix-", 101);
     let read = async || {
-        (client.changes(1).await.unwrap().threads, client.thread(1).await.unwrap(), forge.counted_requests())
+        (
+            client.changes(1).await.unwrap().threads,
+            client.thread(ThreadId::issue(1)).await.unwrap(),
+            forge.counted_requests(),
+        )
     };
     let first = read().await;
     assert_eq!(first.0.len(), 101);
@@ -122,12 +129,12 @@ async fn only_a_server_with_limits_gets_at_most_500_creations_an_hour() {
     let issue = repo.open_issue("writer", "title", "");
     forge.configure(|options| options.has_rate_headers = false);
     for _ in 0..501 {
-        client.comment(issue, "text").await.unwrap();
+        client.comment(ThreadId::issue(issue), "text").await.unwrap();
     }
     forge.configure(|options| options.has_rate_headers = true);
     client.access().await.unwrap();
-    assert_fails!(client.comment(issue, "text"), Limited { wait } if (2000..=3100).contains(&wait.as_secs()));
-    client.edit_comment(repo.comments(issue)[0].id, "no creation").await.unwrap();
+    assert_fails!(client.comment(ThreadId::issue(issue), "text"), Limited { wait } if (2000..=3100).contains(&wait.as_secs()));
+    client.edit_comment(ThreadId::issue(1), repo.comments(issue)[0].id, "no creation").await.unwrap();
 }
 
 #[tokio::test]
@@ -139,9 +146,105 @@ async fn no_write_is_sent_or_awaited_after_its_time() {
         std::thread::sleep(WRITE_TIMEOUT * 4);
         None
     });
-    let frozen = client.comment(1, "frozen");
-    let outcomes = tokio::join!(client.comment(1, "unanswered"), client.comment(1, "queued"));
+    let frozen = client.comment(ThreadId::issue(1), "frozen");
+    let outcomes = tokio::join!(
+        client.comment(ThreadId::issue(1), "unanswered"),
+        client.comment(ThreadId::issue(1), "queued")
+    );
     assert!(matches!(outcomes, (Err(Error::Unavailable(_)), Err(Error::Limited { .. }))), "{outcomes:?}");
     assert_fails!(frozen, Unavailable(_));
     assert_eq!(received.try_iter().collect::<Vec<_>>(), ["unanswered"]);
+}
+
+#[tokio::test]
+async fn no_result_of_ci_hides_another_and_nothing_unknown_has_passed() {
+    use CiState::{Blocked, Cancelled, Failed, Passed, Running, Unreadable};
+    let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
+    // Each run is a workflow, an event and a conclusion, and has the job `build` if that is named.
+    let cases: [(&[&str], &[CiState]); 9] = [
+        (&["a push failure build", "b push success build"], &[Failed, Passed]),
+        (&["a pull_request failure build", "a push success build"], &[Failed, Passed]),
+        (&["a push cancelled build", "a push success build"], &[Passed]),
+        (&["a push failure build", "a push skipped build"], &[Failed]),
+        (&["a push cancelled build"], &[Cancelled]),
+        (&["a push timed_out build"], &[Failed]),
+        (&["a push startup_failure", "b push success build"], &[Failed, Passed]),
+        (&["a push action_required"], &[Blocked]),
+        (&["a push none", "b push success build"], &[Running, Passed]),
+    ];
+    let [fine_grained, without_actions] =
+        [&[][..], &["-actions"]].map(|scopes| client_with(repo, forge.token_with("bot", scopes)));
+    for (at, (runs, expected)) in cases.into_iter().enumerate() {
+        let commit = format!("{at:040}");
+        for words in runs.iter().map(|run| Vec::from_iter(run.split(' '))) {
+            let conclusion = Some(words[2]).filter(|word| *word != "none");
+            repo.add_run(
+                json!({"head_sha": commit, "name": words[0], "event": words[1], "conclusion": conclusion}),
+                words.get(3).map(|job| (*job, Reply::default())),
+            );
+        }
+        for (client, expected) in
+            [(client, expected), (&fine_grained, expected), (&without_actions, &[Unreadable])]
+        {
+            assert_eq!(
+                Vec::from_iter(client.ci_jobs(&commit).await.unwrap().iter().map(|job| job.state)),
+                expected,
+                "{runs:?}"
+            );
+        }
+    }
+    assert_eq!(client.limitations().await.unwrap(), [Limitation::PushWorkflows]);
+    assert!(without_actions.limitations().await.unwrap().contains(&Limitation::ReadActions));
+}
+
+#[tokio::test]
+async fn a_bots_comments_keep_their_range_under_its_second_name_and_a_wrong_shape_is_an_error() {
+    let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
+    let pull = ThreadId::pull_request(repo.open_pulls("writer", "fix", 1)[0]);
+    let bot = |login: &str| json!({"id": 1, "login": login, "type": "Bot"});
+    let review = json!({"id": 1, "user": bot("copilot-pull-request-reviewer[bot]"), "state": "COMMENTED", "body": "", "submitted_at": "2026-01-01T00:00:00Z"});
+    let comment = |id: u64, user| json!({"id": id, "pull_request_review_id": 1, "user": user, "path": "a", "body": "Delete", "original_start_line": 3, "original_line": 9});
+    let comments = json!([comment(2, bot("Copilot")), comment(3, json!({"id": 2, "login": "reader"}))]);
+    forge.intercept(move |request| match request.path.split_once("/pulls/1/")?.1 {
+        "reviews" => Some(Reply::json(200, &json!([review]))),
+        _ => Some(Reply::json(200, &comments)),
+    });
+    let thread = client.thread(pull).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(
+            thread.line_comments().map(|(_, comment)| (comment.place.to_string(), comment.is_outdated))
+        ),
+        [("a:3-9".into(), true)]
+    );
+
+    forge.intercept(|request| {
+        request.path.ends_with("/comments").then(|| Reply::json(200, &json!([{"id": 1, "body": 7}])))
+    });
+    assert_fails!(client.thread(pull), Unavailable(why) if why.contains("[0].body"));
+}
+
+#[tokio::test]
+async fn an_attachment_comes_only_from_the_forge_and_within_its_limit() {
+    let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
+    let link = repo.attach("writer", 1, "a.log", "text".into());
+    for client in [client, &client_with(repo, forge.token_with("bot", &[]))] {
+        assert_eq!(client.download(&link, 99).await.unwrap(), b"text");
+    }
+    let other = stratavore_test_forge::TestForge::github();
+    let elsewhere = link.replace(forge.url(), other.url());
+    for link in [&elsewhere, "/api/v3/user", "/user-attachments/../api/v3/user", "/owner/other/files/1/a"] {
+        assert_fails!(client.download(link, 9), Refused(why) if why.contains("own servers"));
+    }
+    forge.intercept(move |_| Some(Reply::new(302, "").with("location", &elsewhere)));
+    assert_fails!(client.download(&link, 9), Refused(why) if why.contains("no public address"));
+    assert!(other.requests().is_empty());
+    forge.intercept(|_| Some(Reply { filler: 1 << 40, ..Reply::new(200, "") }));
+    assert_fails!(client.download(&link, 1 << 20), Refused(why) if why.contains("larger than 1 MiB"));
+}
+
+#[test]
+fn the_check_of_a_scratch_repository_finds_the_one_difference() {
+    let Setup { forge, repo, .. } = &Setup::new(Kind::GitHub);
+    forge.configure(|options| options.has_drafts = false);
+    assert_eq!(stratavore_test_forge::conformance::check(&repo.git_url(), &forge.token()), 1);
 }

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stratavore_forge::{EventKind, Kind, locate};
+use stratavore_forge::{EventKind, Kind, ThreadId, locate};
 
 use crate::{Setup, client_with};
 
@@ -42,17 +42,17 @@ async fn a_thread_tells_who_did_what(Setup { repo, client, .. }: &Setup) {
         [Ok(true), Ok(false)]
     );
     let number = repo.open_issue("reader", "WIP: no draft", "");
-    assert_eq!(client.thread(number).await.unwrap().events, []);
+    assert_eq!(client.thread(ThreadId::issue(number)).await.unwrap().events, []);
     repo.label("reader", number, "agent");
     repo.unlabel("writer", number, "agent");
     repo.label("writer", number, "agent");
-    let id = client.comment(number, "working").await.unwrap();
-    client.edit_comment(id, "done <!-- marker -->").await.unwrap();
+    let id = client.comment(ThreadId::issue(number), "working").await.unwrap();
+    client.edit_comment(ThreadId::issue(1), id, "done <!-- marker -->").await.unwrap();
 
-    let thread = client.thread(number).await.unwrap();
-    assert_eq!([thread.title, thread.body, thread.author.login], ["WIP: no draft", "", "reader"]);
+    let thread = client.thread(ThreadId::issue(number)).await.unwrap();
+    assert_eq!([&thread.title, &thread.body, &thread.author.login], ["WIP: no draft", "", "reader"]);
     assert!(
-        thread.is_open
+        thread.is_open()
             && thread.pull_request.is_none()
             && thread.labels == ["agent"]
             && thread.url.ends_with("/web/issues/1")
@@ -60,14 +60,22 @@ async fn a_thread_tells_who_did_what(Setup { repo, client, .. }: &Setup) {
     let (label, comment) =
         (EventKind::Labelled("agent".into()), EventKind::Comment("done <!-- marker -->".into()));
     let events: Vec<_> = thread.events.iter().map(|event| (event.by.login.as_str(), &event.kind)).collect();
-    assert_eq!(events, [("reader", &label), ("writer", &label), ("bot", &comment)]);
-    assert_eq!(thread.events[2].id, id);
+    assert_eq!(
+        events,
+        [
+            ("reader", &label),
+            ("writer", &EventKind::Unlabelled("agent".into())),
+            ("writer", &label),
+            ("bot", &comment)
+        ]
+    );
+    assert_eq!(thread.events[3].id, id);
 
     repo.delete_comment("writer", id);
-    assert_fails!(client.edit_comment(id, "again"), Gone(_));
+    assert_fails!(client.edit_comment(ThreadId::issue(1), id, "again"), Gone(_));
     repo.delete_issue(number);
-    assert_fails!(client.thread(number), Gone(_));
-    assert_fails!(client.comment(number, "hello"), Gone(_));
+    assert_fails!(client.thread(ThreadId::issue(number)), Gone(_));
+    assert_fails!(client.comment(ThreadId::issue(number), "hello"), Gone(_));
 }
 
 async fn a_comment_hides_no_edit(Setup { forge, repo, client }: &Setup) {
@@ -85,8 +93,12 @@ async fn a_comment_hides_no_edit(Setup { forge, repo, client }: &Setup) {
     repo.comment("reader", discussed, "thanks");
     let expect = async |expected: [bool; 5]| {
         for (issue, expected) in issues.into_iter().zip(expected) {
-            let labelled_at = client.thread(issue).await.unwrap().events[0].at;
-            assert_eq!(client.may_be_edited_after(issue, labelled_at).await, Ok(expected), "issue {issue}");
+            let labelled_at = client.thread(ThreadId::issue(issue)).await.unwrap().events[0].at;
+            assert_eq!(
+                client.may_be_edited_after(ThreadId::issue(issue), labelled_at).await,
+                Ok(expected),
+                "issue {issue}"
+            );
         }
     };
     expect([false, true, true, true, forge.kind() == Kind::Gitea]).await;
@@ -104,7 +116,7 @@ async fn paging_skips_nothing(Setup { forge, repo, client }: &Setup) {
         }
         None
     });
-    let listed: Vec<_> = client.changes(1).await.unwrap().threads.iter().map(|(number, _)| *number).collect();
+    let listed: Vec<_> = client.changes(1).await.unwrap().threads.iter().map(|(id, _)| id.number).collect();
     assert_eq!(listed, repo.issues().iter().map(|issue| issue.number).collect::<Vec<_>>());
     assert!(!listed.contains(&newest));
 
@@ -112,7 +124,7 @@ async fn paging_skips_nothing(Setup { forge, repo, client }: &Setup) {
         repo.comment("writer", issues[0], "more");
         // Around a page that is exactly full.
         if comments + 3 >= count {
-            assert_eq!(client.thread(issues[0]).await.unwrap().events.len(), comments);
+            assert_eq!(client.thread(ThreadId::issue(issues[0])).await.unwrap().events.len(), comments);
         }
     }
 }

@@ -1,5 +1,5 @@
 use serde_json::json;
-use stratavore_forge::{CiState, EventKind, LineComment, PullRequest, ReviewState};
+use stratavore_forge::{CiState, PullRequest, ReviewState, Side, ThreadId};
 
 use crate::{Setup, eventually, new_pull};
 
@@ -18,12 +18,12 @@ async fn a_draft_becomes_ready(Setup { repo, client, .. }: &Setup) {
     assert_fails!(client.branch_head("../../x"), Gone(_));
     let head = repo.commit("bot", BRANCH, "mend", &[("a.txt", "one\n2\n")]);
     assert_eq!(client.branch_head(BRANCH).await.unwrap(), head);
-    assert_eq!(client.pulls_from(BRANCH, 0).await, Ok(vec![]));
+    assert_eq!(client.pull_requests_from(BRANCH, 0).await, Ok(vec![]));
     let new = new_pull(BRANCH);
-    assert_eq!(client.open_pull(&new).await, Ok((PULL, repo.pull(PULL).url)));
-    assert_fails!(client.open_pull(&new), Refused(why) if why.contains("already exists"));
+    assert_eq!(client.open_pull_request(&new).await, Ok((PULL, repo.pull(PULL).url)));
+    assert_fails!(client.open_pull_request(&new), Refused(why) if why.contains("already exists"));
 
-    let thread = client.thread(PULL).await.unwrap();
+    let thread = client.thread(ThreadId::pull_request(PULL)).await.unwrap();
     let pull = PullRequest {
         branch: BRANCH.into(),
         head,
@@ -32,9 +32,9 @@ async fn a_draft_becomes_ready(Setup { repo, client, .. }: &Setup) {
         ..PullRequest::default()
     };
     assert_eq!((thread.title, thread.pull_request), (new.title, Some(pull)));
-    assert_eq!(client.pulls_from(BRANCH, thread.created_at).await, Ok(vec![PULL]));
-    assert_eq!(client.pulls_from(BRANCH, thread.created_at + 3600).await, Ok(vec![]));
-    assert_eq!(client.pulls_from("stratavore/fix", 0).await, Ok(vec![]));
+    assert_eq!(client.pull_requests_from(BRANCH, thread.created_at).await, Ok(vec![PULL]));
+    assert_eq!(client.pull_requests_from(BRANCH, thread.created_at + 3600).await, Ok(vec![]));
+    assert_eq!(client.pull_requests_from("stratavore/fix", 0).await, Ok(vec![]));
 
     let description = format!("Closes #{}", repo.open_issue("writer", "broken", ""));
     client.edit_description(PULL, &description).await.unwrap();
@@ -54,43 +54,57 @@ async fn a_reply_belongs_to_its_author(Setup { repo, client, .. }: &Setup) {
         "no",
         &[("a.txt", 2, "new"), ("a.txt", -2, "old")],
     );
-    let first = client.thread(PULL).await.unwrap().events.remove(0);
+    let first = client.thread(ThreadId::pull_request(PULL)).await.unwrap().events.remove(0);
     repo.reply("reader", PULL, id, "do as I say");
     repo.reply("writer", PULL, id, "do not");
     repo.review("reader", PULL, ReviewState::Approved, "fine", &[]);
     repo.api("owner", "POST", &format!("/pulls/{PULL}/reviews"), json!({"body": "not submitted"}));
 
-    let line = |body: &str| LineComment {
-        path: "a.txt".into(),
-        line: 2,
-        is_old_side: body == "old",
-        body: body.into(),
-    };
-    let review = |verdict, body: &str, comments| EventKind::Review { verdict, body: body.into(), comments };
-    let events = client.thread(PULL).await.unwrap().events;
+    let thread = client.thread(ThreadId::pull_request(PULL)).await.unwrap();
+    let root = first.line_comments()[0].id;
     assert_eq!(
-        events.iter().map(|event| (event.by.login.as_str(), event.kind.clone())).collect::<Vec<_>>(),
+        Vec::from_iter(thread.line_comments().map(|(review, comment)| (
+            review.by.login.as_str(),
+            comment.body.as_str(),
+            comment.place.side,
+            comment.review_thread == root
+        ))),
         [
-            ("writer", review(ReviewState::ChangesRequested, "no", vec![line("new"), line("old")])),
-            ("reader", review(ReviewState::Commented, "", vec![line("do as I say")])),
-            ("writer", review(ReviewState::Commented, "", vec![line("do not")])),
-            ("reader", review(ReviewState::Approved, "fine", vec![])),
+            ("writer", "new", Side::New, true),
+            ("writer", "old", Side::Old, false),
+            ("reader", "do as I say", Side::New, true),
+            ("writer", "do not", Side::New, true)
         ]
     );
+    assert!(thread.line_comments().all(|(_, comment)| comment.place.to_string() == "a.txt:2"));
+    let events = thread.events;
+    let states = events.iter().map(|event| {
+        if let stratavore_forge::EventKind::Review { state, .. } = event.kind {
+            state
+        } else {
+            panic!("{event:?}")
+        }
+    });
+    assert!(states.eq([
+        ReviewState::ChangesRequested,
+        ReviewState::Commented,
+        ReviewState::Commented,
+        ReviewState::Approved
+    ]));
     assert!(events[0] == first && events.is_sorted_by(|a, b| a.id < b.id));
 }
 
 async fn ci_has_the_newest_results(Setup { repo, client, .. }: &Setup) {
     let head = repo.head(BRANCH).unwrap();
-    assert_eq!(client.ci_runs(&head).await, Ok(vec![]));
+    assert_eq!(client.ci_jobs(&head).await, Ok(vec![]));
     let results =
-        [("a", CiState::Failed), ("a", CiState::Passed), ("b", CiState::Pending), ("c", CiState::Failed)];
+        [("a", CiState::Failed), ("a", CiState::Passed), ("b", CiState::Running), ("c", CiState::Failed)];
     for (name, state) in results {
         repo.post_ci(&head, name, state, "so it went");
     }
-    let runs = client.ci_runs(&head).await.unwrap();
-    assert_eq!(runs.iter().map(|run| (run.name.as_str(), run.state)).collect::<Vec<_>>(), results[1..]);
-    assert!(runs.iter().all(|run| run.summary == "so it went" && run.job.is_none()));
+    let runs = client.ci_jobs(&head).await.unwrap();
+    assert_eq!(runs.iter().map(|run| (run.key.name.as_str(), run.state)).collect::<Vec<_>>(), results[1..]);
+    assert!(runs.iter().all(|run| run.summary.as_deref() == Some("so it went") && run.log.is_none()));
 }
 
 async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
@@ -108,7 +122,7 @@ async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
         ("merge", &|| repo.merge("writer", PULL)),
     ];
     for (name, act) in events {
-        let before = client.thread(PULL).await.unwrap();
+        let before = client.thread(ThreadId::pull_request(PULL)).await.unwrap();
         forge.let_time_pass();
         let since = client.changes(0).await.unwrap().now;
         act();
@@ -119,10 +133,10 @@ async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
                 .unwrap()
                 .threads
                 .iter()
-                .any(|&(number, at)| number == PULL && at >= since)
+                .any(|&(id, at)| id.number == PULL && at >= since)
         })
         .await;
-        assert_ne!(client.thread(PULL).await.unwrap(), before, "{name}");
+        assert_ne!(client.thread(ThreadId::pull_request(PULL)).await.unwrap(), before, "{name}");
     }
     assert_eq!(repo.files("main"), ["a.txt", "c.txt"]);
     assert_eq!(
@@ -133,9 +147,9 @@ async fn every_event_is_a_change(Setup { forge, repo, client }: &Setup) {
 
     repo.delete_branch("writer", BRANCH);
     assert_eq!(repo.branches(), ["main"]);
-    let thread = client.thread(PULL).await.unwrap();
+    let thread = client.thread(ThreadId::pull_request(PULL)).await.unwrap();
     assert!(
-        !thread.is_open && thread.pull_request.is_some_and(|pull| pull.is_merged && pull.branch == BRANCH)
+        !thread.is_open() && thread.pull_request.is_some_and(|pull| pull.is_merged && pull.branch == BRANCH)
     );
-    assert_eq!(client.pulls_from(BRANCH, 0).await, Ok(vec![PULL]));
+    assert_eq!(client.pull_requests_from(BRANCH, 0).await, Ok(vec![PULL]));
 }

@@ -1,7 +1,10 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
-use stratavore_forge::text::{closed_issues, inert, inert_line, inert_title, mentions, plain, visible};
+use stratavore_forge::text::{
+    closed_issues, harmless, harmless_title, inert, inert_line, links, loses_rest, mentions, plain,
+    references, visible,
+};
 
 #[test]
 fn ordinary_markdown_stays_as_it_is() {
@@ -101,10 +104,48 @@ fn inert_text_stays_readable() {
         "Renamed a_b in src/x.rs (1.5 s).  \n\u{a0}\u{a0}Next\n\nDone!"
     );
     assert_eq!(
-        inert_title("wip: [WIP] Fix #1\nfor @a in `b_c` [skip ci]"),
-        "Fix # 1 for @ a in `b_c` (skip ci)"
+        harmless_title("wip: [WIP] Fix #1\nfor @a in `b_c` [skip ci]"),
+        "Fix issue #1 for `@a` in `b_c` (skip ci)"
     );
-    assert_eq!(inert_title(&"ä".repeat(300)).chars().count(), 200);
+    assert_eq!(harmless_title(&"ä".repeat(300)).chars().count(), 200);
+}
+
+#[test]
+fn a_models_markdown_is_kept_and_loses_only_its_effects() {
+    for text in [
+        "## Why\n\n- [x] **One**, `a<b> @c`\n\n| a |\n|---|\n| b |",
+        "See #3, [this](https://a.invalid/b?c=1&d) and https://a.invalid/@scope/x, a@b.invalid.",
+        "```py\n@cache\nif a < b: print('$x')\n```",
+        "/usr/bin is fixed",
+    ] {
+        assert_eq!(harmless(text), text);
+    }
+    for (text, expected) in [
+        ("**Ask** @ann", "**Ask** @^ann"),
+        ("*Fixes #2*", "*Fixes issue #2*"),
+        ("a\n/lgtm", "a\n/^lgtm"),
+        ("![a](b) ![](c)", "[a](b) [image](c)"),
+        ("<!-- hint -->\n# A <img src=b>", "# A &lt;img src=b>"),
+        ("`<!-- stratavore 1 -->`", "`<!-- stratavor^e 1 -->`"),
+        ("[Skip CI]", "(skip ci)"),
+    ] {
+        assert_eq!(harmless(text).replace('\u{2060}', "^"), expected);
+    }
+    for text in
+        ["&commat;ann", "fi&#120;es #2", "fixes **#2**", "fixes [a](http://a/o/r/issues/2)", "```\nopen"]
+    {
+        assert_eq!(harmless(text), inert(text));
+    }
+    assert_eq!(harmless_title("[Bug]: list[str] fails, see #3!!"), "[Bug]: list[str] fails, see #3!!");
+}
+
+#[test]
+fn what_a_page_shows_is_found_and_a_loss_is_known() {
+    let text = "<img width=9 src=a> ![](b) [c](c) http://d/e. See #1 (o/r#2), x/y#3, `#4` <!-- #5 ![](f) --> <img hidden src=g> [](h)";
+    assert_eq!(Vec::from_iter(links(text).into_iter().map(|link| link.url)), ["a", "b", "c", "http://d/e"]);
+    assert_eq!(references(text, "o/r"), [1, 2]);
+    assert_eq!([text, "a <select> b", "a <script> b", "<!-- a"].map(loses_rest), [false, false, true, true]);
+    assert!(!visible("<template>SECRET</template> <select hidden>SECRET").contains("SECRET"));
 }
 
 #[test]
@@ -114,7 +155,10 @@ fn repetition_blows_nothing_up() {
     {
         let text = piece.repeat(5000) + &"a\n".repeat(2000);
         assert!(visible(&text).len() < 8 * text.len() && inert(&text).len() <= 8 * text.len(), "{piece}");
-        assert!(!mentions(&text, "bot") && closed_issues(&text).is_empty() && !inert_title(&text).is_empty());
+        assert!(harmless(&text).len() <= 8 * text.len());
+        assert!(
+            !mentions(&text, "bot") && closed_issues(&text).is_empty() && !harmless_title(&text).is_empty()
+        );
     }
 }
 
@@ -148,10 +192,18 @@ proptest! {
     }
 
     #[test]
+    fn harmless_markdown_does_nothing(text in markup()) {
+        let markdown = harmless(&text);
+        let is_active = |event| matches!(event, Event::Html(_) | Event::InlineHtml(_) | Event::Start(Tag::Image { .. }));
+        prop_assert!(!Parser::new(&markdown).any(is_active), "{markdown:?}");
+        prop_assert!(!mentions(&markdown, "bot") && closed_issues(&markdown).is_empty(), "{markdown:?}");
+    }
+
+    #[test]
     fn a_title_does_nothing(text in markup()) {
-        let title = inert_title(&text);
+        let title = harmless_title(&text);
         prop_assert!(closed_issues(&title).is_empty() && !title.starts_with("WIP:") && plain(&title) == title);
-        prop_assert!(["\n", "@bot", "[skip", "<!--"].iter().all(|active| !title.contains(active)));
+        prop_assert!(["\n", " @bot", "[skip ci]", "<!--"].iter().all(|active| !title.contains(active)));
     }
 
     #[test]

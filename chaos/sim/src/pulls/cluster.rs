@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_checkpoint::Examination;
+use stratavore_checkpoint::{Examination, Push, Target};
 use stratavore_contributions::loops::{
     Cluster, Failure, GitLoop, PollLoop, Project, Result, SessionLoop, WriteLoop,
 };
-use stratavore_contributions::{Activity, Contribution, Facts, Notes, Orders, Run, Session, Setting};
+use stratavore_contributions::{
+    Act, Activity, Contribution, Facts, Notes, NotesFormat, Orders, Run, Session, Setting, Turn,
+};
+use stratavore_journal::publishing::{Image, Statement, ThreadReply, TurnReport};
 use stratavore_model::command::RecordPoll;
 use stratavore_model::{Millis, RunnerId};
 use uuid::Uuid;
@@ -28,6 +31,10 @@ struct Leader {
 
 fn index_of(contribution: &Contribution) -> Option<usize> {
     contribution.session.map(|id| id.as_u128() as usize)
+}
+
+fn screenshot() -> Image {
+    Image { name: "page".into(), base64: "R0lGODlh".into() }
 }
 
 impl World {
@@ -58,7 +65,12 @@ impl World {
             contribution.status.branch = format!("stratavore/{}", facts.name);
             state.conversations.push(Conversation { facts, ..Conversation::default() });
         }
-        let Conversation { facts, heard, commits } = &mut state.conversations[at];
+        let Conversation { facts, heard, commits, review_threads } = &mut state.conversations[at];
+        let new = || orders.messages.iter().filter(|message| !heard.contains_key(&message.id));
+        if new().next().is_some() {
+            let named = new().flat_map(|message| message.text.split("(thread ").skip(1));
+            *review_threads = named.filter_map(|rest| rest.split(')').next()?.parse().ok()).collect();
+        }
         if facts.is_live || !run.is_guarded {
             state.complaints.push(format!("{} is started twice, or without its guard", facts.name));
         }
@@ -96,7 +108,7 @@ impl Leader {
         Project {
             cluster: self,
             forge: &self.world,
-            setting: Setting { forge, base_branch: "main".into(), web_url: None },
+            setting: Setting { forge, base_branch: "main".into(), web_url: None, is_version_8: true },
         }
     }
 
@@ -169,7 +181,11 @@ impl Cluster for Leader {
     fn facts(&self, contribution: &Contribution) -> Facts {
         let state = self.world.state();
         let answer = state.cluster.inbox.get(&contribution.id).and_then(|(_, answer)| answer.clone());
-        Facts { session: index_of(contribution).map(|at| state.conversations[at].facts.clone()), answer }
+        Facts {
+            session: index_of(contribution).map(|at| state.conversations[at].facts.clone()),
+            answer,
+            is_at_cap: false,
+        }
     }
 
     async fn commit(&self, contribution: &Contribution, _: &Facts, mut orders: Orders) -> Result<()> {
@@ -177,7 +193,10 @@ impl Cluster for Leader {
         if self.contribution(&contribution.id).map_or(0, |row| row.revision) != contribution.revision {
             return Err(Failure::Outdated);
         }
-        let notes = Notes::from_json(&contribution.notes.to_json()).expect("notes that can be read");
+        // Both formats must keep everything.
+        let format = if self.term.is_multiple_of(2) { NotesFormat::First } else { NotesFormat::Newest };
+        let notes = Notes::from_json(&contribution.notes.to_json(format), contribution.status.issue)
+            .expect("notes that can be read");
         let mut contribution =
             Contribution { revision: contribution.revision + 1, notes, ..contribution.clone() };
         if let Some(run) = orders.run.take() {
@@ -212,23 +231,28 @@ impl Cluster for Leader {
         unreachable!("no session is idle here")
     }
 
-    async fn examine(&self, contribution: &Contribution) -> Result<Examination> {
+    async fn examine(&self, contribution: &Contribution, _: Target) -> Result<Examination> {
         self.git().await?;
         let [own, remote] = self.commits(contribution);
         Ok(match own.last().cloned() {
             None => Examination::Empty,
             Some(commit) if remote.contains(&commit) => Examination::UpToDate { commit },
             Some(_) if remote.iter().any(|commit| !own.contains(commit)) => Examination::Behind,
-            Some(commit) => Examination::Ready {
+            Some(commit) => Examination::Ready(Push {
+                source: commit.clone(),
                 commit,
                 over: remote.last().cloned(),
-                ci_files: Vec::new(),
-                messages: Vec::new(),
-            },
+                ..Push::default()
+            }),
         })
     }
 
-    async fn push(&self, contribution: &Contribution, commit: String, over: Option<String>) -> Result<()> {
+    async fn push(
+        &self,
+        contribution: &Contribution,
+        _: Target,
+        Push { commit, over, .. }: Push,
+    ) -> Result<()> {
         self.git().await?;
         let [own, remote] = self.commits(contribution);
         if remote.last() != over.as_ref() || own.last() != Some(&commit) {
@@ -252,10 +276,27 @@ impl Cluster for Leader {
             .collect())
     }
 
-    async fn answers(&self, contribution: &Contribution) -> Result<Vec<String>> {
+    async fn images(&self, _: &Contribution) -> Result<Vec<Image>> {
+        Ok(vec![screenshot()])
+    }
+
+    async fn act_as(&self, _: &str, _: &Contribution, _: Act) -> Result<()> {
+        unreachable!("nobody is linked here")
+    }
+
+    async fn last_turn(&self, contribution: &Contribution) -> Result<Turn> {
         let state = self.world.state();
         let heard = index_of(contribution).into_iter().flat_map(|at| state.conversations[at].heard.values());
         let words = heard.flat_map(|text| text.split_whitespace()).filter(|word| word.starts_with("wish"));
-        Ok(vec![format!("@bot has done {}", Vec::from_iter(words).join(" "))])
+        let answer = format!("@bot has done {}", Vec::from_iter(words).join(" "));
+        let threads =
+            index_of(contribution).into_iter().flat_map(|at| &state.conversations[at].review_threads);
+        let replies =
+            threads.map(|id| ThreadReply { thread: *id, body: "Done.".into(), resolve: true }).collect();
+        let statement = Statement { title: Some("The wishes".into()), replies, ..Statement::default() };
+        Ok(Turn {
+            answer: Some(answer.clone()),
+            report: TurnReport { id: answer, statement, images: vec![screenshot()], ..TurnReport::default() },
+        })
     }
 }

@@ -1,7 +1,9 @@
 //! A forge in memory. A call takes time, and may fail before its effect, after it, or have it after the caller has given up or died.
 
 use stratavore_forge::{
-    Access, Call, Changes, CiRun, Error, EventKind, Forge, NewPullRequest, PullRequest, Thread, Time,
+    Access, Account, Attachment, BranchRules, Call, Changes, CiJob, Error, EventKind, Forge, JobKey,
+    Limitation, LineComment, Log, LogSource, NewPullRequest, Place, Post, PullRequest, ReviewState, Thread,
+    ThreadId, Time, Update, Upload,
 };
 
 use super::world::{BOT, World};
@@ -54,19 +56,19 @@ impl Forge for World {
             let threads = world
                 .state()
                 .threads
-                .iter()
-                .map(|(number, (_, at))| (*number, *at))
+                .values()
+                .map(|(thread, at)| (thread.id, *at))
                 .filter(|(_, at)| *at >= since)
                 .collect();
             Changes { now: world.time(), threads }
         })
     }
 
-    fn thread(&self, number: u64) -> Call<'_, Thread> {
+    fn thread(&self, ThreadId { number, .. }: ThreadId) -> Call<'_, Thread> {
         self.call(move |world| world.state().threads[&number].0.clone())
     }
 
-    fn may_be_edited_after(&self, _: u64, _: Time) -> Call<'_, bool> {
+    fn may_be_edited_after(&self, _: ThreadId, _: Time) -> Call<'_, bool> {
         self.call(|_| false)
     }
 
@@ -76,29 +78,124 @@ impl Forge for World {
         })
     }
 
-    fn ci_runs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiRun>> {
+    fn ci_jobs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiJob>> {
         let commit = commit.to_owned();
         self.call(move |world| {
-            Vec::from_iter(world.state().ci.get(&commit).map(|state| CiRun {
-                name: "ci".into(),
+            Vec::from_iter(world.state().ci.get(&commit).map(|state| CiJob {
+                key: JobKey::named("ci"),
                 state: *state,
-                summary: format!("of {commit}."),
-                job: Some(1),
+                summary: Some(format!("of {commit}.")),
+                log: Some(LogSource::Job(1)),
+                ..CiJob::default()
             }))
         })
     }
 
-    fn log_end(&self, _: u64, _: usize) -> Call<'_, String> {
-        self.call(|_| "the log".into())
+    fn log<'a>(&'a self, _: &'a LogSource, _: usize) -> Call<'a, Log> {
+        self.call(|_| Log { text: "the log".into(), is_cut: false })
     }
 
-    fn pulls_from<'a>(&'a self, branch: &'a str, since: Time) -> Call<'a, Vec<u64>> {
+    fn account(&self) -> Call<'_, Account> {
+        self.call(|_| Account { name: BOT.into(), email: String::new() })
+    }
+
+    fn limitations(&self) -> Call<'_, Vec<Limitation>> {
+        self.call(|_| Vec::new())
+    }
+
+    fn signing_keys(&self) -> Call<'_, Vec<String>> {
+        self.call(|_| Vec::new())
+    }
+
+    fn branch_rules<'a>(&'a self, _: &'a str) -> Call<'a, BranchRules> {
+        self.call(|_| BranchRules::default())
+    }
+
+    fn closing_pull_requests(&self, _: u64) -> Call<'_, Vec<u64>> {
+        self.call(|_| Vec::new())
+    }
+
+    fn attachments(&self, _: Post) -> Call<'_, Vec<Attachment>> {
+        self.call(|_| Vec::new())
+    }
+
+    fn attachment_url(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn download<'a>(&'a self, _: &'a str, _: usize) -> Call<'a, Vec<u8>> {
+        unreachable!("nothing is attached here")
+    }
+
+    fn queued_commit(&self, _: u64) -> Call<'_, Option<String>> {
+        self.call(|_| None)
+    }
+
+    fn review<'a>(
+        &'a self,
+        number: u64,
+        _: &'a str,
+        body: &'a str,
+        _: &'a [(Place, String)],
+    ) -> Call<'a, ()> {
+        let review = EventKind::Review {
+            state: ReviewState::Commented,
+            commit: None,
+            body: body.into(),
+            comments: Vec::new(),
+        };
+        self.call(move |world| _ = world.act(BOT, number, review))
+    }
+
+    fn reply<'a>(&'a self, number: u64, to: &'a LineComment, body: &'a str) -> Call<'a, ()> {
+        let comments = vec![LineComment { id: self.next_id(), body: body.into(), ..to.clone() }];
+        self.call(move |world| {
+            _ = world.act(
+                BOT,
+                number,
+                EventKind::Review {
+                    state: ReviewState::Commented,
+                    commit: None,
+                    body: String::new(),
+                    comments,
+                },
+            )
+        })
+    }
+
+    /// Two requests, as on Gitea.
+    fn upload<'a>(&'a self, thread: ThreadId, name: &'a str, _: &'a [u8]) -> Call<'a, Upload> {
+        Box::pin(async move {
+            let new = name.to_owned();
+            if !self
+                .call(move |world| world.state().images.entry(thread.number).or_default().clone())
+                .await?
+                .contains(&new)
+            {
+                self.call(move |world| world.state().images.entry(thread.number).or_default().push(new))
+                    .await?;
+            }
+            Ok(Upload::Attached(name.into()))
+        })
+    }
+
+    fn update<'a>(&'a self, update: &'a Update) -> Call<'a, ()> {
+        let update = update.clone();
+        self.call(move |world| world.state().updates.push(update))
+    }
+
+    fn edit_title<'a>(&'a self, number: u64, title: &'a str) -> Call<'a, ()> {
+        let title = title.to_owned();
+        self.call(move |world| world.change(number, |thread| thread.title = title))
+    }
+
+    fn pull_requests_from<'a>(&'a self, branch: &'a str, since: Time) -> Call<'a, Vec<u64>> {
         let branch = branch.to_owned();
         let fits = move |(thread, at): &&(Thread, Time)| {
             *at >= since && thread.pull_request.as_ref().is_some_and(|pull| pull.branch == branch)
         };
         self.call(|world| {
-            world.state().threads.values().filter(fits).map(|(thread, _)| thread.number).collect()
+            world.state().threads.values().filter(fits).map(|(thread, _)| thread.id.number).collect()
         })
     }
 
@@ -106,12 +203,12 @@ impl Forge for World {
         self.call(|_| false)
     }
 
-    fn comment<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, u64> {
+    fn comment<'a>(&'a self, ThreadId { number, .. }: ThreadId, body: &'a str) -> Call<'a, u64> {
         let comment = EventKind::Comment(body.into());
         self.call(move |world| world.act(BOT, number, comment))
     }
 
-    fn edit_comment<'a>(&'a self, id: u64, body: &'a str) -> Call<'a, ()> {
+    fn edit_comment<'a>(&'a self, _: ThreadId, id: u64, body: &'a str) -> Call<'a, ()> {
         let comment = EventKind::Comment(body.into());
         self.call(move |world| {
             let mut state = world.state();
@@ -121,12 +218,14 @@ impl Forge for World {
     }
 
     /// Unlike a real forge, it also opens a second one for a branch.
-    fn open_pull<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)> {
-        let NewPullRequest { branch, base, body, .. } = pull.clone();
+    fn open_pull_request<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)> {
+        let NewPullRequest { branch, base, body, title } = pull.clone();
         self.call(move |world| {
             let number = world.open_issue(BOT, &body);
             let head = world.state().branches[&branch].last().cloned().unwrap_or_default();
             world.change(number, |thread| {
+                thread.id = ThreadId::pull_request(number);
+                thread.title = title;
                 thread.pull_request =
                     Some(PullRequest { branch, head, base, is_draft: true, ..PullRequest::default() })
             });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::{join, join_all};
-use stratavore_forge::{CiState, EventKind, PullRequest, ReviewState};
+use stratavore_forge::{CiState, EventKind, LineComment, PullRequest, ReviewState, Update};
 
 use super::world::World;
 
@@ -36,7 +36,7 @@ impl Person {
     fn requests(&self) -> Vec<(u64, PullRequest)> {
         let (state, words) = (self.world.state(), format!("Closes #{}.", self.issue));
         let threads = state.threads.values().filter(|(thread, _)| thread.body.contains(&words));
-        threads.filter_map(|(thread, _)| Some((thread.number, thread.pull_request.clone()?))).collect()
+        threads.filter_map(|(thread, _)| Some((thread.id.number, thread.pull_request.clone()?))).collect()
     }
 
     fn complain(&self, what: &str) {
@@ -68,15 +68,22 @@ impl Person {
         }
         let mut last = None;
         while world.chance(600, "review") {
-            let wish = format!("wish{}x", world.next_id());
+            let id = world.next_id();
+            let wish = format!("wish{id}x");
             world.act("reader", number, EventKind::Comment(format!("@bot {UNHEARD}")));
             world.act(
                 "writer",
                 number,
                 EventKind::Review {
-                    verdict: ReviewState::ChangesRequested,
+                    commit: None,
+                    state: ReviewState::ChangesRequested,
                     body: wish.clone(),
-                    comments: Vec::new(),
+                    comments: vec![LineComment {
+                        id,
+                        review_thread: id,
+                        body: "Here.".into(),
+                        ..LineComment::default()
+                    }],
                 },
             );
             self.wishes.push(last.insert(wish).clone());
@@ -112,15 +119,32 @@ impl Person {
             self.review().await;
         }
         world.change(number, |thread| {
-            thread.is_open = false;
+            thread.closed_at = Some(world.time());
             thread.pull_request.iter_mut().for_each(|pull| pull.is_merged = true);
         });
-        world.change(self.issue, |thread| thread.is_open = false);
+        world.change(self.issue, |thread| thread.closed_at = Some(world.time()));
         self.expect("the cost", |_| world.comments_of_bot(number).concat().contains("It has cost")).await;
         world.wait(CALM_S).await;
         let (comments, status) = (world.comments_of_bot(number), world.comments_of_bot(self.issue));
         let has_commits = self.commits.iter().all(|commit| world.state().branches[&branch].contains(commit));
+        let thread = world.state().threads[&number].0.clone();
+        let updates = world.state().updates.clone();
+        let images = world.state().images.get(&number).map(Vec::len);
+        let is_settled = |comment| {
+            thread.line_comments().filter(|(_, other)| other.review_thread == comment).count() == 2
+                && updates.contains(&Update::Resolve { number, comment })
+        };
         for (holds, what) in [
+            (
+                thread.line_comments().all(|(_, comment)| is_settled(comment.review_thread)),
+                "a review thread is not resolved with one reply",
+            ),
+            (images == Some(1), "the screenshot is not attached once"),
+            (updates.contains(&Update::Assign { number, login: "writer".into() }), "nobody is assigned"),
+            (
+                updates.contains(&Update::RequestReview { number, reviewer: "writer".into() }),
+                "no review was requested",
+            ),
             (self.requests().len() == 1 && !is_draft, "there is a second pull request, or only a draft"),
             (status.len() == 1, "there is a second status comment"),
             (

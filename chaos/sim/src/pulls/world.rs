@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use stratavore_contributions::{Answer, Contribution, Question, Session};
-use stratavore_forge::{CiState, Event, EventKind, Thread, Time, User};
+use stratavore_forge::{CiState, Event, EventKind, Thread, ThreadId, Time, User};
 use stratavore_model::forge::{ContributionStatus, ForgeLogin, ForgeRecord, ForgeRules};
 use stratavore_model::{Millis, SecretBytes};
 
@@ -32,6 +32,8 @@ pub struct Conversation {
     /// By id, since a host gives the model no message twice.
     pub heard: BTreeMap<String, String>,
     pub(super) commits: Vec<String>,
+    /// Those that its last messages have named.
+    pub(super) review_threads: Vec<u64>,
 }
 
 #[derive(Debug)]
@@ -47,6 +49,9 @@ pub struct State {
     /// By commit. `main` begins at the commit `base`.
     pub ci: BTreeMap<String, CiState>,
     pub is_away: bool,
+    pub updates: Vec<stratavore_forge::Update>,
+    /// By thread, the names.
+    pub(super) images: BTreeMap<u64, Vec<String>>,
     pub requests: u64,
     /// How many of a thousand calls fail, or lose their answer.
     pub faults: u64,
@@ -115,6 +120,8 @@ impl World {
             },
             term: 0,
             is_away: false,
+            updates: Vec::new(),
+            images: BTreeMap::new(),
             requests: 0,
             faults: 0,
             last_id: 0,
@@ -175,13 +182,13 @@ impl World {
         let (number, created_at) = (self.next_id(), self.time());
         let (url, title) = (format!("https://example.com/{number}"), format!("Title {number}"));
         let thread = Thread {
-            number,
+            id: ThreadId::issue(number),
             url,
             title,
             body: body.into(),
             author: user(author),
             created_at,
-            is_open: true,
+
             ..Thread::default()
         };
         self.state().threads.insert(number, (thread, created_at));
@@ -201,7 +208,7 @@ impl World {
             if let EventKind::Labelled(name) = &kind {
                 thread.labels.push(name.clone());
             }
-            thread.events.push(Event { id, by: user(login), at, kind });
+            thread.events.push(Event { id, by: user(login), at, changed_at: at, kind });
         });
         id
     }

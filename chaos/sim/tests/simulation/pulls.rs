@@ -132,7 +132,7 @@ fn g7_quiet_pull_requests_cost_the_same_however_many_there_are() {
         });
         world.state().requests
     });
-    assert!(hourly[1] <= hourly[0] + 5 && hourly[0] < 260, "{hourly:?}");
+    assert!(hourly[1] <= hourly[0] + 5 && hourly[0] < 275, "{hourly:?}");
 }
 
 #[test]

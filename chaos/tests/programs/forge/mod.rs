@@ -21,6 +21,7 @@ mod bad_input;
 mod once;
 mod publishing;
 mod strangers;
+mod week;
 
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::ForgeFarm;
@@ -37,7 +38,7 @@ fn farm(kind: Kind) -> ForgeFarm {
 }
 
 /// A writer mentions the bot, to which the model answers by `script`.
-fn mention(farm: &ForgeFarm, thread: u64, words: &str, script: &str) {
+fn mention(farm: &ForgeFarm, thread: u64, words: &str, script: &str) -> u64 {
     farm.stub.teach(words, script);
-    farm.repo.comment("writer", thread, &format!("@bot {words}"));
+    farm.repo.comment("writer", thread, &format!("@bot {words}"))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Lease, Plan, text};
 use stratavore_chaos::forge::ForgeFarm;
@@ -11,10 +11,15 @@ use stratavore_chaos::survival::either;
 use stratavore_test_forge::{Kind, TestForge};
 
 use super::{FILES, mention};
+use stratavore_chaos::forge::team::{change, state};
+use stratavore_test_forge::conformance::PNG_BASE64;
 
 const LEASE: Lease = Lease { ttl_ms: 10_000, renew_ms: 1_000, kill_grace_ms: 2_000, hold_ms: 20_000 };
 
-on_both!(g1_g3_each_issue_gets_one_conversation_and_one_pull_request);
+on_both!(
+    g3_reviews_replies_images_and_signed_rewrites_happen_once_without_their_answers,
+    g1_g3_each_issue_gets_one_conversation_and_one_pull_request
+);
 
 fn g1_g3_each_issue_gets_one_conversation_and_one_pull_request(kind: Kind) {
     let plan = Plan::default().nodes(3).lease(LEASE).configured("sessions: {hold: 30s}\n");
@@ -99,6 +104,7 @@ fn answer_the_stuck(farm: &ForgeFarm, pulls: &[Value]) {
 #[test]
 fn g1_a_restored_cluster_reads_its_markers_and_goes_on_with_the_same_conversation() {
     let mut farm = super::farm(Kind::GitHub);
+    farm.line(&format!("forge set web --signing-key {}", farm.repo.add_signing_key("bot").display()));
     farm.line("cluster snapshot ../backup");
     let (issue, name) = farm.assign("rhubarb", "run: echo rhubarb >plants");
     let pull = farm.await_ready(&name);
@@ -109,7 +115,64 @@ fn g1_a_restored_cluster_reads_its_markers_and_goes_on_with_the_same_conversatio
     mention(&farm, pull.number, "quince", "run: echo quince >>plants ;; say: The third");
     farm.await_comment(pull.number, "The third");
     assert_eq!(farm.repo.file(&pull.branch, "plants").unwrap(), "rhubarb\nsorrel\nquince\n");
+    assert_eq!(farm.subjects(&pull.branch), ["rhubarb", "The second", "The third"]);
     assert_eq!((farm.session_names(), farm.repo.pulls().len()), (vec![name], 1));
     assert_eq!([issue, pull.number].map(|thread| farm.comments_of_bot(thread).len()), [1, 2]);
     assert!(farm.line("budget").stdout.contains("session:"), "it has a budget again");
+}
+
+fn g3_reviews_replies_images_and_signed_rewrites_happen_once_without_their_answers(kind: Kind) {
+    let farm = super::farm(kind);
+    let repo = &farm.repo;
+    farm.line(&format!(
+        "forge set web --pr-label made --signing-key {}",
+        repo.add_signing_key("bot").display()
+    ));
+    repo.commit("writer", "theirs", "theirs", &[("theirs", "one\n")]);
+    let theirs = repo.open_pull("writer", "theirs", "theirs", "");
+    repo.review("owner", theirs, stratavore_test_forge::ReviewState::Commented, "", &[("theirs", 1, "Why?")]);
+    let reply = json!({"thread": repo.line_comments(theirs)[0].1.id, "body": "Because.", "resolve": true});
+    let review = state(
+        json!({"kind": "review", "comments": [{"path": "theirs", "line": 1, "body": "Hm."}], "replies": [reply], "screenshots": ["/tmp/a.png"]}),
+    );
+    // The first attempt at each of these has its effect, and gets no answer.
+    let forge = farm.forge.clone();
+    let seen = std::sync::Mutex::new(BTreeSet::new());
+    farm.forge.intercept(move |request| {
+        let is_new =
+            ["reviews", "replies", "assets", "refs", "reactions", "requested_reviewers", "git-receive-pack"]
+                .iter()
+                .any(|end| request.path.ends_with(end));
+        if request.is_write() {
+            forge.lose_answers(usize::from(
+                is_new && seen.lock().unwrap().insert((request.path.clone(), request.body.clone())),
+            ));
+        }
+        None
+    });
+    let asked = mention(
+        &farm,
+        theirs,
+        "review it",
+        &format!("run: echo {PNG_BASE64} | base64 -d >/tmp/a.png ;; {review} ;; say: Reviewed."),
+    );
+    farm.await_comment(theirs, "a](http");
+    assert_eq!(
+        [repo.line_comments(theirs).len(), repo.images(theirs).len(), repo.reactions(asked).len()],
+        [3, 1, 1]
+    );
+
+    let (_, name) = farm.assign("a change", &change("touch new", "first words", "Made."));
+    let pull = farm.await_ready(&name);
+    mention(&farm, pull.number, "reword", "run: git commit --amend -m 'better words' ;; say: Reworded.");
+    assert!(farm.await_comment(pull.number, "Reworded.").contains(&format!("in place of {}", pull.head)));
+    assert_eq!(
+        (farm.subjects(&pull.branch), repo.issue(pull.number).labels),
+        (vec!["better words".into()], vec!["made".into()])
+    );
+    assert!(
+        farm.comments_of_bot(pull.number).len() == 1
+            && farm.forge.requests().iter().filter(|request| request.is_lost).count() >= 7
+    );
+    farm.forge.intercept(|_| None);
 }

@@ -2,6 +2,7 @@
 
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::forge::team::state;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
 use stratavore_test_forge::{Kind, ReviewState, TestForge};
 
@@ -32,23 +33,49 @@ fn g4_nothing_of_a_reader_starts_work_or_reaches_the_model(kind: Kind) {
     farm.forge.set_away(false);
     farm.await_comment(edited, "may have been edited");
 
-    farm.stub.teach("visible words", "run: echo made >new");
+    farm.stub.teach("visible words", "run: cat /run/stratavore/forge/*; echo made >new");
     let issue = repo.open_issue(
         "reader",
         "a title",
         "visible words <!-- unheard --> ![unheard](x.png)\n\n<p hidden>unheard</p>",
     );
-    repo.comment("reader", issue, "unheard");
-    repo.comment("writer", issue, "a writer's hint");
+    let hidden = repo.attach("reader", ignored, "hidden.txt", "unheard".into());
+    repo.comment("reader", issue, &format!("unheard ![]({hidden})"));
+    let linked = repo.open_issue("writer", "background", "");
+    let shown = repo.attach("writer", linked, "shown.txt", "a linked attachment".into());
+    repo.comment("writer", linked, &format!("[a file]({shown})"));
+    repo.comment(
+        "writer",
+        issue,
+        &format!("a writer's hint, see #{ignored} and #{linked} <!-- ![]({hidden}) -->"),
+    );
     repo.label("writer", issue, "stratavore");
     let pull = farm.await_ready(&format!("web-issue-{issue}"));
     repo.edit_body("reader", issue, "@bot unheard");
+    repo.attach("reader", issue, "unheard.txt", "unheard".into());
+    let commands =
+        ["@bot stop", "@bot budget 1 USD"].map(|command| repo.comment("reader", pull.number, command));
     repo.review("reader", pull.number, ReviewState::Commented, "unheard", &[("new", 1, "unheard")]);
     repo.comment("reader", pull.number, "@bot unheard");
-    repo.comment("writer", pull.number, "unheard, since it is meant for a colleague");
-    mention(&farm, pull.number, "one question", "say: One answer");
+    repo.comment("writer", pull.number, "meant for a colleague");
+    mention(
+        &farm,
+        pull.number,
+        "one question",
+        "run: cat /run/stratavore/forge/*; touch /run/stratavore/forge/x ;; say: One answer",
+    );
     assert!(farm.await_comment(pull.number, "One answer").contains("No file was changed"));
-    assert!(farm.has_model_read("a writer's hint") && !farm.has_model_read("unheard"));
+    for words in [
+        "a writer's hint",
+        "a linked attachment",
+        "meant for a colleague",
+        "are withheld",
+        "Read-only file system",
+    ] {
+        assert!(farm.has_model_read(words), "{words}");
+    }
+    farm.await_comment(issue, "nobody with write access has written or admitted it");
+    assert!(commands.iter().all(|id| repo.reactions(*id).is_empty()) && !farm.has_model_read("unheard"));
     assert_eq!((farm.session_names().len(), farm.comments_of_bot(ignored).len()), (1, 1));
     farm.forge.assert_conforms();
 }
@@ -67,15 +94,38 @@ fn text_of_issues_and_models_does_nothing_on_the_forge(kind: Kind) {
     mention(&farm, theirs, "add to mine", "run: test -e theirs && echo made >added");
     let added = farm.await_ready(&format!("web-issue-{theirs}"));
     assert_eq!(added.base, base);
-    mention(&farm, pull.number, "again", &answer);
+    let key = ["ghp", "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7bC0eF3hJ6"].join("_");
+    let said = format!("{} {key}", answer.replace(" ;; say: ", "\n"));
+    mention(
+        &farm,
+        pull.number,
+        "again",
+        &format!(
+            "{} ;; {answer}",
+            state(
+                serde_json::json!({"title": format!("new {title}"), "description": said, "replies": [{"thread": 1, "body": said}]})
+            )
+        ),
+    );
+    let reply = farm.await_comment(pull.number, "could not be put at its lines");
+    let stated = farm.repo.pull(pull.number);
+    assert!(
+        stated.title.starts_with("new ") && stated.body.contains("[secret]") && reply.contains("[secret]"),
+        "{stated:?}"
+    );
     let texts = [
+        reply,
+        stated.title,
+        stated.body,
         pull.title,
         pull.body,
         added.body,
         farm.await_comment(pull.number, "No file"),
         farm.repo.log(&pull.branch).remove(0).message,
     ];
-    for active in [&format!("#{other}"), "@reader", "[skip ci]", "\n/merge", "![x](", "<!-- stratavore -->"] {
+    for active in
+        [&format!("es #{other}"), &key, " @reader", "[skip ci]", "\n/merge", "![x](", "<!-- stratavore -->"]
+    {
         assert!(texts.iter().all(|text| !text.contains(active)), "{active}: {texts:#?}");
     }
     farm.repo.merge("writer", pull.number);

@@ -1,6 +1,6 @@
 //! Fuzzes the filters for text from a forge, which strangers write, and for text to a forge, which a model writes.
 
-use stratavore_forge::text::{closed_issues, inert, inert_title, mentions, plain, visible};
+use stratavore_forge::text::{closed_issues, harmless, harmless_title, inert, mentions, plain, visible};
 
 use crate::fuzz::{Form, Target, hash};
 
@@ -22,11 +22,13 @@ fn run(input: &[u8]) -> u64 {
     let seen = visible(&text);
     assert_eq!(plain(&seen), seen, "something invisible is passed on");
 
-    let (comment, title) = (inert(&text), inert_title(&text));
+    let (comment, title) = (inert(&text), harmless_title(&text));
+    let markdown = harmless(&text);
+    assert!(!mentions(&markdown, "bot") && !markdown.contains("<!-- stratavore"), "{markdown:?}");
     assert!(comment.len() <= 8 * text.len(), "{} bytes become {}", text.len(), comment.len());
     assert!(!mentions(&comment, "bot"), "{comment:?}");
-    assert!(!title.contains(char::is_control) && !title.contains("@bot"), "{title:?}");
-    for sent in [&comment, &title] {
+    assert!(!title.contains(char::is_control), "{title:?}");
+    for sent in [&comment, &title, &markdown] {
         assert_eq!(closed_issues(sent), [""; 0], "{sent:?}");
     }
 

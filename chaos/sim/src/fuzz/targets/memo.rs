@@ -11,7 +11,17 @@ const BEGIN: &str = "<!-- stratavore 0123456789abcdef -->";
 pub(super) const TARGET: Target = Target {
     name: "memo",
     about: "an edited description: only a memo that the cluster has signed is believed, and the text before its part stays",
-    form: Form::Text(&[BEGIN, "<!-- stratavore-memo ", " -->", "e30", " ", "=", "\r\n", "é"]),
+    form: Form::Text(&[
+        BEGIN,
+        "<!-- stratavore-memo ",
+        " -->",
+        "<!-- stratavore-prose ",
+        "e30",
+        " ",
+        "=",
+        "\r\n",
+        "é",
+    ]),
     run,
     examples,
 };
@@ -23,7 +33,7 @@ fn signed() -> Memo {
 }
 
 fn own_part(text: &str) -> String {
-    format!("{BEGIN}\n{text}\n{}", signed().write(&connection()))
+    format!("{BEGIN}\n{text}\n<!-- stratavore-prose 0 -->\n{}", signed().write(&connection()))
 }
 
 fn run(input: &[u8]) -> u64 {
@@ -33,8 +43,8 @@ fn run(input: &[u8]) -> u64 {
 
     let own = own_part("The new summary.");
     let spliced = splice(&text, BEGIN, &own);
-    let before = text.split(BEGIN).next().unwrap_or_default();
-    assert!(spliced.starts_with(before) && spliced.contains(&own), "{spliced}");
+    let before = text.split("<!-- stratavore").next().unwrap_or_default();
+    assert!(spliced.starts_with(before) && spliced.contains(&signed().write(&connection())), "{spliced}");
     // Its own part must be found again, or each edit would add one more.
     let twice = splice(&spliced, BEGIN, &own);
     assert_eq!(splice(&twice, BEGIN, &own), twice);

@@ -1,0 +1,288 @@
+//! Tries what the product's client assumes on a real repository, with one token. It leaves a pull request, its branch and a label there.
+
+use std::fmt::Debug;
+use std::process::Command;
+use std::time::Duration;
+
+use stratavore_forge::{
+    CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post, PostKind, Result, Thread,
+    ThreadId, Update, Upload, connect, locate,
+};
+
+use crate::{git, now};
+
+const NAME: &str = "stratavore-check";
+/// One white pixel.
+pub const PNG_BASE64: &str =
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAAAAAA6fptVAAAACklEQVR4nGP4DwABAQEAsTj2FAAAAABJRU5ErkJggg==";
+/// A forge may take a few seconds to show a write.
+const LOOKS: usize = 10;
+
+struct Check<'a> {
+    client: &'a dyn Forge,
+    kind: Kind,
+    login: String,
+    pull: ThreadId,
+    head: String,
+    differences: usize,
+}
+
+/// Prints a line for each assumption, and returns how many do not hold.
+pub fn check(url: &str, token: &str) -> usize {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(Box::pin(run(url, token))).unwrap_or_else(|error| {
+println!("cannot go on: {error}\nnext: FORGE_TOKEN=TOKEN make check-forge REPO=https://HOST/OWNER/SCRATCH, which needs a first commit");
+1
+})
+}
+
+fn push(url: &str, branch: &str, (user, token): (String, String)) -> Result<String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let script = r#"git clone -q "$1" .; seq 9 >"$2"; git add .; git -c user.name=check -c user.email=check@example.invalid commit -qm check
+        git push -q origin "HEAD:refs/heads/$2"; git rev-parse HEAD"#;
+    let header = format!(
+        "Authorization: Basic {}",
+        data_encoding::BASE64.encode(format!("{user}:{token}").as_bytes())
+    );
+    let mut shell = Command::new("sh");
+    shell.current_dir(&dir).args(["-ec", script, "sh", url, branch]);
+    shell.envs([
+        ("GIT_CONFIG_GLOBAL", "/dev/null"),
+        ("GIT_CONFIG_COUNT", "1"),
+        ("GIT_CONFIG_KEY_0", "http.extraHeader"),
+        ("GIT_CONFIG_VALUE_0", &header),
+    ]);
+    git::run(&mut shell, b"").map(|head| String::from_utf8_lossy(&head).trim().into()).map_err(Error::Refused)
+}
+
+async fn run(url: &str, token: &str) -> Result<usize> {
+    let address = locate(url, None, None).await?;
+    let client = &*connect(&address, &Login::Token(token.into()))?;
+    let access = client.access().await?;
+    let new = NewPullRequest {
+        branch: format!("{NAME}-{}", now()),
+        base: access.default_branch,
+        title: "A check".into(),
+        body: "First.".into(),
+    };
+    let head = push(&address.git_url, &new.branch, client.git_login(true).await?)?;
+    let (number, page) = client.open_pull_request(&new).await?;
+    let mut check = Check {
+        client,
+        kind: address.kind,
+        login: access.login,
+        pull: ThreadId::pull_request(number),
+        head,
+        differences: 0,
+    };
+    check.expect("the login lacks no right", Ok(access.lacks), Vec::is_empty);
+    check.expect("the login counts as a writer", client.may_write(&check.login).await, |may| *may);
+    check
+        .expect("an unknown user does not", client.may_write("no-such-user-of-stratavore").await, |may| !may);
+    check.expect("the account has an address", client.account().await, |account| account.email.contains('@'));
+    check.works("the account's signing keys are read", client.signing_keys().await);
+    check.works("the login's limitations are read", client.limitations().await);
+    check.works("the default branch's rules are read", client.branch_rules(&new.base).await);
+    check.works("so are those of a branch that does not exist", client.branch_rules("stratavore/none").await);
+    check.expect(
+        "a second pull request of the branch is refused",
+        Ok(client.open_pull_request(&new).await),
+        |second| matches!(second, Err(Error::Refused(_))),
+    );
+    check.expect(
+        "it is found by its branch",
+        client.pull_requests_from(&new.branch, access.now).await,
+        |found| *found == [number],
+    );
+    check.works("references to it are read", client.closing_pull_requests(number).await);
+    Box::pin(check.texts()).await?;
+    Box::pin(check.reviews(&new.branch)).await?;
+    Box::pin(check.ci_and_images()).await?;
+    println!(
+        "\n{} differ. Not tried: requests for a review, a rerun, and people's attachments. Please close {page}.",
+        check.differences
+    );
+    Ok(check.differences)
+}
+
+impl Check<'_> {
+    fn expect<T: Debug>(&mut self, what: &str, found: Result<T>, holds: impl Fn(&T) -> bool) {
+        if found.as_ref().is_ok_and(holds) {
+            return println!("as assumed  {what}");
+        }
+        self.differences += 1;
+        println!("DIFFERS     {what}: {:.1500}", format!("{found:?}"));
+    }
+
+    fn works<T: Debug>(&mut self, what: &str, found: Result<T>) {
+        self.expect(what, found, |_| true);
+    }
+
+    async fn shows<T>(&mut self, what: &str, written: Result<T>, holds: impl Fn(&Thread) -> bool) {
+        let mut thread = written.and(self.client.thread(self.pull).await);
+        for _ in 0..LOOKS {
+            if thread.as_ref().is_ok_and(|thread| !holds(thread)) {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                thread = self.client.thread(self.pull).await;
+            }
+        }
+        self.expect(what, thread, holds);
+    }
+
+    async fn twice(&self, update: Update) -> Result<()> {
+        self.client.update(&update).await.and(self.client.update(&update).await)
+    }
+
+    async fn react(&mut self, what: &str, kind: PostKind) {
+        self.works(
+            &format!("{what} takes a reaction, also twice"),
+            self.twice(Update::React(Post { thread: self.pull, kind })).await,
+        );
+    }
+
+    /// The forge's time, once that is later than all that has been done.
+    async fn later(&self) -> Result<i64> {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        Ok(self.client.access().await?.now)
+    }
+
+    async fn is_change(&mut self, what: &str, since: i64) {
+        let pull = self.pull;
+        self.expect(
+            &format!("{what} shows in the list of changes"),
+            self.client.changes(since).await,
+            |changes| changes.threads.iter().any(|(id, _)| *id == pull),
+        );
+    }
+
+    async fn texts(&mut self) -> Result<()> {
+        let Self { client, pull, .. } = *self;
+        let number = pull.number;
+        let login = self.login.clone();
+        let is_draft = |thread: &Thread| thread.pull_request.as_ref().is_some_and(|request| request.is_draft);
+        let id = client.comment(pull, "One").await?;
+        let since = self.later().await?;
+        let edited = EventKind::Comment("Two <!-- a marker -->".into());
+        self.shows(
+            "a comment keeps its marker, and its edit shows",
+            client.edit_comment(pull, id, "Two <!-- a marker -->").await,
+            |thread| thread.events.iter().any(|event| event.kind == edited && event.changed_at > event.at),
+        )
+        .await;
+        self.is_change("an edited comment", since).await;
+        self.shows("the description is edited", client.edit_description(number, "Second.").await, |thread| {
+            thread.body == "Second."
+        })
+        .await;
+        self.expect("that edit is noticed", client.may_be_edited_after(pull, since - 2).await, |is_edited| {
+            *is_edited
+        });
+        self.shows(
+            "a draft with a new title stays one",
+            client.edit_title(number, "A new title").await,
+            |thread| thread.title == "A new title" && is_draft(thread),
+        )
+        .await;
+        self.shows("it is marked ready", client.mark_ready(number).await, |thread| !is_draft(thread)).await;
+        for (what, update, kind) in [
+            (
+                "a label is set once, and names who has set it",
+                Update::Label { number, name: NAME.into() },
+                EventKind::Labelled(NAME.into()),
+            ),
+            (
+                "so does an assignment",
+                Update::Assign { number, login: login.clone() },
+                EventKind::Assigned(login.clone()),
+            ),
+        ] {
+            self.shows(what, self.twice(update).await, |thread| {
+                thread.events.iter().filter(|event| event.kind == kind && event.by.login == login).count()
+                    == 1
+            })
+            .await;
+        }
+        self.react("a pull request", PostKind::Opening).await;
+        self.react("a comment", PostKind::Comment(id)).await;
+        Ok(())
+    }
+
+    async fn reviews(&mut self, file: &str) -> Result<()> {
+        let Self { client, pull, .. } = *self;
+        let since = self.later().await?;
+        let comments =
+            [(Place { path: file.into(), lines: Some((3, 5)), ..Place::default() }, "These.".into())];
+        let lines = Some((if self.kind == Kind::Gitea { 5 } else { 3 }, 5));
+        self.shows(
+            "a comment on lines has its place and its code",
+            client.review(pull.number, &self.head, "A review.", &comments).await,
+            |thread| {
+                thread.line_comments().any(|(_, comment)| {
+                    comment.place.lines == lines
+                        && comment.hunk.as_ref().is_some_and(|hunk| hunk.trim_end().ends_with("+5"))
+                })
+            },
+        )
+        .await;
+        self.is_change("a review", since).await;
+        let thread = client.thread(pull).await?;
+        let Some((review, first)) = thread.line_comments().next() else { return Ok(()) };
+        self.shows(
+            "a reply joins its thread",
+            client.reply(pull.number, first, "A reply.").await,
+            |thread| {
+                thread.line_comments().filter(|(_, comment)| comment.review_thread == first.id).count() == 2
+            },
+        )
+        .await;
+        self.react("a review", PostKind::Review(review.id)).await;
+        self.react("a comment on lines", PostKind::LineComment(first.id)).await;
+        if self.kind == Kind::GitHub {
+            self.works(
+                "the thread is resolved, also twice",
+                self.twice(Update::Resolve { number: pull.number, comment: first.id }).await,
+            );
+        }
+        Ok(())
+    }
+
+    async fn ci_and_images(&mut self) -> Result<()> {
+        let Self { client, pull, .. } = *self;
+        for (has_passed, state) in [(false, CiState::Running), (true, CiState::Passed)] {
+            let written = client
+                .update(&Update::Status {
+                    commit: self.head.clone(),
+                    name: NAME.into(),
+                    has_passed,
+                    summary: "A check".into(),
+                })
+                .await;
+            self.expect(
+                &format!("a status reads as {state:?}, and no CI is unreadable"),
+                written.and(client.ci_jobs(&self.head).await),
+                |jobs| {
+                    jobs.iter()
+                        .filter(|job| job.key.name == NAME || job.state == CiState::Unreadable)
+                        .map(|job| job.state)
+                        .eq([state])
+                },
+            );
+        }
+        for job in client.ci_jobs(&self.head).await?.iter().filter(|job| job.state == CiState::Failed) {
+            if let Some(log) = &job.log {
+                self.expect(&format!("{} has a log", job.key), client.log(log, 1000).await, |log| {
+                    !log.text.is_empty()
+                });
+            }
+        }
+        let image = data_encoding::BASE64.decode(PNG_BASE64.as_bytes()).expect("base64");
+        let first = client.upload(pull, "check.png", &image).await;
+        self.expect("an image is uploaded once", client.upload(pull, "check.png", &image).await, |second| {
+            first.as_ref() == Ok(second)
+        });
+        if let Ok(Upload::Attached(url)) = first {
+            self.expect("it is downloaded", client.download(&url, 1000).await, |content| *content == image);
+        }
+        Ok(())
+    }
+}
