@@ -13,10 +13,9 @@ use stratavore_journal::publishing::Image;
 use stratavore_model::command::{
     AdoptSession, AdvancePull, AnswerQuestion, RecordPoll, ResetBudget, SetBudget,
 };
-use stratavore_model::forge::{ContributionRecord, Publishing};
-use stratavore_model::spending::{Action, Period, Unit, Window};
-
+use stratavore_model::forge::{ContributionRecord, ForgeRules, Publishing};
 use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
+use stratavore_model::spending::{Action, Period, Unit, Window};
 use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord, VERSION_8};
 
 use super::secrets::Secrets;
@@ -166,6 +165,10 @@ impl ProjectCluster {
 impl Cluster for ProjectCluster {
     fn now_ms(&self) -> u64 {
         self.term.now().0
+    }
+
+    fn rules(&self) -> Option<ForgeRules> {
+        self.term.raft.read(|state| Some(state.forge(&self.project)?.rules.clone()))
     }
 
     fn contributions(&self) -> Vec<Arc<Contribution>> {

@@ -12,6 +12,7 @@ use stratavore_contributions::{
 };
 use stratavore_journal::publishing::{Image, Statement, ThreadReply, TurnReport};
 use stratavore_model::command::RecordPoll;
+use stratavore_model::forge::ForgeRules;
 use stratavore_model::{Millis, RunnerId};
 use uuid::Uuid;
 
@@ -168,6 +169,10 @@ impl Leader {
 impl Cluster for Leader {
     fn now_ms(&self) -> u64 {
         self.world.now_ms()
+    }
+
+    fn rules(&self) -> Option<ForgeRules> {
+        Some(self.world.state().cluster.forge.rules.clone())
     }
 
     fn contributions(&self) -> Vec<Arc<Contribution>> {

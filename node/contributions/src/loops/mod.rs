@@ -15,6 +15,7 @@ use stratavore_checkpoint::{Examination, Push, Target};
 use stratavore_forge::Forge;
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::RecordPoll;
+use stratavore_model::forge::ForgeRules;
 
 pub use self::git::GitLoop;
 pub use self::poll::PollLoop;
@@ -46,6 +47,8 @@ pub type Result<T> = std::result::Result<T, Failure>;
 /// What the loops need of the cluster, for one project.
 pub trait Cluster: Sync {
     fn now_ms(&self) -> u64;
+    /// `None` once the project is disconnected.
+    fn rules(&self) -> Option<ForgeRules>;
     fn contributions(&self) -> Vec<Arc<Contribution>>;
     fn contribution(&self, id: &str) -> Option<Arc<Contribution>>;
     fn facts(&self, contribution: &Contribution) -> Facts;

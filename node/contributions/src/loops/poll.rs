@@ -115,6 +115,10 @@ impl PollLoop {
             Err(Error::Gone(_)) => return Ok(()),
             thread => thread?,
         };
+        // A comment may be newer than the round, and rely on a link or a rule that was set just before it.
+        let mut setting = project.setting.clone();
+        setting.forge.rules = project.cluster.rules().ok_or(Failure::Outdated)?;
+        let project = &Project { setting, ..*project };
         // What follows the end of one contribution begins another.
         for _ in 0..if thread.is_open() { 1 } else { 2 } {
             let mut reader = EventReader::new(&thread, &project.setting, &project.cluster.contributions());
