@@ -177,7 +177,7 @@ fn run_plan(
     untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
     steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
-    super::work::name_forge_files(&mut start);
+    work.add_notices(&mut start);
     log.complete(&mut start);
     let of_work = work.describe_checks().into_iter().chain(work.describe_publishing(&tree));
     let descriptions = Vec::from_iter(steps.description.into_iter().chain(of_work));

@@ -78,11 +78,13 @@ impl Story {
         let stated = state(
             json!({"kind": "change", "title": TITLE, "description": description(""), "commit_message": "Take a name"}),
         );
-        farm.stub
-            .teach(ISSUE, &format!("run: cat /run/stratavore/forge/attachment-1.txt ;; say: {QUESTION}"));
+        farm.stub.teach(
+            ISSUE,
+            &format!("run: cat /run/stratavore/forge/attachment-1.txt | tee scratch ;; say: {QUESTION}"),
+        );
         farm.stub.teach(
             ANSWER,
-            &format!("run: echo 'echo Hello $1' >greet.sh ;; {stated} ;; say: The name is an argument now."),
+            &format!("run: rm scratch; echo 'echo Hello $1' >greet.sh ;; {stated} ;; say: The name is an argument now."),
         );
         farm.stub.teach("Begin with feat:", &state(json!({"commit_message": TITLE})));
         let issue = repo.open_issue("writer", ISSUE, "");
@@ -249,9 +251,9 @@ impl Story {
         farm.await_comment(issue, "was merged");
         assert_eq!(
             (repo.file("main", "greet.sh").as_deref(), repo.files("main").len()),
-            (Some(LAST_TEXT), 8)
+            (Some(LAST_TEXT), 9)
         );
-        assert_eq!([issue, pull.number].map(|thread| farm.comments_of_bot(thread).len()), [3, 4]);
+        assert_eq!([issue, pull.number].map(|thread| farm.comments_of_bot(thread).len()), [4, 4]);
 
         let requests = farm.stub.requests();
         let bodies = requests.iter().filter_map(|request| serde_json::from_str::<Value>(&request.body).ok());

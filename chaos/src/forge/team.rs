@@ -10,7 +10,7 @@ use crate::sessions::{SessionFarm, TIMEOUT};
 
 pub const APPROVAL: &str = "stratavore/approval";
 const JOB: &str =
-    "on: pull_request\njobs:\n  build:\n    runs-on: any\n    steps:\n      - run: sh greet.sh\n";
+    "on: pull_request\njobs:\n  build:\n    runs-on: any\n    steps:\n      - run: sh test.sh\n";
 const PRE_COMMIT: &str =
     "#!/bin/sh\n! git diff --cached | grep '^+.*TODO' || { echo 'Leave no TODO behind.'; exit 1; }\n";
 const COMMIT_MSG: &str = "#!/bin/sh\nhead -1 \"$1\" | grep -qE '^(feat|fix|docs): ' || { echo 'Begin with feat:, fix: or docs:'; exit 1; }\n";
@@ -42,7 +42,7 @@ impl ForgeFarm {
         let files = [
             (
                 ".stratavore.yaml",
-                "checks: sh greet.sh\nworkspace:\n  setup: git config core.hooksPath .githooks\n",
+                "checks: sh test.sh\nworkspace:\n  setup: git config core.hooksPath .githooks\n",
             ),
             (
                 ".github/PULL_REQUEST_TEMPLATE.md",
@@ -50,6 +50,7 @@ impl ForgeFarm {
             ),
             (".github/workflows/test.yml", &test),
             (".github/workflows/lint.yml", &lint),
+            ("test.sh", "sh greet.sh team | grep H\n"),
             (".githooks/pre-commit", PRE_COMMIT),
             (".githooks/commit-msg", COMMIT_MSG),
         ];

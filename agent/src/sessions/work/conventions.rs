@@ -1,9 +1,11 @@
 //! Tells the model how its work is published, and what the repository's pull requests and commits look like.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use stratavore_adapter::Start;
 use stratavore_adapter::mail::{NOTICE_MARK, quoted};
+use stratavore_adapter::{Kind, Start};
 use stratavore_journal::publishing::{FORGE_DIR, STATEMENT_FILE};
 
 use super::Work;
@@ -11,6 +13,8 @@ use super::git::Git;
 
 const TEMPLATE_DIRS: [&str; 5] = [".", ".gitea/", ".forgejo/", ".github/", "docs/"];
 const TEMPLATE_CHARS_MAX: usize = 6000;
+/// By these words, the instructions are found in a transcript.
+const BEFORE_BASE: &str = "rebase your own commits onto origin/";
 const FIELDS: &str = r#"- "kind": "change", "answer" (no change is wanted), "question" (you need an answer; ask in your last message) or "review"
 - "title", "description": of the pull request. The description is Markdown about the whole diff as it is now, and not about this turn. State it again whenever it no longer fits.
 - "commit_message": for what you leave uncommitted
@@ -21,6 +25,30 @@ const FIELDS: &str = r#"- "kind": "change", "answer" (no change is wanted), "que
 - "rerun_ci": true if CI has failed by chance, and should only run again"#;
 
 impl Work {
+    /// What goes to the model with its next message.
+    pub(in crate::sessions) fn add_notices(&self, start: &mut Start) {
+        name_forge_files(start);
+        self.renew_instructions(start);
+    }
+
+    /// Claude Code keeps the system prompt of a conversation's first turn. So one that began before it was published, with an earlier
+    /// release, or on another base is told with its next message.
+    fn renew_instructions(&self, start: &mut Start) {
+        let Some(publishing) =
+            self.publishing.as_ref().filter(|_| start.kind == Kind::Claude && start.mail.is_on)
+        else {
+            return;
+        };
+        let transcripts = start.kind.transcripts(&start.dir);
+        let is_current = |path: &String| last_base(&start.dir.join(path)).as_ref() == Some(&publishing.base);
+        if !transcripts.is_empty()
+            && !transcripts.iter().any(is_current)
+            && let Some(text) = self.describe_publishing(&start.tree)
+        {
+            notify(start, &format!("This holds from now on. {text}"));
+        }
+    }
+
     /// For the model. `None` if nothing is published.
     pub(in crate::sessions) fn describe_publishing(&self, tree: &Path) -> Option<String> {
         let publishing = self.publishing.as_ref()?;
@@ -30,7 +58,7 @@ impl Work {
             self.terms.settings_commit.as_deref().or(self.terms.first_commit.as_deref()).unwrap_or("HEAD");
         let mut parts = vec![format!(
             "When your turn ends, your changes are committed with the repository's hooks, and published as a pull request. You may commit \
-             yourself, and reword or rebase your own commits onto origin/{}. Do not push, switch branches or skip hooks. Before you end a \
+             yourself, and reword or {BEFORE_BASE}{}. Do not push, switch branches or skip hooks. Before you end a \
              turn, write one JSON object to {STATEMENT_FILE} at the top of the repository, with those of these fields that apply:\n{FIELDS}",
             publishing.base
         )];
@@ -53,18 +81,27 @@ impl Work {
 }
 
 /// Names the attachments and logs with the next message, which may not show that there are any.
-pub(crate) fn name_forge_files(start: &mut Start) {
+fn name_forge_files(start: &mut Start) {
     let entries = std::fs::read_dir(FORGE_DIR).into_iter().flatten().flatten();
     let mut names = Vec::from_iter(entries.flat_map(|entry| entry.file_name().into_string()));
     names.retain(|name| name.starts_with("attachment-") || name.starts_with("job-"));
     names.sort();
     if start.mail.is_on && !names.is_empty() {
-        let notice = format!(
-            "{NOTICE_MARK}The discussion's attachments and logs are in {FORGE_DIR}: {}.",
-            names.join(", ")
+        notify(
+            start,
+            &format!("The discussion's attachments and logs are in {FORGE_DIR}: {}.", names.join(", ")),
         );
-        start.mail.notice = format!("{notice}\n\n{}", start.mail.notice).trim_end().into();
     }
+}
+
+fn notify(start: &mut Start, text: &str) {
+    start.mail.notice = format!("{NOTICE_MARK}{text}\n\n{}", start.mail.notice).trim_end().into();
+}
+
+/// The base branch that the newest instructions in a transcript name.
+fn last_base(transcript: &Path) -> Option<String> {
+    let lines = BufReader::new(File::open(transcript).ok()?).lines().map_while(Result::ok);
+    lines.filter_map(|line| Some(line.rsplit_once(BEFORE_BASE)?.1.split_once(". ")?.0.to_owned())).last()
 }
 
 fn template(git: Git<'_>, commit: &str) -> Option<String> {

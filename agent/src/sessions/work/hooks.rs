@@ -71,7 +71,9 @@ impl Hooks {
         fs::write(git.0.join(MESSAGE_FILE), message)?;
         for (name, more) in MESSAGE_HOOKS {
             if let Some(mut refusal) = self.refusal_of(git, name, &format!("{MESSAGE_FILE} {more}")) {
-                refusal.result.failure += &format!(" for the commit_message of {STATEMENT_FILE}");
+                let subject = String::from_iter(String::from_utf8_lossy(message).lines().take(1));
+                refusal.result.failure +=
+                    &format!(" for \"{subject:.100}\" (commit_message in {STATEMENT_FILE} replaces it)");
                 return Ok(Err(refusal));
             }
         }

@@ -32,7 +32,6 @@ use stratavore_journal::{Strays, Terms, Verdict};
 use stratavore_proto::v1;
 
 use self::branch::Branch;
-pub(super) use self::conventions::name_forge_files;
 pub(super) use self::git::Git;
 use self::git::names;
 use self::guard::{Guard, PROPOSED};
@@ -338,6 +337,9 @@ impl<'a> Steward<'a> {
                 }
                 if code != 0 {
                     return Ok(code);
+                }
+                if verdict.round == 0 {
+                    self.infer_question();
                 }
                 // The base waits while the branch has conflicts.
                 if has_conflicts || self.merge_problem.is_some() {

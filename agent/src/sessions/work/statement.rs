@@ -2,13 +2,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use data_encoding::BASE64;
 use serde_json::{Map, Value};
 use stratavore_adapter::answer::{Answer, ROUND_MARK};
 use stratavore_adapter::{Reader, Start};
-use stratavore_journal::publishing::{Image, LineRemark, STATEMENT_FILE, Statement, image_extension};
+use stratavore_journal::publishing::{
+    Image, LineRemark, STATEMENT_FILE, Statement, TurnKind, image_extension,
+};
 
 use super::Steward;
 use super::git::Git;
@@ -37,14 +39,39 @@ fn parse(content: &[u8]) -> io::Result<Statement> {
     let text = stratavore_settings::file::decode(content).map_err(|_| io::Error::other("it is not UTF-8"))?;
     let mut fields: Map<String, Value> = serde_json::from_str(&text)?;
     fields.retain(|_, value| !value.is_null() && value.as_str().is_none_or(|text| !text.trim().is_empty()));
-    let known = serde_json::to_value(Statement::default())?;
-    if let Some(name) = fields.keys().find(|name| known.get(name).is_none()) {
-        return Err(io::Error::other(format!("the field {name:.40} is unknown")));
+    let known: Map<String, Value> = serde_json::from_value(serde_json::to_value(Statement::default())?)?;
+    if let Some(name) = fields.keys().find(|name| !known.contains_key(*name)) {
+        let all = Vec::from_iter(known.keys().map(String::as_str)).join(", ");
+        return Err(io::Error::other(format!("the field {name:.40} is unknown; there are {all}")));
     }
     if let Some(Value::String(kind)) = fields.get_mut("kind") {
         kind.make_ascii_lowercase();
     }
     Ok(serde_json::from_value(fields.into())?)
+}
+
+/// The oldest first. A model's shell may have been in any directory.
+fn find_statements(tree: &Path) -> Vec<PathBuf> {
+    let arguments = [&format!("--exclude=!{STATEMENT_FILE}"), "--", &format!(":(glob)*/**/{STATEMENT_FILE}")];
+    let below = Git(tree).paths("ls-files -zo --exclude-standard", &arguments).unwrap_or_default();
+    let mut files =
+        Vec::from_iter(below.into_iter().chain([STATEMENT_FILE.into()]).map(|path| tree.join(path)));
+    files.retain(|file| file.ends_with(STATEMENT_FILE) && file.symlink_metadata().is_ok());
+    files.sort_by_cached_key(|file| file.symlink_metadata().and_then(|found| found.modified()).ok());
+    files
+}
+
+/// The path as a forge knows it, however the model has written it.
+fn path_in_tree(tree: &Path, path: &str) -> String {
+    let mut whole = PathBuf::new();
+    for part in tree.join(path).components() {
+        if part == Component::ParentDir {
+            whole.pop();
+        } else {
+            whole.push(part);
+        }
+    }
+    whole.strip_prefix(tree).map_or_else(|_| path.into(), |path| path.display().to_string())
 }
 
 fn read_image(path: &Path) -> io::Result<Image> {
@@ -69,18 +96,24 @@ fn is_in_diff(git: Git<'_>, range: &str, remark: &LineRemark) -> bool {
         Some(first..first + count.parse::<u64>().ok()?)
     };
     let ends = [remark.start_line.unwrap_or(remark.line), remark.line];
-    diff.unwrap_or_default()
-        .lines()
-        .filter_map(lines_of)
-        .any(|hunk| ends.iter().all(|line| hunk.contains(line)))
+    !git.0.join(&remark.path).is_dir()
+        && diff
+            .unwrap_or_default()
+            .lines()
+            .filter_map(lines_of)
+            .any(|hunk| ends.iter().all(|line| hunk.contains(line)))
 }
 
 impl Steward<'_> {
     /// Removes the file, so that no check sees it. Returns a message for the model the first time that it is malformed.
     pub(super) fn take_statement(&mut self) -> Option<String> {
         self.work.publishing.as_ref()?;
-        let places = [self.start.tree.clone(), self.start.working_dir()].map(|dir| dir.join(STATEMENT_FILE));
-        let file = places.iter().find(|file| file.symlink_metadata().is_ok())?;
+        let complaints =
+            Vec::from_iter(find_statements(&self.start.tree).iter().filter_map(|file| self.take_file(file)));
+        complaints.into_iter().next_back().filter(|_| self.statement_problem.is_some())
+    }
+
+    fn take_file(&mut self, file: &Path) -> Option<String> {
         // A branch that has the file would speak for the model.
         let is_tracked = Git(&self.start.tree)
             .run(
@@ -95,14 +128,47 @@ impl Steward<'_> {
         let statement = read_limited(file, STATEMENT_BYTES_MAX).and_then(|content| parse(&content));
         fs::remove_file(file).ok();
         match statement {
-Ok(statement) => {
-self.statement_problem = None;
-self.report.statement.update(statement);
-self.save_report();
-None
-}
-Err(error) => self.statement_problem.replace(format!("{:.200}", error.to_string())).is_none().then(|| format!("{ROUND_MARK} {STATEMENT_FILE} cannot be used: {error}. Write it again, and end your turn.")),
-}
+            Ok(statement) => {
+                self.statement_problem = None;
+                self.report.statement.update(statement);
+                self.save_report();
+                None
+            }
+            Err(error) => {
+                let is_first =
+                    self.statement_problem.replace(format!("{:.200}", error.to_string())).is_none();
+                let next = "Write it again, and end your turn.";
+                is_first.then(|| format!("{ROUND_MARK} {STATEMENT_FILE} cannot be used: {error}. {next}"))
+            }
+        }
+    }
+
+    /// A model that has tried something, and then asks, must not open a pull request with its question as the description.
+    pub(super) fn infer_question(&mut self) {
+        let Statement { kind, title, description, commit_message, .. } = &self.report.statement;
+        let is_unstated =
+            kind.is_none() && [title, description, commit_message].iter().all(|part| part.is_none());
+        let is_first = self.work.publishing.as_ref().is_some_and(|publishing| publishing.rules.follows_base);
+        if is_unstated
+            && is_first
+            && self.read_transcripts().1.text().is_some_and(|text| text.trim_end().ends_with('?'))
+        {
+            self.report.statement.kind = Some(TurnKind::Question);
+        }
+    }
+
+    fn read_transcripts(&self) -> (Reader, Answer) {
+        let Start { kind, dir, .. } = self.start;
+        let mut reader = Reader::new(*kind);
+        let mut answer = Answer::default();
+        for path in kind.transcripts(dir) {
+            let lines =
+                File::open(dir.join(&path)).into_iter().flat_map(|file| BufReader::new(file).split(b'\n'));
+            for entry in lines.map_while(Result::ok).flat_map(|line| reader.read(&path, &line)) {
+                answer.see(&entry.role, &entry.text);
+            }
+        }
+        (reader, answer)
     }
 
     /// What an answer or a review has left in the tree is no reason for a pull request.
@@ -120,7 +186,7 @@ Err(error) => self.statement_problem.replace(format!("{:.200}", error.to_string(
         self.report.is_held_back = self.holds_back();
         let report = &mut self.report;
         for remark in &mut report.statement.comments {
-            remark.path = remark.path.trim_start_matches("./").into();
+            remark.path = path_in_tree(&self.start.tree, &remark.path);
             let fits = |(commit, target): &(String, &String)| {
                 is_in_diff(Git(&self.start.tree), &format!("refs/remotes/origin/{target}...{commit}"), remark)
             };
@@ -161,16 +227,8 @@ Err(error) => self.statement_problem.replace(format!("{:.200}", error.to_string(
         if !branch.publishing.subject.trim().is_empty() {
             return branch.publishing.subject.clone();
         }
-        let Start { kind, dir, name, is_guarded, .. } = self.start;
-        let mut reader = Reader::new(*kind);
-        let mut answer = Answer::default();
-        for path in kind.transcripts(dir) {
-            let lines =
-                File::open(dir.join(&path)).into_iter().flat_map(|file| BufReader::new(file).split(b'\n'));
-            for entry in lines.map_while(Result::ok).flat_map(|line| reader.read(&path, &line)) {
-                answer.see(&entry.role, &entry.text);
-            }
-        }
+        let Start { name, is_guarded, .. } = self.start;
+        let (reader, answer) = self.read_transcripts();
         // The title of a person's own session says what they have asked for.
         let answer = answer.text().filter(|_| !is_first || *is_guarded);
         let sentence = answer.and_then(|text| text.trim().lines().next()?.split(". ").next());
@@ -184,6 +242,28 @@ Err(error) => self.statement_problem.replace(format!("{:.200}", error.to_string(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_statement_is_found_in_any_directory_that_is_not_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        Git(dir.path()).run("init -q", &[]).unwrap();
+        fs::write(dir.path().join(".gitignore"), format!("{STATEMENT_FILE}\nvendor/\n")).unwrap();
+        for (folder, is_found) in [("", true), ("docs", true), ("a b/c", true), ("vendor/a", false)] {
+            let file = dir.path().join(folder).join(STATEMENT_FILE);
+            fs::create_dir_all(dir.path().join(folder)).unwrap();
+            fs::write(&file, "{}").unwrap();
+            assert_eq!(find_statements(dir.path()), Vec::from_iter(is_found.then(|| file.clone())));
+            fs::remove_file(file).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_comment_names_its_file_in_any_way() {
+        for path in ["src/a", "./src/a", "/w/src/a", "src//a", "docs/../src/./a"] {
+            assert_eq!(path_in_tree(Path::new("/w"), path), "src/a");
+        }
+        assert_eq!(path_in_tree(Path::new("/w"), "../a"), "../a");
+    }
 
     #[test]
     fn a_statement_is_read_as_models_write_it_or_refused_with_the_cause() {

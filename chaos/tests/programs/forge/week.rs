@@ -365,3 +365,24 @@ fn g4_writers_stop_and_retry_and_only_linked_people_approve_or_spend(kind: Kind)
     farm.await_comment(pull.number, "reopen it");
     farm.forge.assert_conforms();
 }
+
+#[test]
+fn the_model_hears_once_of_a_new_base_although_claude_code_keeps_its_system_prompt() {
+    let (farm, _) = ForgeFarm::of_team(Kind::Gitea, 1);
+    farm.repo.commit("writer", "stable", "docs: begin a release", &[("RELEASE", "1\n")]);
+    let (_, name) = farm.assign("a change", &change("touch new", "feat: add a file", "Made."));
+    let pull = farm.await_draft(&name);
+    assert!(pull.body.contains("has written no description"), "{pull:?}");
+    for (base, words, expected) in
+        [("main", "first look", [1, 0]), ("stable", "second look", [1, 1]), ("stable", "third look", [1, 1])]
+    {
+        farm.repo.api("writer", "PATCH", &format!("/pulls/{}", pull.number), json!({"base": base}));
+        mention(&farm, pull.number, words, &format!("say: After the {words}."));
+        farm.await_comment(pull.number, words);
+        let request = farm.request_with(words);
+        assert_eq!(
+            ["onto origin/main", "onto origin/stable"].map(|told| request.matches(told).count()),
+            expected
+        );
+    }
+}
