@@ -31,9 +31,11 @@ struct Check<'a> {
 pub fn check(url: &str, token: &str) -> usize {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(Box::pin(run(url, token))).unwrap_or_else(|error| {
-println!("cannot go on: {error}\nnext: FORGE_TOKEN=TOKEN make check-forge REPO=https://HOST/OWNER/SCRATCH, which needs a first commit");
-1
-})
+        println!(
+            "cannot go on: {error}\nnext: FORGE_TOKEN=TOKEN make check-forge REPO=https://HOST/OWNER/SCRATCH, which needs a first commit"
+        );
+        1
+    })
 }
 
 fn push(url: &str, branch: &str, (user, token): (String, String)) -> Result<String> {
@@ -99,7 +101,8 @@ async fn run(url: &str, token: &str) -> Result<usize> {
     Box::pin(check.reviews(&new.branch)).await?;
     Box::pin(check.ci_and_images()).await?;
     println!(
-        "\n{} differ. Not tried: requests for a review, a rerun, and people's attachments. Please close {page}.",
+        "\n{} differ. Not tried: requests for a review, a rerun, and people's attachments. Please close \
+         {page}.",
         check.differences
     );
     Ok(check.differences)

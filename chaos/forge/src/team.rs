@@ -68,9 +68,14 @@ impl Repo {
 
     pub fn require_signatures(&self, pattern: &str) {
         match self.forge.kind() {
-Kind::GitHub => self.add_rule(pattern, json!({"type": "required_signatures"})),
-Kind::Gitea => drop(self.api(OWNER, "POST", "/branch_protections", json!({"rule_name": pattern, "enable_push": true, "enable_force_push": true, "require_signed_commits": true}))),
-}
+            Kind::GitHub => self.add_rule(pattern, json!({"type": "required_signatures"})),
+            Kind::Gitea => drop(self.api(
+                OWNER,
+                "POST",
+                "/branch_protections",
+                json!({"rule_name": pattern, "enable_push": true, "enable_force_push": true, "require_signed_commits": true}),
+            )),
+        }
     }
 
     /// A merge into `main` takes one approval and these jobs.

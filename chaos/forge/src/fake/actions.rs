@@ -55,31 +55,39 @@ impl Repository {
             Vec::from_iter(run.jobs.iter().map(|(job, _)| merged(job.clone(), more.clone())))
         };
         let body = match call.operation.id() {
-"repos/create-commit-status" => {
-self.require_writer(&call.login)?;
-require(text(&call.body["description"]).chars().count() <= 140, 422, "description is too long")?;
-let status = created(call.body.clone());
-self.statuses.entry(call.argument("sha")).or_default().insert(text(&status["context"]).into(), status.clone());
-return Ok((201, status));
-}
-"repos/get-combined-status-for-ref" => {
-let all: Vec<_> = self.statuses.get(commit).into_iter().flat_map(BTreeMap::values).cloned().collect();
-let worst = ["failure", "pending", "success"].into_iter().find(|state| all.iter().any(|one| one["state"] == *state));
-merged(counted("statuses", all), json!({"sha": commit, "state": worst.unwrap_or("pending"), "repository": self.json()}))
-}
-"checks/list-for-ref" => counted("check_runs", runs.flat_map(|run| jobs(run, json!({"app": {"slug": "github-actions"}, "check_suite": {"id": run.fields["check_suite_id"]}}))).collect()),
-"actions/list-workflow-runs-for-repo" => counted("workflow_runs", runs.map(|run| run.fields.clone()).collect()),
-"actions/list-jobs-for-workflow-run" => counted("jobs", jobs(&self.runs[named?], json!({"run_id": call.number("run_id")}))),
-"actions/re-run-workflow-failed-jobs" => {
-let run = &mut self.runs[named?];
-require(run.fields["status"] == "completed", 403, "This workflow is already running")?;
-run.fields = merged(run.fields.take(), progress(&Value::Null));
-run.fields["run_attempt"] = json!(crate::number(&run.fields["run_attempt"]) + 1);
-for (job, _) in &mut run.jobs { *job = merged(job.take(), merged(json!({"id": new_id()}), progress(&Value::Null))); }
-return Ok((201, json!({})));
-}
-_ => return Err(unserved()),
-};
+            "repos/create-commit-status" => {
+                self.require_writer(&call.login)?;
+                require(text(&call.body["description"]).chars().count() <= 140, 422, "description is too long")?;
+                let status = created(call.body.clone());
+                self.statuses.entry(call.argument("sha")).or_default().insert(text(&status["context"]).into(), status.clone());
+                return Ok((201, status));
+            }
+            "repos/get-combined-status-for-ref" => {
+                let all: Vec<_> = self.statuses.get(commit).into_iter().flat_map(BTreeMap::values).cloned().collect();
+                let worst = ["failure", "pending", "success"].into_iter().find(|state| all.iter().any(|one| one["state"] == *state));
+                merged(counted("statuses", all), json!({"sha": commit, "state": worst.unwrap_or("pending"), "repository": self.json()}))
+            }
+            "checks/list-for-ref" => counted(
+                "check_runs",
+                runs.flat_map(|run| {
+                    jobs(run, json!({"app": {"slug": "github-actions"}, "check_suite": {"id": run.fields["check_suite_id"]}}))
+                })
+                .collect(),
+            ),
+            "actions/list-workflow-runs-for-repo" => counted("workflow_runs", runs.map(|run| run.fields.clone()).collect()),
+            "actions/list-jobs-for-workflow-run" => counted("jobs", jobs(&self.runs[named?], json!({"run_id": call.number("run_id")}))),
+            "actions/re-run-workflow-failed-jobs" => {
+                let run = &mut self.runs[named?];
+                require(run.fields["status"] == "completed", 403, "This workflow is already running")?;
+                run.fields = merged(run.fields.take(), progress(&Value::Null));
+                run.fields["run_attempt"] = json!(crate::number(&run.fields["run_attempt"]) + 1);
+                for (job, _) in &mut run.jobs {
+                    *job = merged(job.take(), merged(json!({"id": new_id()}), progress(&Value::Null)));
+                }
+                return Ok((201, json!({})));
+            }
+            _ => return Err(unserved()),
+        };
         Ok((200, body))
     }
 }

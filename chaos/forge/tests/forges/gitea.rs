@@ -44,11 +44,18 @@ async fn inert_text_renders_as_text_notifies_nobody_and_closes_nothing() {
             && ["<img src=\"x", "<img src=\"/owner", "/reader\""].iter().all(|active| !html.contains(active)),
         "{html}"
     );
-    for tag in "applet body button canvas datalist dialog form head html label meter option progress select slot template".split(' ') {
-let text = format!("The <{tag}> stays empty.");
-assert!(render(&text).contains("stays empty") && !render(&text).contains(&format!("<{tag}")), "{}", render(&text));
-assert_eq!(visible(&text), format!("The `<{tag}>` stays empty."));
-}
+    for tag in "applet body button canvas datalist dialog form head html label meter option progress select \
+                slot template"
+        .split(' ')
+    {
+        let text = format!("The <{tag}> stays empty.");
+        assert!(
+            render(&text).contains("stays empty") && !render(&text).contains(&format!("<{tag}")),
+            "{}",
+            render(&text)
+        );
+        assert_eq!(visible(&text), format!("The `<{tag}>` stays empty."));
+    }
 
     // The controls come last, so that once they have had their effect, the inert text would have had its own.
     let (title, body, message) = (harmless_title(&line), markdown, format!("Fixes: #{control}"));

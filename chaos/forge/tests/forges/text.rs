@@ -19,6 +19,7 @@ fn ordinary_markdown_stays_as_it_is() {
         assert_eq!(visible(text), text);
         assert_eq!(visible(&text.replace('\n', "\r\n")), text);
     }
+    assert_eq!(visible("Return <b>List</b><Key>."), "Return List(hidden tag).");
     assert_eq!(visible("a<!-- b -->c <kbd>d</kbd><span hidden>e</span> f&#x200b;\u{e0041}&shy;g"), "ac d fg");
     assert_eq!(
         visible("<!-- hint\n\nmore -->\n<details><summary>Log</summary>\n\ntext\n</details>"),
@@ -30,6 +31,7 @@ fn ordinary_markdown_stays_as_it_is() {
 fn hidden_text_is_removed() {
     for text in [
         "<!-- SECRET",
+        "a <SECRET> <old SECRET>",
         "<div><!--\n\n```\nSECRET\n```\n\n-->",
         "<div title='\n\nSECRET\n\n'>",
         "<div>&#0;\0<a b='\n\nSECRET",
@@ -128,6 +130,8 @@ fn a_models_markdown_is_kept_and_loses_only_its_effects() {
         ("<!-- hint -->\n# A <img src=b>", "# A &lt;img src=b>"),
         ("`<!-- stratavore 1 -->`", "`<!-- stratavor^e 1 -->`"),
         ("[Skip CI]", "(skip ci)"),
+        ("<details><summary>Log</summary>\n\n`<br>`\n\n</details>", "**Log**\n\n\n`<br>`"),
+        ("a<br>@ann fi<details>xes #2", "a @^ann fixes issue #2"),
     ] {
         assert_eq!(harmless(text).replace('\u{2060}', "^"), expected);
     }

@@ -99,6 +99,10 @@ impl Gitea {
         }
         let convert = |(place, body): &(Place, String)| {
             let position = if place.side == Side::Old { "old_position" } else { "new_position" };
+            // A comment is on one line there.
+            let range = place.lines.filter(|(first, last)| first < last);
+            let body = range
+                .map_or_else(|| body.clone(), |(first, last)| format!("Lines {first} to {last}:\n\n{body}"));
             json!({"path": place.path, "body": body, position: place.lines.map_or(1, |(_, last)| last)})
         };
         let comments = Vec::from_iter(comments.iter().map(convert));
@@ -272,7 +276,11 @@ impl Forge for Gitea {
 
     /// Gitea has no call for a reply, and shows all comments on a line as one conversation.
     fn reply<'a>(&'a self, number: u64, to: &'a LineComment, body: &'a str) -> Call<'a, ()> {
-        in_time(async move { self.submit_review(number, None, "", &[(to.place.clone(), body.into())]).await })
+        // The conversation shows it apart from the comment, whose line may have moved.
+        let url =
+            format!("{}/{}/pulls/{number}#issuecomment-{}", self.api.site, self.api.repository(), to.id);
+        let body = format!("{body}\n\n<sub>In reply to [this comment]({url}).</sub>");
+        in_time(async move { self.submit_review(number, None, "", &[(to.place.clone(), body)]).await })
     }
 
     fn upload<'a>(&'a self, thread: ThreadId, name: &'a str, image: &'a [u8]) -> Call<'a, Upload> {

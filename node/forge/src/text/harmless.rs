@@ -16,6 +16,18 @@ const TITLE_CHARS: usize = 200;
 const SKIPS: [&str; 6] =
     ["[skip ci]", "[ci skip]", "[no ci]", "[skip actions]", "[actions skip]", "skip-checks:"];
 
+/// Templates and models use these for layout. A fold is opened, so that it hides nothing from reviewers.
+const LAYOUT: [(&str, &str); 8] = [
+    ("<details>", ""),
+    ("<details open>", ""),
+    ("</details>", ""),
+    ("<summary>", "**"),
+    ("</summary>", "**\n"),
+    ("<br>", " "),
+    ("<br/>", " "),
+    ("<br />", " "),
+];
+
 /// By offset, how many bytes are replaced, and by what.
 type Edits = BTreeMap<usize, (usize, String)>;
 
@@ -102,6 +114,13 @@ fn markdown_edits(text: &str) -> Edits {
             }
             Event::Start(Tag::HtmlBlock) | Event::InlineHtml(_) => {
                 edits.extend(source.match_indices('<').map(|(at, _)| (range.start + at, (1, "&lt;".into()))));
+                for (tag, markdown) in LAYOUT {
+                    edits.extend(
+                        source
+                            .match_indices(tag)
+                            .map(|(at, _)| (range.start + at, (tag.len(), markdown.into()))),
+                    );
+                }
                 // The hints of a template, which no page would have shown.
                 edits.extend(
                     source

@@ -13,6 +13,8 @@ use super::{Link, plain, split_while};
 const HIDING: &str = "audio frameset iframe math noembed noframes noscript nostyle object rp script style svg template textarea title video xmp";
 /// Forges drop these tags, and show what follows. Their author most likely talks about the element, so its name is kept.
 const DROPPED: &str = "applet body button canvas datalist dialog form head html label meter option progress select slot template";
+/// With the other lists, the elements that people write as markup. Any other tag was meant as text, as in `List<Key>`.
+const FORMATTING: &str = "a abbr b big caption center cite colgroup del dl em figcaption figure font i ins mark ol picture rt ruby s section small span strike strong sub sup table tbody td tfoot th thead time u ul var";
 const HIDING_STYLES: &str =
     "display visibility opacity color font position clip overflow indent transform \\";
 /// A browser sees no markup in these. If they have some, it may end them at another place than we would.
@@ -336,6 +338,10 @@ impl Page {
         {
             self.hidden.push(name.into_owned());
         } else {
+            // The page does not show its name, so that could be a hidden instruction.
+            if ![FORMATTING, QUOTING, BREAKING, WITHOUT_END].iter().any(|names| is_among(names, &name)) {
+                self.write("(hidden tag)");
+            }
             self.html_quotes += usize::from(is_among(QUOTING, &name));
             self.separate(&name);
         }
