@@ -238,6 +238,12 @@ impl Contribution {
                 CiSummary::FailsOnBase,
                 (!reading.has(CiState::Passed)).then(|| messages::fails_on_base(self.trunk())),
             )
+        } else if reading.jobs.is_empty() && self.notes.head.follows_failure {
+            if age_ms < rules.ci_timeout_ms() {
+                (CiSummary::Pending, None)
+            } else {
+                (CiSummary::Overdue, Some(messages::NOT_BEGUN.into()))
+            }
         } else {
             (if reading.jobs.is_empty() { CiSummary::NoResult } else { CiSummary::Passed }, None)
         }

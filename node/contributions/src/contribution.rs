@@ -139,6 +139,8 @@ pub(crate) struct Head {
     pub(crate) since_ms: u64,
     pub(crate) ci: Ci,
     pub(crate) conflicts: bool,
+    /// CI has last failed on an earlier head, so its silence is no success.
+    pub(crate) follows_failure: bool,
 }
 
 /// What the description says about the session.
@@ -152,6 +154,8 @@ pub(crate) struct Report {
     pub(crate) title: Option<String>,
     /// The change settles only a part of its issue.
     pub(crate) is_partial: bool,
+    /// The last push has undone all changes.
+    pub(crate) is_empty: bool,
     /// In Markdown.
     pub(crate) images: Vec<String>,
     /// Digests of the host's notes that people have been told.

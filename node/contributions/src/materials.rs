@@ -103,10 +103,19 @@ pub async fn collect(
         .extend((more > 0).then(|| format!("{more} earlier references to other threads are not followed.")));
     for number in linked {
         match collector.read(ThreadId::issue(number)).await? {
-Some(thread) if collector.admitted_until(&thread).is_some() => collector.add_thread(&thread).await?,
-Some(_) => collector.omit(format!("the session has not got issue {number}, since nobody with write access has written or admitted it")).await?,
-None => {}
-}
+            Some(thread) if collector.admitted_until(&thread).is_some() => {
+                collector.add_thread(&thread).await?
+            }
+            Some(_) => {
+                collector
+                    .omit(format!(
+                        "the session has not got issue {number}, since nobody with write access has written \
+                         or admitted it"
+                    ))
+                    .await?
+            }
+            None => {}
+        }
     }
     collector.add_attachments().await?;
     let index =
@@ -160,7 +169,10 @@ impl<S: Sink> Collector<'_, S> {
                 self.search(Post { thread: thread.id, kind: PostKind::Opening }, &thread.body, until).await?;
             }
         } else {
-            parts.push(format!("[Stratavore] The present text of #{number} and its attachments are withheld, since no writer has admitted it. You were sent the admitted text."));
+            parts.push(format!(
+                "[Stratavore] The present text of #{number} and its attachments are withheld, since no \
+                 writer has admitted it. You were sent the admitted text."
+            ));
         }
         parts.extend(thread.pull_request.as_ref().filter(|request| !request.is_from_fork).map(|request| {
             text::plain(&format!(

@@ -40,7 +40,7 @@ pub(crate) struct Outbox {
     description: String,
     prose: Option<String>,
     /// The title that was written last, or that a person's has won against.
-    title: Option<String>,
+    pub(crate) title: Option<String>,
     approval: Option<Update>,
     pub(crate) has_asked_for_review: bool,
     pub(crate) is_marked_ready: bool,

@@ -56,18 +56,18 @@ impl Contribution {
             None if is_talk || !statement.comments.is_empty() || self.notes.rest.is_some() => None,
             _ => Some(messages::NO_CHANGE),
         };
-        let held = if turn.report.is_held_back && message.is_some() {
-            for_forge::held_back(self)
-        } else {
-            String::new()
-        };
+        let turn = &mut turn.clone();
+        if turn.report.is_held_back && message.is_some() {
+            turn.report.notes.push(for_forge::held_back(self));
+            self.notes.remarks.push(messages::LEFTOVERS.into());
+        }
         match reason.filter(|_| self.notes.waiting.is_empty()) {
             Some(reason) if was_requested || !session.is_live => {
-                self.ask(reason, message.as_ref(), turn, held)
+                self.ask(reason, message.as_ref(), turn, String::new())
             }
             Some(_) => {}
             None => {
-                self.reply(message.as_ref(), turn, turn.text(), held);
+                self.reply(message.as_ref(), turn, turn.text(), String::new());
                 self.rest_if_done();
             }
         }
@@ -105,13 +105,18 @@ impl Contribution {
             self.status.pushed = commit.into();
             self.saw_head(commit, now_ms);
         }
-        let is_reworded = self.describe(session, turn, is_new);
+        // The session may only have caught up with what a person has pushed.
+        let is_persons = self.status.number > 0
+            && self.notes.sources.contains_key(commit)
+            && self.notes.own_commits.iter().all(|own| own != commit);
+        let has_pushed = is_new && !is_persons;
+        let is_reworded = self.describe(session, turn, has_pushed);
         let message = self.notes.answering.take();
         let replaced = self.notes.replaced.take();
         let refusal = self.notes.refused_rewrite.take().map(|why| for_forge::not_rewritten(&why));
         // The run that has undone it had no message, so the model still believes in its rewrite.
         self.notes.remarks.extend(refusal.as_ref().map(|text| format!("[Stratavore] {text}")));
-        let pushed = (is_new && self.status.number > 0 && (message.is_some() || replaced.is_some()))
+        let pushed = (has_pushed && self.status.number > 0 && (message.is_some() || replaced.is_some()))
             .then(|| for_forge::pushed(commit, replaced.as_deref()));
         let mut outcome = paragraphs(refusal.into_iter().chain(pushed));
         let statement = &turn.report.statement;
@@ -147,6 +152,9 @@ impl Contribution {
             }
             _ => self.reply(message.as_ref(), turn, turn.text(), outcome),
         }
+        if self.notes.report.is_empty && self.notes.obstacle.is_none() && self.notes.head.commit == commit {
+            self.block(ObstacleKind::Head, messages::UNDONE, "");
+        }
         if let Some(report) =
             session.checks.as_ref().filter(|report| report.state == checks::FAILED && !session.is_accepted)
         {
@@ -170,13 +178,15 @@ impl Contribution {
             report.title = Some(title);
         }
         report.is_partial = statement.closes_issue == Some(false);
-        report.checks = for_forge::checks(session);
+        let unstated =
+            (session.has_model && statement.description.is_none()).then(|| messages::UNSTATED.into());
+        report.checks = paragraphs(unstated.into_iter().chain([for_forge::checks(session)]));
         match &statement.description {
             Some(description) => {
                 report.story = for_forge::prose(&text::without_closing_line(description, self.status.issue))
             }
             // After a restore, only the forge has the earlier answers.
-            None if is_new && !report.story.is_empty() => {
+            None if is_new && !report.story.is_empty() && self.notes.replaced.is_none() => {
                 report.story = for_forge::continued(&report.story, turn.text())
             }
             None => {}

@@ -79,6 +79,7 @@ impl Contribution {
         own.drain(..own.len().saturating_sub(OWN_COMMITS_MAX));
         self.notes.sources.retain(|head, _| *head == self.status.pushed);
         self.notes.sources.insert(push.commit.clone(), push.source.clone());
+        self.notes.report.is_empty = push.is_empty;
         self.notes.replaced = push.over.clone().filter(|_| push.is_rewrite);
     }
 
@@ -180,6 +181,8 @@ impl Contribution {
         *head = Head {
             commit: commit.into(),
             previous: head.commit.clone(),
+            follows_failure: self.status.ci == CiSummary::Failed
+                || (head.follows_failure && !head.ci.has_passed()),
             since_ms: now_ms,
             ..Head::default()
         };

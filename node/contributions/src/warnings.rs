@@ -42,31 +42,101 @@ impl Survey {
         Ok(survey)
     }
 
-    #[must_use]
-    pub fn warnings(&self, project: &str, rules: &ForgeRules) -> Vec<String> {
+    /// Each with whether it holds, like the next.
+    fn of_pushes(&self, set: &str, rules: &ForgeRules) -> Vec<(bool, String)> {
         let Self { base, of_base, of_branch, .. } = self;
-        let set = format!("next: stratavore forge set {project}");
+
         let branches = format!("{}*", rules.branch_prefix());
         let is_unsigned = rules.signing_key.is_none();
+        vec![
+            (
+                of_branch.refuses_pushes,
+                format!(
+                    "the repository's rules refuse pushes to {branches}, unless the bot is exempt; {set} \
+                     --branch-prefix PREFIX"
+                ),
+            ),
+            (
+                of_branch.needs_signatures && is_unsigned,
+                format!(
+                    "{branches} takes only signed commits, so every push will be refused; {set} \
+                     --signing-key FILE"
+                ),
+            ),
+            (
+                of_base.needs_signatures && is_unsigned,
+                format!(
+                    "{base} takes only signed commits, so the merge may be refused; {set} --signing-key FILE"
+                ),
+            ),
+            (
+                self.lacks_key,
+                "the bot's account does not have the signing key, so its commits will be unverified; next: \
+                 add the public key there"
+                    .into(),
+            ),
+            (
+                of_branch.refuses_rewrites && !of_branch.refuses_pushes,
+                format!(
+                    "{branches} takes no forced push, so the agent cannot reword or rebase what is published"
+                ),
+            ),
+            (
+                of_base.is_incomplete || of_branch.is_incomplete,
+                "some rules for branches, such as required signatures, are not checked: the forge shows \
+                 them only to an admin"
+                    .into(),
+            ),
+        ]
+    }
+
+    fn of_merges(&self, set: &str, rules: &ForgeRules) -> Vec<(bool, String)> {
+        let Self { base, of_base, .. } = self;
         let needs_status =
             of_base.required_jobs.iter().any(|pattern| is_named(&JobKey::named(APPROVAL_STATUS), pattern));
         let jobs = Vec::from_iter(
             of_base.required_jobs.iter().map(String::as_str).filter(|name| *name != APPROVAL_STATUS),
         )
         .join(", ");
-        let all = [
-(of_branch.refuses_pushes, format!("the repository's rules refuse pushes to {branches}, unless the bot is exempt; {set} --branch-prefix PREFIX")),
-(of_branch.needs_signatures && is_unsigned, format!("{branches} takes only signed commits, so every push will be refused; {set} --signing-key FILE")),
-(of_base.needs_signatures && is_unsigned, format!("{base} takes only signed commits, so the merge may be refused; {set} --signing-key FILE")),
-(self.lacks_key, "the bot's account does not have the signing key, so its commits will be unverified; next: add the public key there".into()),
-(of_branch.refuses_rewrites && !of_branch.refuses_pushes, format!("{branches} takes no forced push, so the agent cannot reword or rebase what is published")),
-(of_base.is_incomplete || of_branch.is_incomplete, "some rules for branches, such as required signatures, are not checked: the forge shows them only to an admin".into()),
-(!jobs.is_empty(), format!("{base} requires these jobs, so a draft waits for them: {jobs}")),
-(of_base.approvals == 1 && !rules.wants_second_approval, format!("{base} needs one approval, and the requester's own is enough, since the bot is the author; {set} --second-approval")),
-(rules.wants_second_approval && !needs_status, format!("the status {APPROVAL_STATUS} blocks no merge yet; next: require it in the rules for {base}")),
-(!rules.wants_second_approval && of_base.required_jobs.iter().any(|name| name == APPROVAL_STATUS), format!("{base} requires the status {APPROVAL_STATUS}, which is not set; {set} --second-approval")),
-(!self.strangers.is_empty(), format!("these reviewers have no write access, so the agent will not read their reviews: {}", self.strangers.join(", "))),
-];
+        vec![
+            (!jobs.is_empty(), format!("{base} requires these jobs, so a draft waits for them: {jobs}")),
+            (
+                of_base.approvals == 1 && !rules.wants_second_approval,
+                format!(
+                    "{base} needs one approval, and the requester's own is enough, since the bot is the \
+                     author; {set} --second-approval"
+                ),
+            ),
+            (
+                rules.wants_second_approval && !needs_status,
+                format!(
+                    "the status {APPROVAL_STATUS} blocks no merge yet; next: require it in the rules for \
+                     {base}"
+                ),
+            ),
+            (
+                !rules.wants_second_approval
+                    && of_base.required_jobs.iter().any(|name| name == APPROVAL_STATUS),
+                format!(
+                    "{base} requires the status {APPROVAL_STATUS}, which is not set; {set} --second-approval"
+                ),
+            ),
+            (
+                !self.strangers.is_empty(),
+                format!(
+                    "these reviewers have no write access, so the agent will not read their reviews: {}",
+                    self.strangers.join(", ")
+                ),
+            ),
+        ]
+    }
+
+    #[must_use]
+    pub fn warnings(&self, project: &str, rules: &ForgeRules) -> Vec<String> {
+        let Self { base, of_base, of_branch, .. } = self;
+        let set = format!("next: stratavore forge set {project}");
+        let branches = format!("{}*", rules.branch_prefix());
+        let all = [self.of_pushes(&set, rules), self.of_merges(&set, rules)].concat();
         let mut warnings = Vec::from_iter(all.into_iter().filter_map(|(holds, text)| holds.then_some(text)));
         for (name, rules) in [(base, of_base), (&branches, of_branch)] {
             warnings.extend(
@@ -83,16 +153,19 @@ impl Survey {
 const fn describe(limitation: Limitation, rules: &ForgeRules) -> Option<&'static str> {
     Some(match limitation {
         Limitation::PushWorkflows => {
-            "a change to a workflow will be refused even after its approval; next: give the token the scope workflow, or the App workflows: write"
+            "a change to a workflow will be refused even after its approval; next: give the token the scope \
+             workflow, or the App workflows: write"
         }
         Limitation::ReadActions => {
             "the token cannot read Actions, so no pull request will become ready; next: give it Actions: read"
         }
         Limitation::ReadCheckRuns => {
-            "the token cannot read check runs, so only statuses and Actions count as CI; next: use a classic token or an App"
+            "the token cannot read check runs, so only statuses and Actions count as CI; next: use a classic \
+             token or an App"
         }
         Limitation::ReadLogs => {
-            "the agent will get no logs of Actions, which the forge names only to a private repository's owners"
+            "the agent will get no logs of Actions, which the forge names only to a private repository's \
+             owners"
         }
         Limitation::RerunJobs => "the App cannot run a failed job again; next: give it actions: write",
         Limitation::SetStatuses if rules.wants_second_approval => {
@@ -100,7 +173,8 @@ const fn describe(limitation: Limitation, rules: &ForgeRules) -> Option<&'static
         }
         Limitation::SetStatuses => return None,
         Limitation::Unknown => {
-            "the forge does not tell what a fine-grained token may write; it needs Contents, Issues and Pull requests, and for some features Actions, Commit statuses and Workflows"
+            "the forge does not tell what a fine-grained token may write; it needs Contents, Issues and Pull \
+             requests, and for some features Actions, Commit statuses and Workflows"
         }
     })
 }

@@ -78,7 +78,9 @@ impl ProjectCluster {
     fn parse(&self, row: &ContributionRecord) -> Option<Arc<Contribution>> {
         let mut parsed = self.parsed.lock();
         if parsed.get(&row.id).is_none_or(|contribution| contribution.revision != row.revision) {
-            let contribution = Contribution::of_row(row).inspect_err(|error| tracing::error!(contribution = row.id, %error, "a later release has written this contribution; update this node"));
+            let contribution = Contribution::of_row(row).inspect_err(
+                |error| tracing::error!(contribution = row.id, %error, "a later release has written this contribution; update this node"),
+            );
             parsed.insert(row.id.clone(), Arc::new(contribution.ok()?));
         }
         parsed.get(&row.id).cloned()

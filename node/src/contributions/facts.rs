@@ -41,15 +41,18 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     let session = session_of(state, project, contribution).map(|session| {
         let mut usage = Usage::default();
         for id in row.iter().flat_map(|row| &row.sessions).map(ToString::to_string) {
-            usage = spending::meters(state, Some(&id))
-                .flat_map(|meter| &meter.readings)
-                .fold(usage, |sum, reading| sum.plus(reading.usage));
+            usage =
+                spending::meters(state, Some(&id)).flat_map(|meter| &meter.readings).fold(usage, |sum, reading| sum.plus(reading.usage));
         }
         let owner = session.owning_runner(state);
-let scope = format!("session:{}", session.id);
-let total = |unit| spending::budgets(state, Some(&scope)).find(|budget| (budget.period, budget.unit) == (Period::Total, unit)).map(|budget| budget.amount);
-let activity = activity(state, session);
-let began = owner.and_then(|owner| owner.started_at).filter(|_| activity == Activity::Working && session.is_woken());
+        let scope = format!("session:{}", session.id);
+        let total = |unit| {
+            spending::budgets(state, Some(&scope))
+                .find(|budget| (budget.period, budget.unit) == (Period::Total, unit))
+                .map(|budget| budget.amount)
+        };
+        let activity = activity(state, session);
+        let began = owner.and_then(|owner| owner.started_at).filter(|_| activity == Activity::Working && session.is_woken());
         Session {
             name: session.name.to_string(),
             title: session.summary.title.clone(),
@@ -57,16 +60,13 @@ let began = owner.and_then(|owner| owner.started_at).filter(|_| activity == Acti
             runner: session.runner,
             turns: session.summary.turns,
             budget: Budget { tokens: total(Unit::Tokens), micro_usd: total(Unit::MicroUsd) },
-// Only a budget's own refusal names its scope.
-is_out_of_budget: matches!(&activity, Activity::Failed(reason) if reason.contains(&format!("({scope})"))),
-question: open_question(state, session),
-minutes: began.map_or(0, |began| now.0.saturating_sub(began.0) / 60_000 / PROGRESS_MINUTES * PROGRESS_MINUTES),
-activity,
+            // Only a budget's own refusal names its scope.
+            is_out_of_budget: matches!(&activity, Activity::Failed(reason) if reason.contains(&format!("({scope})"))),
+            question: open_question(state, session),
+            minutes: began.map_or(0, |began| now.0.saturating_sub(began.0) / 60_000 / PROGRESS_MINUTES * PROGRESS_MINUTES),
+            activity,
             is_live: owner.is_some(),
-            is_woken: session.is_woken()
-                && owner.is_some_and(|owner| {
-                    owner.is_live() && (owner.want == Want::Run || owner.restart_wanted)
-                }),
+            is_woken: session.is_woken() && owner.is_some_and(|owner| owner.is_live() && (owner.want == Want::Run || owner.restart_wanted)),
             is_sandboxed: session.spec.isolation.is_sandboxed(),
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),

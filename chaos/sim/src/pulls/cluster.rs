@@ -245,6 +245,7 @@ impl Cluster for Leader {
             Some(_) if remote.iter().any(|commit| !own.contains(commit)) => Examination::Behind,
             Some(commit) => Examination::Ready(Push {
                 source: commit.clone(),
+                commits: vec![commit.clone()],
                 commit,
                 over: remote.last().cloned(),
                 ..Push::default()

@@ -110,6 +110,10 @@ impl EventReader<'_> {
         let thread = self.thread;
         contribution.opened(thread.id.number, &thread.url, self.setting, now_ms);
         contribution.status.base.clone_from(&request.base);
+        // Otherwise the old one is needed to tell whether a person has edited it.
+        if contribution.notes.outbox.title.is_some() {
+            contribution.status.title = messages::cut(&text::plain(&thread.title), messages::TITLE_BYTES_MAX);
+        }
         contribution.saw_head(&request.head, now_ms);
         if request.is_merged {
             contribution.status.state = ContributionState::Merged;
@@ -266,6 +270,16 @@ impl EventReader<'_> {
         if event.posts().map(|(_, text)| text).chain(own_text).any(text::loses_rest) {
             contribution.say(Some(thread.id), format!("hidden-{id}"), messages::LOSES_REST.into());
         }
+        if said.is_some() && self.trust.follows_withheld(thread, event) {
+            contribution.say(Some(thread.id), format!("withheld-{id}"), messages::WITHHELD.into());
+        }
+        let is_edited = assignment.is_none()
+            && contribution.origin() == Some(thread.id)
+            && contribution
+                .notes
+                .admitted
+                .as_ref()
+                .is_some_and(|sent| sent.digest != trust::text_digest(thread));
         if let Some(request) = self.admitting() {
             contribution.notes.admitted =
                 Some(Admitted { digest: trust::text_digest(thread), at: request.at });
@@ -279,6 +293,7 @@ impl EventReader<'_> {
         let remarks = Some(paragraphs(std::mem::take(&mut contribution.notes.remarks)));
         let parts = [
             assignment.take(),
+            is_edited.then(|| for_model::edited(thread.id.number)),
             for_model::withheld(self.trust.withheld(thread)),
             for_model::failing_jobs(&self.found.failing_jobs),
             remarks,

@@ -88,6 +88,15 @@ impl<'a> Trust<'a> {
         thread.events.iter().filter(|event| event.posts().next().is_some() && !self.admits(&event.by)).count()
     }
 
+    /// Whether a person's comment just before `event` is withheld. Its writer may well refer to that.
+    pub(crate) fn follows_withheld(&self, thread: &Thread, event: &Event) -> bool {
+        let before = thread.events.iter().take_while(|other| *other != event);
+        before
+            .filter(|other| other.posts().next().is_some())
+            .last()
+            .is_some_and(|last| !last.by.is_bot && !self.admits(&last.by))
+    }
+
     pub(crate) fn linked(&self, user: &User) -> Option<&'a String> {
         self.forge.rules.links.get(&user.login.to_lowercase())
     }

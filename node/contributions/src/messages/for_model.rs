@@ -2,6 +2,7 @@
 
 use stratavore_forge::text::{loses_rest, plain, visible};
 use stratavore_forge::{CiJob, Event, EventKind, LineComment, ReviewState, Side, Thread};
+use stratavore_journal::publishing::FORGE_DIR;
 
 use super::{FILES_MAX, QUOTE_BYTES_MAX, cut, job_name, paragraphs};
 
@@ -150,4 +151,8 @@ pub(crate) fn merge(files: &str) -> String {
         "[Stratavore] New commits from the forge are being merged into your tree. Resolve the conflicts:\n{}",
         quoted(&plain(files))
     )
+}
+
+pub(crate) fn edited(number: u64) -> String {
+    format!("[Stratavore] The text of #{number} has been edited. See {FORGE_DIR}/thread-{number}.md.")
 }

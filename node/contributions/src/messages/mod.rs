@@ -66,6 +66,13 @@ pub(crate) const CUT_FOR_MODEL: &str =
     "\n\n[Stratavore] The rest of this message was too long, and is missing.";
 pub(crate) const GO_ON: &str = "Go on where you have stopped, and finish the work.";
 pub(crate) const LOSES_REST: &str = "An HTML tag or comment is left open in this text, so the session has not got what follows it. Please send that part again, with the tag in backticks.";
+pub(crate) const NOT_BEGUN: &str = "CI has failed on an earlier commit, and has not begun on this one";
+pub(crate) const UNSTATED: &str = "The agent has written no description, so its answers serve as one.";
+pub(crate) const UNDONE: &str = "the pull request no longer changes anything, and can be closed";
+pub(crate) const WITHHELD: &str =
+    "The session gets no comments of people without write access. Please quote what it should read.";
+pub(crate) const LEFTOVERS: &str = "[Stratavore] Your last turn has left changed files, which will be published with your next \
+    change. Undo those that were only an experiment.";
 pub(crate) const RERUN: &str = "The failed jobs run again.";
 pub(crate) const NO_RERUN: &str =
     "The session wants CI to run again, but the forge has no call for that. Please start the jobs there.";

@@ -108,3 +108,15 @@ fn the_failed_step_is_quoted_and_not_what_follows_it() {
         assert_eq!(failed_step(&log), expected);
     }
 }
+
+#[test]
+fn g6_silence_after_a_failure_is_no_success() {
+    let mut scene = Scene::with_pull_request();
+    report(&mut scene, &[("test", Failed)], &[], 0);
+    scene.end_turn(Outcome::Published("c2".into()), turn("Mended.", json!({})));
+    for (jobs, hours, state) in [(&[][..], 1, "draft"), (&[], 3, "stuck"), (&[("test", Passed)], 4, "ready")]
+    {
+        report(&mut scene, jobs, &[], hours * HOUR_MS);
+        assert_eq!(scene.state(), state);
+    }
+}

@@ -136,3 +136,66 @@ fn the_second_approval_is_another_writers_for_the_present_commit() {
         );
     }
 }
+
+#[test]
+fn a_wake_names_an_edit_and_leftovers_and_the_writer_hears_what_is_withheld() {
+    let mut scene = Scene::labelled();
+    let mut question = turn("Which version?", json!({}));
+    question.report.is_held_back = true;
+    scene.end_turn(Outcome::Empty, question);
+    scene.act("reader", comment("SECRET"));
+    scene.thread.body = "SECRET".into();
+    let message = told(&scene.act("writer", comment("@bot see above")));
+    assert!(
+        message.contains("#1 has been edited")
+            && message.contains("left changed files")
+            && !message.contains("SECRET"),
+        "{message}"
+    );
+    assert_eq!(scene.comments.iter().filter(|text| text.contains("Please quote")).count(), 1);
+}
+
+#[test]
+fn a_reply_claims_only_own_pushes_and_an_undone_change_needs_a_person() {
+    for (is_own, is_empty, words, state) in [
+        (true, false, "Pushed c2", "draft"),
+        (false, false, "Done.\n\n<!--", "draft"),
+        (true, true, "can be closed", "stuck"),
+    ] {
+        let mut scene = Scene::with_pull_request();
+        scene.act("writer", comment("@bot go on"));
+        scene.row.record(&Push {
+            commit: "c2".into(),
+            commits: Vec::from_iter(is_own.then(|| "c2".into())),
+            is_empty,
+            ..Push::default()
+        });
+        scene.end_turn(Outcome::Published("c2".into()), turn("Done.", json!({})));
+        assert!(scene.comments.last().unwrap().contains(words), "{:?}", scene.comments);
+        assert_eq!(scene.state(), state);
+    }
+}
+
+#[test]
+fn g4_a_permission_is_shown_and_only_a_linked_writer_grants_it() {
+    for (login, words, grants) in
+        [("owner", "@bot approve", true), ("owner", "@bot yes", false), ("writer", "@bot approve", false)]
+    {
+        let mut scene = Scene::labelled();
+        scene.setting.forge.rules.links = [("owner".into(), "admin".into())].into();
+        scene.session().activity = Activity::Asking;
+        scene.session().question = Some(crate::OpenQuestion {
+            id: "q".into(),
+            asked: crate::Question { text: "Run make deploy?".into(), choices: vec![] },
+            is_permission: true,
+        });
+        scene.step();
+        assert!(scene.comments[0].contains("make deploy"));
+        scene.add(login, comment(words));
+        assert_eq!(
+            matches!(&scene.reader().acts()[..], [(_, _, crate::Act::Allow(id))] if id == "q"),
+            grants,
+            "{login} {words}"
+        );
+    }
+}

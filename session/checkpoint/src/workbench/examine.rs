@@ -61,6 +61,8 @@ pub struct Push {
     pub over: Option<String>,
     /// `commit` does not contain `over`.
     pub is_rewrite: bool,
+    /// The branch then changes nothing in its base.
+    pub is_empty: bool,
     /// The path and blob id of each CI definition that the push changes. The id of a deleted one is empty.
     pub ci_files: Vec<(String, String)>,
     /// How those differ from the base's.
@@ -211,6 +213,7 @@ impl Comparison<'_> {
         Ok(Examination::Ready(Push {
             source: source.into(),
             over: over.map(Into::into),
+            is_empty: differences(store, &[fork, &head])?.is_empty(),
             is_rewrite: !over.map_or(Ok(true), |over| contains(store, &head, over))?,
             ci_diff: if ci_files.is_empty() { String::new() } else { ci_diff.run_to_string()? },
             ci_files,
