@@ -11,6 +11,7 @@ use stratavore_proto::v1::{ConnectForgeRequest, DisconnectForgeRequest, ListForg
 use super::launch::tuning::parse_tokens;
 use crate::app::App;
 use crate::args::value;
+use crate::command_line::help::heading;
 use crate::errors::{Failure, OK, Result};
 use crate::term::prompt;
 use crate::{client, complete, view};
@@ -74,70 +75,70 @@ struct Rules {
     #[arg(long, value_name = "USD", value_parser = parse_dollars, conflicts_with = "token_limit")]
     cost_limit: Option<u64>,
     /// How often in a row a failure of CI or a conflict wakes a session. The default is 3.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = heading::CI)]
     rounds: Option<u32>,
     /// The time between two polls. The default is 30s.
     #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
     poll: Option<Duration>,
     /// How long a draft waits for CI to begin, before it is marked ready without. The default is 2m.
-    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration, help_heading = heading::CI)]
     ci_wait: Option<Duration>,
     /// How long after a push a job of CI without a result is overdue. The default is 2h.
-    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration, help_heading = heading::CI)]
     ci_timeout: Option<Duration>,
     /// Let a user of the forge act, and be billed, as a person of the cluster. LOGIN= removes the link.
     #[arg(long, value_name = "LOGIN=PERSON", value_parser = value::parse_key_value)]
     link: Vec<(String, String)>,
     /// Let only linked people start work. Otherwise other writers act as the user PROJECT-bot.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = heading::STEERING)]
     linked_only: Option<bool>,
     /// Let another bot's labels, comments and reviews count like a writer's.
-    #[arg(long, value_name = "LOGIN")]
+    #[arg(long, value_name = "LOGIN", help_heading = heading::STEERING)]
     bot: Vec<String>,
     /// Undo --bot.
-    #[arg(long, value_name = "LOGIN")]
+    #[arg(long, value_name = "LOGIN", help_heading = heading::STEERING)]
     no_bot: Vec<String>,
     /// Let a job of CI not count. In its name, * stands for any text.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = heading::CI)]
     ignore_job: Vec<String>,
     /// Undo --ignore-job.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = heading::CI)]
     no_ignore_job: Vec<String>,
     /// Ask this user or ORGANIZATION/TEAM for a review when a pull request is ready. The default is the requester.
     #[arg(long, value_name = "LOGIN")]
     reviewer: Vec<String>,
     /// Undo --reviewer.
-    #[arg(long, value_name = "LOGIN")]
+    #[arg(long, value_name = "LOGIN", help_heading = heading::PULL_REQUEST)]
     no_reviewer: Vec<String>,
     /// Put this label on each pull request.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = heading::PULL_REQUEST)]
     pr_label: Vec<String>,
     /// Undo --pr-label.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = heading::PULL_REQUEST)]
     no_pr_label: Vec<String>,
     /// Let new issues wait while so many pull requests are being made or wait for a review. 0 removes the cap.
     #[arg(long, value_name = "N")]
     max_open: Option<u32>,
     /// What the names of new branches begin with. The default is stratavore/.
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", help_heading = heading::PULL_REQUEST)]
     branch_prefix: Option<String>,
     /// Sign commits with this private Ed25519 key of OpenSSH. The bot's account needs the public one.
     #[arg(long, value_name = "FILE")]
     signing_key: Option<PathBuf>,
     /// Undo --signing-key.
-    #[arg(long, conflicts_with = "signing_key")]
+    #[arg(long, conflicts_with = "signing_key", help_heading = heading::PULL_REQUEST)]
     no_signing_key: bool,
     /// Add Signed-off-by to each commit.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = heading::PULL_REQUEST)]
     sign_off: Option<bool>,
     /// Run the repository's git hooks before a commit. This is the default.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = heading::PULL_REQUEST)]
     hooks: Option<bool>,
     /// When the author of a pull request asks for a fix, push it to their branch.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = heading::PULL_REQUEST)]
     push_to_author: Option<bool>,
     /// Set the commit status stratavore/approval, which passes once somebody other than the requester has approved.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = heading::PULL_REQUEST)]
     second_approval: Option<bool>,
 }
 

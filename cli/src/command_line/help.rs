@@ -13,6 +13,9 @@ pub(crate) mod heading {
     pub(crate) const PLACEMENT: &str = "Placement options";
     pub(crate) const DELIVERY: &str = "Delivery options";
     pub(crate) const QUEUE: &str = "Queue and schedule options";
+    pub(crate) const STEERING: &str = "Steering options";
+    pub(crate) const CI: &str = "CI options";
+    pub(crate) const PULL_REQUEST: &str = "Pull request options";
 }
 
 /// Every visible command, under its heading. clap itself has only one heading for commands.
