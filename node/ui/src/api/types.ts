@@ -276,18 +276,30 @@ export interface FileEdit {
 export interface Forge {
   api_url: string;
   bots: string[];
+  branch_prefix: string;
+  ci_timeout_ms: number;
   ci_wait_ms: number;
+  ignored_jobs: string[];
   kind: string;
   label: string;
+  labels: string[];
   linked_only: boolean;
   links: Record<string, string>;
   login: string;
+  micro_usd_limit?: number;
+  open_max?: number;
   poll_ms: number;
   problem: string;
   project: string;
+  pushes_to_author: boolean;
   repository: string;
+  reviewers: string[];
   rounds: number;
+  runs_hooks: boolean;
+  signing_fingerprint: string;
+  signs_off: boolean;
   token_limit: number;
+  wants_second_approval: boolean;
 }
 
 export interface GetBillRequest {
