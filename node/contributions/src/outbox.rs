@@ -266,7 +266,9 @@ impl Contribution {
         let Self { notes, status, .. } = self;
         let outbox = &notes.outbox;
         let text = self.framed(STATUS, &for_forge::status(self, setting), setting);
-        let origin = self.origin().filter(|_| digest(&text) != outbox.status);
+        // After a restore, its memo is the only record of what was heard there, until that thread has been read.
+        let origin =
+            self.origin().filter(|thread| notes.heard.contains_key(thread) && digest(&text) != outbox.status);
         if let Some(thread) = origin.filter(|_| outbox.status_comment == 0) {
             return Some(Write::Comment(Comment {
                 thread,

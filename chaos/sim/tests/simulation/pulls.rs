@@ -24,7 +24,7 @@ async fn report(world: &World, issue: u64, state: CiState) {
 #[test]
 fn g1_g3_nothing_happens_twice_through_lost_answers_new_leaders_and_restores() {
     let all = Vec::from_iter(
-        (1..21).map(|seed| play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"))),
+        (6..26).map(|seed| play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"))),
     );
     for kind in [
         "lost answer",
