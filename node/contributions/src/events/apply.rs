@@ -271,7 +271,11 @@ impl EventReader<'_> {
             contribution.say(Some(thread.id), format!("hidden-{id}"), messages::LOSES_REST.into());
         }
         if said.is_some() && self.trust.follows_withheld(thread, event) {
-            contribution.say(Some(thread.id), format!("withheld-{id}"), messages::WITHHELD.into());
+            contribution.say(
+                Some(thread.id),
+                format!("withheld-{}", thread.id.number),
+                messages::WITHHELD.into(),
+            );
         }
         let is_edited = assignment.is_none()
             && contribution.origin() == Some(thread.id)
