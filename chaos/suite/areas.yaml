@@ -87,6 +87,7 @@ failures:
 forge:
   gate:
     - "contributions/"
+    - "forge/"
     - "test-forge/"
     - "programs/forge::one_conversation_goes_from_the_issue_to_the_merge::on_github"
     - "programs/forge::strangers::g4_nothing_of_a_reader_starts_work_or_reaches_the_model::on_gitea"
