@@ -24,7 +24,9 @@ async fn report(world: &World, issue: u64, state: CiState) {
 #[test]
 fn g1_g3_nothing_happens_twice_through_lost_answers_new_leaders_and_restores() {
     let all = Vec::from_iter(
-        (6..26).map(|seed| play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"))),
+        (1..21)
+            .chain([25])
+            .map(|seed| play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"))),
     );
     for kind in [
         "lost answer",
