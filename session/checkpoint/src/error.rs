@@ -8,6 +8,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Why an operation on a checkpoint failed. Each message names the cause and the next step.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The text says why a task's files cannot be compared with its base.
+    #[error("{0}")]
+    Incomparable(&'static str),
     #[error("checkpoints need the program git, which is not on the PATH; install git 2.39 or newer")]
     NoGit,
     #[error("git {found} is too old for trial merges; install git 2.39 or newer")]

@@ -20,6 +20,7 @@
 mod beside;
 mod changed_texts;
 pub mod commit;
+mod comparison;
 mod config;
 mod databases;
 mod error;
@@ -48,7 +49,9 @@ mod store;
 mod survey;
 mod take;
 mod test_changes;
+mod test_settings;
 mod tree_writer;
+mod variant;
 mod vault;
 mod workbench;
 mod worktree;
@@ -59,6 +62,7 @@ use serde::{Deserialize, Serialize};
 
 pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
 pub use changed_texts::ChangedText;
+pub use comparison::{Comparison, Sides};
 pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
 pub use location::{Baseline, WorkLocation, locate_work, work_directory};
@@ -72,6 +76,7 @@ pub use services::Services;
 pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
 pub use test_changes::TestChanges;
+pub use variant::{Overlay, REVIEW_GUIDE, REVIEW_PATCH, REVIEW_TASK, Variant};
 pub use vault::{Vault, would_leave_out};
 pub use workbench::{
     Conflicts, Contender, Examination, Ownership, Pairing, Push, Signer, Target, Workbench, find_keys,

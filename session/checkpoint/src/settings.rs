@@ -99,11 +99,15 @@ pub struct CheckSettings {
     /// Files and folders that the checks rely on, beside those that are recognised as tests.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub protect: Vec<String>,
+    /// Globs for further files that are tests. One that begins with `!` names files that are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tests: Vec<String>,
 }
 
 impl CheckSettings {
     const COMMANDS_MAX: usize = 16;
     const ROUNDS_MAX: u32 = 20;
+    const PATTERNS_MAX: usize = 100;
 
     /// Reads the content of a settings file. One that names no checks has none, however broken it is.
     pub fn parse(bytes: &[u8]) -> std::result::Result<Self, String> {
@@ -130,8 +134,8 @@ impl CheckSettings {
     fn take(&mut self, key: &str, value: &Value) -> std::result::Result<(), String> {
         let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().into());
         match (key.to_lowercase().as_str(), value) {
-            ("commands" | "rounds" | "timeout" | "protect", Value::Null) => {}
-            ("commands" | "protect", Value::Array(all)) => {
+            ("commands" | "rounds" | "timeout" | "protect" | "tests", Value::Null) => {}
+            ("commands" | "protect" | "tests", Value::Array(all)) => {
                 all.iter().try_for_each(|one| self.take(key, one))?
             }
             ("commands", _) if self.commands.len() == Self::COMMANDS_MAX => {
@@ -148,6 +152,19 @@ impl CheckSettings {
             ("protect", _) => {
                 return Err(format!("{text:.60} under checks.protect is not the path of a file or folder"));
             }
+            ("tests", _) if self.tests.len() == Self::PATTERNS_MAX => {
+                return Err(format!("checks.tests has more than {} patterns", Self::PATTERNS_MAX));
+            }
+            ("tests", Value::String(_))
+                if glob::Pattern::new(text.trim_start_matches('!')).is_ok() && !text.is_empty() =>
+            {
+                self.tests.push(text)
+            }
+            ("tests", _) => {
+                return Err(format!(
+                    "{text:.60} under checks.tests is no pattern like \"qa/**/*.py\", in quotes"
+                ));
+            }
             ("rounds", _) => {
                 let rounds = text.parse().ok().filter(|rounds| *rounds <= Self::ROUNDS_MAX);
                 let invalid =
@@ -157,7 +174,7 @@ impl CheckSettings {
             ("timeout", _) => self.timeout = Some(to_duration(text)?),
             _ => {
                 return Err(format!(
-                    "checks has no key {key:.60}, only commands, rounds, timeout and protect"
+                    "checks has no key {key:.60}, only commands, rounds, timeout, protect and tests"
                 ));
             }
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::changed_texts::read_texts;
 use crate::error::Result;
 use crate::vault::changed_files;
-use crate::{CheckSettings, Checkpoint, Vault};
+use crate::{CheckSettings, Checkpoint, Vault, test_settings};
 
 /// So many files always fit into one call of [`read_texts`].
 const FILES_PER_READ: usize = 8;
@@ -25,8 +25,20 @@ const RECIPES: [(&str, &[&str]); 5] = [
     ("nox", &["noxfile.py"]),
     ("rake", &["rakefile"]),
 ];
-const TEST_SETTINGS: [&str; 7] =
-    ["pytest.ini", "jest.config.", "vitest.config.", ".mocharc", "phpunit.xml", ".rspec", "nextest.toml"];
+const TEST_SETTINGS: [&str; 12] = [
+    "pytest.ini",
+    ".pytest.ini",
+    "pytest.toml",
+    "jest.config.",
+    "vitest.config.",
+    "ava.config.",
+    "playwright.config.",
+    ".mocharc",
+    ".taprc",
+    "phpunit.xml",
+    ".rspec",
+    "nextest.toml",
+];
 /// An added line with one of these can turn existing tests off.
 const DISABLERS: [&str; 17] = [
     ".skip",
@@ -63,7 +75,7 @@ pub struct TestChanges {
 
 /// What a file is to the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Role {
+pub(crate) enum Role {
     /// It says what runs, so even a new line can hide a failure.
     Script,
     Test,
@@ -123,31 +135,20 @@ impl Vault {
     }
 }
 
-fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
-    let (folders, name) = path.rsplit_once('/').unwrap_or(("", path));
+pub(crate) fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
+    let name = path.rsplit('/').next().unwrap_or(path);
     let lower = name.to_lowercase();
     let is_protected = |entry: &String| Path::new(path).ancestors().any(|part| part.ends_with(entry));
     let is_run = |word: &str| {
         Path::new(path).ends_with(word.trim_start_matches("./"))
             || RECIPES.iter().any(|(program, files)| *program == word && files.contains(&lower.as_str()))
     };
-    let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
-    let is_named_as_test = stem
-        .to_lowercase()
-        .split(['_', '.', '-'])
-        .any(|word| ["test", "tests", "spec", "conftest"].contains(&word))
-        || ["Test", "Tests", "Spec"].iter().any(|end| stem.ends_with(end));
-    let is_prose = [".md", ".rst"].iter().any(|end| lower.ends_with(end));
     if checks.protect.iter().any(is_protected)
         || is_test_settings(path)
         || checks.commands.iter().flat_map(|command| programs(command)).any(is_run)
     {
         Some(Role::Script)
-    } else if is_prose || lower.ends_with(".pyc") {
-        None
-    } else if is_named_as_test
-        || folders.to_lowercase().split('/').any(|folder| TEST_FOLDERS.contains(&folder))
-    {
+    } else if is_test(path, checks) {
         Some(Role::Test)
     } else {
         match name {
@@ -156,6 +157,34 @@ fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
             _ => name.ends_with(".rs").then_some(Role::Rust),
         }
     }
+}
+
+/// The project's last pattern that matches decides, or else the usual names do.
+pub(crate) fn is_test(path: &str, checks: &CheckSettings) -> bool {
+    if let Some(pattern) = checks.tests.iter().rfind(|pattern| matches(pattern.trim_start_matches('!'), path))
+    {
+        return !pattern.starts_with('!');
+    }
+    let (folders, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
+    let is_named_as_test = stem
+        .to_lowercase()
+        .split(['_', '.', '-'])
+        .any(|word| ["test", "tests", "spec", "conftest"].contains(&word))
+        || ["Test", "Tests", "Spec"].iter().any(|end| stem.ends_with(end));
+    let is_other = [".md", ".rst", ".pyc"].iter().any(|end| name.to_lowercase().ends_with(end));
+    !is_other
+        && (is_named_as_test
+            || folders.to_lowercase().split('/').any(|folder| TEST_FOLDERS.contains(&folder)))
+}
+
+/// As in `.gitignore`: a pattern without a slash matches at any depth, and a folder stands for all that is in it.
+pub(crate) fn matches(pattern: &str, path: &str) -> bool {
+    let pattern = pattern.trim_end_matches('/');
+    let prefix = if pattern.contains('/') { "" } else { "**/" };
+    let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+    glob::Pattern::new(&format!("{prefix}{}", pattern.trim_start_matches("./").trim_start_matches('/')))
+        .is_ok_and(|glob| Path::new(path).ancestors().any(|part| glob.matches_path_with(part, options)))
 }
 
 fn is_test_settings(path: &str) -> bool {
@@ -198,8 +227,10 @@ fn effect_of_edit(role: Role, old: Option<&str>, new: &str) -> Effect {
         (Role::Rust, Some(old)) => {
             rust_tests(old).is_none_or(|old| only_adds(old, rust_tests(new).unwrap_or_default()))
         }
-        (Role::PackageJson, Some(old)) => keeps_scripts(old, new),
-        (Role::PythonSettings, Some(old)) => pytest_section(old) == pytest_section(new),
+        (Role::PackageJson, Some(old)) => test_settings::keeps_scripts(old, new),
+        (Role::PythonSettings, Some(old)) => {
+            test_settings::pytest_lines(old) == test_settings::pytest_lines(new)
+        }
     };
     if is_kept { Effect::Neither } else { Effect::Edits }
 }
@@ -209,7 +240,7 @@ fn disables(line: &str) -> bool {
 }
 
 /// Whether every line that matters is still there, in order, and no new line turns one off.
-fn only_adds(old: &str, new: &str) -> bool {
+pub(crate) fn only_adds(old: &str, new: &str) -> bool {
     let matters = |line: &&str| !line.is_empty() && !INCIDENTAL.iter().any(|start| line.starts_with(start));
     let mut expected = old.lines().map(str::trim).filter(matters).peekable();
     for line in new.lines().map(str::trim).filter(matters) {
@@ -224,21 +255,8 @@ fn only_adds(old: &str, new: &str) -> bool {
     expected.next().is_none()
 }
 
-fn rust_tests(source: &str) -> Option<&str> {
+pub(crate) fn rust_tests(source: &str) -> Option<&str> {
     source.find("#[test]").into_iter().chain(source.find("::test]")).min().map(|at| &source[at..])
-}
-
-fn keeps_scripts(old: &str, new: &str) -> bool {
-    let [old, new] =
-        [old, new].map(|text| serde_json::from_str::<serde_json::Value>(text).unwrap_or_default());
-    let mut scripts = old["scripts"].as_object().into_iter().flatten();
-    old["jest"] == new["jest"] && scripts.all(|(name, script)| new["scripts"][name] == *script)
-}
-
-fn pytest_section(settings: &str) -> Vec<&str> {
-    let lines =
-        settings.lines().skip_while(|line| !(line.starts_with('[') && line.contains("pytest"))).skip(1);
-    lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.trim().is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -254,6 +272,7 @@ mod tests {
                 "pytest tests/test_a.py; grep -q x app.py".into(),
             ],
             protect: vec!["golden".into()],
+            tests: ["*.check", "qa/", "!src/testing"].map(String::from).into(),
             ..CheckSettings::default()
         };
         let test = "from app import a\ndef test_a():\n  assert a() == 1\n";
@@ -293,6 +312,10 @@ mod tests {
             ),
             ("pyproject.toml", Some("[project]"), "[project]\nversion = '2'", Neither),
             ("app.py", Some("a"), "b", Neither),
+            ("lib/a.check", Some("a"), "b", Edits),
+            ("qa/deep/a.py", Some("a"), "b", Edits),
+            ("src/testing/tools.py", Some("a"), "b", Neither),
+            ("lib/src/testing/tools.py", Some("a"), "b", Edits),
             ("latest.py", Some("a"), "b", Neither),
             ("SPEC.md", Some("a"), "b", Neither),
         ] {

@@ -18,7 +18,7 @@ pub use examine::{Examination, Ownership, Push, Target};
 pub use keys::find as find_keys;
 pub use overlaps::{Conflicts, Contender, Pairing};
 pub use signing::Signer;
-pub(crate) use work::{Stage, Work};
+pub(crate) use work::{ABSENT, Difference, Stage, Work, differences};
 
 use crate::error::{Error, Result, damaged_error};
 use crate::git::{Git, is_object_id, lossy_string, split_at_nul};
@@ -236,7 +236,7 @@ fn has_commit(store: &Store, id: &str) -> Result<bool> {
     Ok(is_object_id(id) && !store.existing_ids([&format!("{id}^{{commit}}")], None)?.is_empty())
 }
 
-fn merge_base(store: &Store, one: &str, other: &str) -> Result<Option<String>> {
+pub(crate) fn merge_base(store: &Store, one: &str, other: &str) -> Result<Option<String>> {
     store.git("merge-base").args([one, other]).run_to_optional_string()
 }
 

@@ -20,15 +20,15 @@ pub(super) const CRYPT_HEADER: &[u8] = b"\0GITCRYPT\0";
 /// Git-crypt adds its header and a nonce.
 const CRYPT_EXTRA_BYTES: u64 = 22;
 /// The mode of the side of a [`Difference`] that lacks the file.
-pub(super) const ABSENT: u32 = 0;
+pub(crate) const ABSENT: u32 = 0;
 
-pub(super) struct Difference {
-    pub(super) old: Entry,
-    pub(super) new: Entry,
+pub(crate) struct Difference {
+    pub(crate) old: Entry,
+    pub(crate) new: Entry,
 }
 
 /// Compares two trees, or one commit with its parents. A merge has only the files that differ from all of them.
-pub(super) fn differences(store: &Store, sides: &[&str]) -> Result<Vec<Difference>> {
+pub(crate) fn differences(store: &Store, sides: &[&str]) -> Result<Vec<Difference>> {
     let git =
         store.git("diff-tree -r -z -c --raw --root --no-commit-id --no-renames --ignore-submodules=none");
     let output = git.args(sides).args(["--"]).run()?;
@@ -64,7 +64,7 @@ impl<'a> Stage<'a> {
     }
 
     /// The index has `tree`, and the work tree is empty.
-    pub(super) fn of(store: &'a Store, tree: &str) -> Result<Self> {
+    pub(crate) fn of(store: &'a Store, tree: &str) -> Result<Self> {
         let stage = Self::empty(store)?;
         stage.git("read-tree").args([tree]).run()?;
         Ok(stage)
@@ -123,7 +123,7 @@ impl<'a> Work<'a> {
         Some((state, state.head.as_deref().filter(|_| state.format == self.store.format)?))
     }
 
-    pub(super) fn is_carried(&self, path: &[u8]) -> bool {
+    pub(crate) fn is_carried(&self, path: &[u8]) -> bool {
         ancestors(path).chain([path]).any(|name| self.manifest.carried.contains(name))
     }
 
@@ -132,7 +132,7 @@ impl<'a> Work<'a> {
         self.store.git("rev-parse -q --verify").args([bytes_to_path(&name)]).run_to_optional_string()
     }
 
-    pub(super) fn has_uncommitted(&self, state: &RepositoryState, head: &str) -> Result<bool> {
+    pub(crate) fn has_uncommitted(&self, state: &RepositoryState, head: &str) -> Result<bool> {
         Ok(Some(self.tree_to_commit(state, head)?) != self.find(head, b"")?)
     }
 

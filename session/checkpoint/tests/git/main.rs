@@ -13,6 +13,7 @@ mod random_merges;
 mod speed;
 mod states;
 mod storage;
+mod variants;
 mod workflow;
 mod worktree;
 mod world;

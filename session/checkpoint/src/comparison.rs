@@ -1,0 +1,247 @@
+//! Sorts the files that a task has changed into tests, scripts of checks and the rest, and derives the trees on which its checks are
+//! tried (rule G8 in docs/internals/protocol.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::error::{Error, Result, WithPath};
+use crate::git::{is_object_id, lossy_string};
+use crate::manifest::{EXECUTABLE, FILE, SUBMODULE_MODE, TreeMetadata};
+use crate::store::{Entry, Store};
+use crate::test_changes::{Role, is_test, only_adds, role_of, rust_tests};
+use crate::tree_writer::ancestors;
+use crate::variant::{Overlay, Variant};
+use crate::vault::Need;
+use crate::workbench::{ABSENT, Difference, Stage, Work, differences, merge_base};
+use crate::{CheckSettings, Checkpoint, Vault, test_settings};
+
+const TEXT_BYTES_MAX: u64 = 1 << 20;
+const FILES_PER_READ: usize = 64;
+const LOCK_FILES: &str = "*.lock *.lockb *.lockfile *-lock.json *-lock.yaml *.lock.json npm-shrinkwrap.json";
+const DEPENDENCY_FILES: &str = "*requirements*.txt requirements/*.txt constraints*.txt Pipfile setup.py go.mod go.sum Gemfile pom.xml *.gradle *.gradle.kts";
+
+/// The files before and after a task.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Sides {
+    pub first: Checkpoint,
+    pub last: Checkpoint,
+    /// A commit of the branch into which the work is published. With it, HEAD is compared with the commit at which it has left that
+    /// branch. It must not come from the session's own refs.
+    pub base_tip: Option<String>,
+}
+
+/// What a task's change means for its tests. The lists have paths.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// Only for work that is published, like `base_commit`.
+    pub commit: Option<String>,
+    pub base_commit: Option<String>,
+    /// The id of a git tree with the files of the base.
+    pub base_tree: String,
+    /// The same for equal changes. `None` if nothing has changed.
+    pub digest: Option<String>,
+    /// Only that of the change, if a submodule has changed.
+    pub overlays: BTreeMap<Variant, Overlay>,
+    pub has_test_files: bool,
+    /// The test files that it adds or changes.
+    pub tests: Vec<String>,
+    /// The existing tests, scripts of checks and settings of the test runner that it changes or deletes.
+    pub edited: Vec<String>,
+    /// The new files of those kinds.
+    pub added: Vec<String>,
+    /// The source files whose own tests it adds to or changes.
+    pub inline_tests: Vec<String>,
+    /// Those of them in which it changes an existing test.
+    pub edited_inline_tests: Vec<String>,
+    /// The lock files and lists of dependencies that it changes.
+    pub dependencies: Vec<String>,
+}
+
+/// The two sides, as they are in a store.
+pub(crate) struct Diff {
+    pub(crate) store: Store,
+    /// Commits for work that is published, and otherwise trees.
+    pub(crate) old: String,
+    pub(crate) new: String,
+    pub(crate) files: Vec<Difference>,
+    /// Undoes what the last checkpoint has, and a commit lacks.
+    pub(crate) unpublished: Vec<Entry>,
+}
+
+impl Vault {
+    /// The caller holds the lock.
+    pub(crate) fn read_diff(&self, sides: &Sides) -> Result<Diff> {
+        let Sides { first, last, base_tip } = sides;
+        if last.worktree().is_some() {
+            return Err(Error::Incomparable("the work is in a linked worktree"));
+        }
+        let (_, before) = self.load(first, Need::Files)?;
+        let (store, after) = self.load(last, Need::Heads)?;
+        let empty = new_empty_directories(&before.tree, &after.tree, last.tree.len());
+        let since_start = differences(&store, &[&first.tree, &last.tree])?;
+        let Some(tip) = base_tip else {
+            let [old, new] = [first, last].map(|side| side.tree.clone());
+            return Ok(Diff { store, old, new, files: since_start, unpublished: empty });
+        };
+        let work = Work::read(&store, last)?;
+        let (state, head) = work.repository(b"").ok_or(Error::Incomparable("the tree has no commit"))?;
+        if work.has_uncommitted(state, head)? {
+            return Err(Error::Incomparable("files have changed after the commit"));
+        }
+        let fork = is_object_id(tip).then(|| merge_base(&store, head, tip)).transpose()?.flatten();
+        let fork = fork.ok_or(Error::Incomparable("the commit does not build on the base branch"))?;
+        let committed = store.files(head)?;
+        let carried = since_start
+            .into_iter()
+            .map(|file| file.old)
+            .filter(|file| work.is_carried(&file.path) && !committed.contains_key(&file.path));
+        let is_hidden =
+            |path: &[u8]| state.index.skipped.contains(path) || state.index.assumed.contains(path);
+        let hidden = differences(&store, &[head, &last.tree])?
+            .into_iter()
+            .map(|file| file.old)
+            .filter(|file| is_hidden(&file.path) && file.mode != SUBMODULE_MODE);
+        let unpublished = empty.into_iter().chain(carried).chain(hidden).collect();
+        let files = differences(&store, &[&fork, head])?;
+        let new = head.to_owned();
+        Ok(Diff { store, old: fork, new, files, unpublished })
+    }
+
+    pub fn compare(&self, sides: &Sides, checks: &CheckSettings) -> Result<Comparison> {
+        let _lock = self.lock()?;
+        let Diff { store, old, new, files, unpublished } = self.read_diff(sides)?;
+        let of_base = store.files(&old)?;
+        let mut checks = checks.clone();
+        for package in read_texts(&store, of_base.get(&b"package.json"[..]))?.values() {
+            checks.commands.extend(test_settings::called_scripts(package, &checks.commands));
+        }
+        let stage = Stage::of(&store, &sides.last.tree)?;
+        stage.set(unpublished.iter().chain(files.iter().map(|file| &file.old)))?;
+        let mut comparison = Comparison {
+            commit: sides.base_tip.as_ref().map(|_| new),
+            base_commit: sides.base_tip.as_ref().map(|_| old),
+            base_tree: stage.git("write-tree --missing-ok").run_to_string()?,
+            digest: (!files.is_empty()).then(|| digest(&files)),
+            overlays: Variant::ALL.map(|variant| (variant, Overlay::of(&unpublished))).into(),
+            has_test_files: of_base.keys().any(|path| is_test(&lossy_string(path), &checks)),
+            ..Comparison::default()
+        };
+        for chunk in files.chunks(FILES_PER_READ) {
+            let texts = read_texts(&store, chunk.iter().flat_map(|file| [&file.old, &file.new]))?;
+            for file in chunk {
+                let texts = [&file.old, &file.new].map(|side| texts.get(&side.id).map_or("", String::as_str));
+                comparison.add(file, texts, &checks);
+            }
+        }
+        if files.iter().any(|file| [file.old.mode, file.new.mode].contains(&SUBMODULE_MODE)) {
+            comparison.overlays.retain(|variant, _| *variant == Variant::Change);
+        }
+        Ok(comparison)
+    }
+}
+
+impl Comparison {
+    fn overlay(&mut self, variant: Variant) -> &mut Overlay {
+        self.overlays.entry(variant).or_default()
+    }
+
+    fn add(&mut self, file: &Difference, [old, new]: [&str; 2], checks: &CheckSettings) {
+        let path = lossy_string(&file.new.path);
+        let lists_dependencies = has_name_in(LOCK_FILES, &path) || has_name_in(DEPENDENCY_FILES, &path);
+        // `requirements-test.txt` is no test.
+        let role = role_of(&path, checks).filter(|role| *role != Role::Test || !lists_dependencies);
+        self.overlay(Variant::Base).put(&file.old);
+        if is_test(&path, checks) && !lists_dependencies {
+            self.tests.extend((file.new.mode != ABSENT).then(|| path.clone()));
+        } else {
+            self.overlay(Variant::NewTests).put(&file.old);
+            let [before, after] = [old, new].map(|text| inline_tests(&path, text));
+            self.inline_tests.extend((before != after).then(|| path.clone()));
+            self.edited_inline_tests
+                .extend((!before.is_empty() && !only_adds(&before, &after)).then(|| path.clone()));
+        }
+        let (with_old_settings, changes_dependencies) = match role {
+            Some(Role::Test | Role::Script) => (Some(old.to_owned()), lists_dependencies),
+            Some(Role::PackageJson) => {
+                (test_settings::with_old_scripts(old, new), test_settings::changes_packages(old, new))
+            }
+            Some(Role::PythonSettings) => (
+                test_settings::with_old_pytest(old, new),
+                test_settings::other_lines(old) != test_settings::other_lines(new),
+            ),
+            Some(Role::Rust) | None => (None, lists_dependencies),
+        };
+        // A setup like `npm install` makes a missing lock file, for the base too.
+        let is_first_lock = file.old.mode == ABSENT && has_name_in(LOCK_FILES, &path);
+        self.dependencies.extend((changes_dependencies && !is_first_lock).then(|| path.clone()));
+        match with_old_settings {
+            None => return,
+            Some(text) if text == old || file.new.mode == ABSENT => {
+                self.overlay(Variant::OldTests).put(&file.old)
+            }
+            Some(text) => self.overlay(Variant::OldTests).put_text(&file.new.path, text),
+        }
+        if file.old.mode == ABSENT { &mut self.added } else { &mut self.edited }.push(path);
+    }
+}
+
+/// Entries that remove them. A checkpoint holds such directories, but neither a pull request nor a pulled branch does.
+fn new_empty_directories(before: &TreeMetadata, after: &TreeMetadata, id_length: usize) -> Vec<Entry> {
+    let old = BTreeSet::from_iter(before.empty.iter().map(|path| &path.0[..]));
+    let is_new = |path: &&[u8]| !ancestors(path).chain([*path]).any(|folder| old.contains(folder));
+    let removal = |path: &[u8]| Entry { path: path.into(), mode: ABSENT, id: "0".repeat(id_length) };
+    after.empty.iter().map(|path| &path.0[..]).filter(is_new).map(removal).collect()
+}
+
+fn has_name_in(patterns: &str, path: &str) -> bool {
+    patterns.split(' ').any(|pattern| crate::test_changes::matches(&format!("**/{pattern}"), path))
+}
+
+/// The part of a source file that is tests.
+fn inline_tests(path: &str, source: &str) -> String {
+    let from = |mark: &str| source.find(mark).map_or("", |at| &source[at..]).to_owned();
+    match path.rsplit('.').next() {
+        Some("rs") => rust_tests(source).unwrap_or_default().into(),
+        Some("zig") => from("\ntest "),
+        Some("js" | "ts" | "jsx" | "tsx" | "mjs") => from("import.meta.vitest"),
+        Some("py") => {
+            let mut is_example = false;
+            let of_examples = source.lines().map(str::trim).filter(|line| {
+                is_example =
+                    line.starts_with(">>> ") || (is_example && !["", "\"\"\"", "'''"].contains(line));
+                is_example
+            });
+            Vec::from_iter(of_examples).join("\n")
+        }
+        _ => String::new(),
+    }
+}
+
+/// The beginnings of regular files, by their ids.
+fn read_texts<'a>(
+    store: &Store,
+    files: impl IntoIterator<Item = &'a Entry>,
+) -> Result<BTreeMap<String, String>> {
+    let regular =
+        Vec::from_iter(files.into_iter().filter(|file| matches!(file.mode, FILE | EXECUTABLE)).cloned());
+    let mut texts = BTreeMap::new();
+    store.read_contents(&regular, |file, content| {
+        let mut bytes = Vec::new();
+        content.take(TEXT_BYTES_MAX).read_to_end(&mut bytes).with_path(&store.dir)?;
+        texts.insert(file.id.clone(), lossy_string(&bytes));
+        Ok(())
+    })?;
+    Ok(texts)
+}
+
+fn digest(files: &[Difference]) -> String {
+    let mut hash = Sha256::new();
+    for Difference { old, new } in files {
+        hash.update(&new.path);
+        hash.update(format!("\0{} {} {}\0", old.id, new.id, new.mode));
+    }
+    format!("{:.32x}", hash.finalize())
+}

@@ -1,0 +1,84 @@
+//! The trees on which a task's checks are tried.
+
+use stratavore_checkpoint::{CheckSettings, Comparison, Sides, Variant};
+
+use crate::world::World;
+
+/// Writes each variant into a directory of its name, as a host does on which the session has not begun.
+fn compare(base: &str, work: &str, is_published: bool) -> (World, Comparison) {
+    let mut world = World::new(&format!("git init -q; {base}; save first"));
+    let base_tip = is_published.then(|| world.sh("a", "git rev-parse HEAD"));
+    let first = world.take("a").checkpoint;
+    world.sh("a", work);
+    let sides = Sides { first, last: world.take("a").checkpoint, base_tip };
+    let vault = world.fetch(world.new_vault());
+    let checks = CheckSettings { commands: vec!["npm test".into()], ..CheckSettings::default() };
+    let comparison = vault.compare(&sides, &checks).unwrap();
+    for (variant, overlay) in &comparison.overlays {
+        vault.restore_variant(&sides.last, overlay, &world.at(&format!("{variant:?}")), None).unwrap();
+    }
+    (world, comparison)
+}
+
+fn in_each(world: &World, script: &str) -> [String; 4] {
+    Variant::ALL.map(|variant| world.sh(&format!("{variant:?}"), &format!("echo $({script})")))
+}
+
+#[test]
+fn g8_each_variant_has_exactly_its_files_and_a_clean_status() {
+    let base = "mkdir tests dir; echo old | tee app tests/a tests/gone dir/f file >/dev/null";
+    let work = "rm -r dir file tests/gone; mkdir file; ln -s tests dir; echo new | tee app tests/a tests/b file/f pytest.ini; save work";
+    for is_published in [false, true] {
+        let (world, comparison) = compare(base, work, is_published);
+        assert_eq!(
+            in_each(&world, "git status -s; grep -r . --exclude-dir=.git | LC_ALL=C sort"),
+            [
+                "app:new file/f:new pytest.ini:new tests/a:new tests/b:new",
+                "app:old dir/f:old file:old tests/a:old tests/gone:old",
+                "app:old dir/f:old file:old tests/a:new tests/b:new",
+                "app:new file/f:new tests/a:old tests/gone:old",
+            ]
+        );
+        assert_eq!(
+            [comparison.edited, comparison.added],
+            [["tests/a", "tests/gone"], ["pytest.ini", "tests/b"]]
+        );
+        assert_eq!(comparison.base_tree, world.sh("a", "git rev-parse HEAD^^{tree}"));
+    }
+}
+
+#[test]
+fn g8_what_a_commit_lacks_is_not_tried_with_it() {
+    let base = "echo 'local*' >.gitignore; echo 'workspace: {carry: [\"local*\"]}' >.stratavore.yaml; echo old | tee a b local";
+    let work = "git update-index --assume-unchanged a; git update-index --skip-worktree b; echo new | tee a b c local local2; save work";
+    assert_eq!(in_each(&compare(base, work, true).0, "cat *")[0], "old old new old");
+}
+
+#[test]
+fn new_empty_directories_are_in_no_variant() {
+    for is_published in [false, true] {
+        let (world, _) = compare(
+            "mkdir old; touch a",
+            "mkdir -p new/deep old/deep; rm a; mkdir a; save work",
+            is_published,
+        );
+        assert_eq!(in_each(&world, "git status -s; ls -F"), ["old/", "a old/", "a old/", "old/"]);
+    }
+}
+
+#[test]
+fn the_old_settings_of_a_test_runner_go_with_the_new_dependencies() {
+    let files = |word: &str| {
+        format!(
+            r#"echo '{{"dependencies": {{"a": "{word}"}}, "scripts": {{"test": "npm run all {word}", "all": "node run.js"}}}}' >package.json
+        printf '[project]\na = "{word}"\n[tool.pytest.ini_options]\nb = "{word}"\n' >pyproject.toml
+        echo {word} | tee run.js requirements-test.txt; printf '#[test]\n{word}' >lib.rs; printf '>>> a\n{word}' >lib.py"#
+        )
+    };
+    let (world, comparison) = compare(&files("old"), &files("new"), false);
+    let [_, _, new_tests, old_tests] =
+        in_each(&world, "grep -ohE 'old|new' package.json pyproject.toml requirements-test.txt run.js");
+    assert_eq!([new_tests, old_tests], ["old old old old old old", "new old new old new old"]);
+    assert_eq!(comparison.dependencies, ["package.json", "pyproject.toml", "requirements-test.txt"]);
+    assert_eq!(comparison.edited_inline_tests, ["lib.py", "lib.rs"]);
+}
