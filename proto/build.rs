@@ -26,7 +26,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(Path::new(&out).join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     std::fs::write(Path::new(&out).join("api_services.rs"), api_services(&descriptors))?;
-    tonic_prost_build::configure().btree_map(".").bytes(".").compile_fds(descriptors)?;
+    // Few summaries have an assessment, and every one would be as large.
+    tonic_prost_build::configure()
+        .boxed(".stratavore.v1.TaskReport.assessment")
+        .btree_map(".")
+        .bytes(".")
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

@@ -55,6 +55,21 @@ pub fn resolve<'a>(
     })
 }
 
+/// Like [`resolve`], for what holds for everybody in the project.
+///
+/// # Errors
+/// Fails if neither the project nor the cluster has it.
+pub fn resolve_shared<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    name: &str,
+) -> Result<&'a ProfileRecord, Rejected> {
+    resolve(state, &Actor::System, project, name).map_err(|refusal| Rejected {
+        next: format!("create it with `stratavore profiles set NAME --project {project}`"),
+        ..refusal
+    })
+}
+
 /// A later person or project of the same name must not inherit them.
 pub(crate) fn remove_all_of(tx: &mut Tx<'_>, holder: String) {
     let profiles = tx.state().profiles_of(holder);

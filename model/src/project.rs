@@ -67,4 +67,10 @@ pub struct ProjectRecord {
     /// Whether its coding agents are told of their [`crate::session::overlap::Overlap`]s.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub tells_overlaps: bool,
+    /// Whether its sandboxed tasks get [`crate::session::assessment::Evidence`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub gathers_evidence: bool,
+    /// The profile that gives them a second opinion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reviewer: Option<String>,
 }

@@ -4,6 +4,7 @@
 //! A session outlives its runners. The runner that currently runs the session's coding agent is the session's *owner*.
 //! Each epoch appends its data to a separate journal in the store.
 
+pub mod assessment;
 pub mod checks;
 pub mod mailbox; // Messages that wait for a chat or task.
 pub mod overlap;

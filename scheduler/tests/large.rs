@@ -238,6 +238,8 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
             isolation: None,
             sandbox: None,
             tells_overlaps: None,
+            gathers_evidence: None,
+            reviewer: None,
             repository: None,
         };
         farm.lab.apply_as_admin(Command::UpdateProject(update)).unwrap();

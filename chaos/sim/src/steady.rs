@@ -409,6 +409,7 @@ impl Steady {
             | Table::Pull
             | Table::Pool
             | Table::Order
+            | Table::Outcome
             | Table::Profile => 0,
             Table::Host => HOSTS,
             Table::User => 1 + self.logins,

@@ -10,6 +10,7 @@ use crate::command::{
     VERSION_7,
 };
 use crate::event::EventKind;
+use crate::forge::outcome::{self, Measures};
 use crate::forge::{ContributionRecord, ContributionState, ContributionStatus, publishing, require_forge};
 use crate::id::{HostId, ProjectName, RunnerId};
 use crate::identity::{Actor, role};
@@ -39,6 +40,8 @@ pub struct AdvancePull {
     /// Whether its question is closed, which happens before `asks`.
     pub withdraws: bool,
     pub asks: Option<QuestionContent>,
+    /// The leader sends them from cluster version 8 on.
+    pub measures: Option<Measures>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,6 +98,10 @@ impl CommandHandler for AdvancePull {
         }
         if let Some(session) = read(tx).session(tx.state()).cloned() {
             self.apply_to_session(tx, session)?;
+        }
+        if let Some(measures) = &self.measures {
+            let contribution = read(tx);
+            outcome::record(tx, &contribution, measures);
         }
         self.emit_events(tx, &before);
         if before.state.is_open() && !self.status.state.is_open() {

@@ -84,6 +84,7 @@ impl CommandHandler for CreateProject {
         check_max_runners(max_runners)?;
         crate::quota::check_amount(crate::quota::Resource::Memory, self.max_memory_bytes)?;
         let created_at = tx.now();
+        let gathers_evidence = tx.state().is_version_at_least(crate::VERSION_8);
         let sandbox = crate::runner::sandbox::SandboxRules::of_new_project(tx.state());
         tx.put(Row::from(ProjectRecord {
             name: self.name.clone(),
@@ -94,6 +95,8 @@ impl CommandHandler for CreateProject {
             // The number of runner names generated so far.
             names_given: 0,
             tells_overlaps: false,
+            gathers_evidence,
+            reviewer: None,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,
             // The weakest isolation: runners use the same Unix user as the host agent.

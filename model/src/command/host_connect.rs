@@ -433,6 +433,8 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             created_at,
             names_given: 0,
             tells_overlaps: false,
+            gathers_evidence: false,
+            reviewer: None,
             agent: String::new(),
             served_at: crate::Millis(0),
             weight: 0,

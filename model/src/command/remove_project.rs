@@ -70,6 +70,7 @@ impl CommandHandler for RemoveProject {
         row_keys.into_iter().for_each(|key| tx.remove(key));
         crate::profile::remove_all_of(tx, holder_key(tx.actor, Some(project)));
         crate::forge::remove_forge_of(tx, project);
+        crate::forge::outcome::remove_all_of(tx, project);
         // This removes the questions that the project's coding agents have asked, and the policies that answer them
         // automatically.
         crate::inbox::remove_questions_and_policies_of(tx, project);

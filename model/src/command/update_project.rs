@@ -46,6 +46,12 @@ pub struct UpdateProject {
     /// The API refuses this before cluster version 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tells_overlaps: Option<bool>,
+    /// The API refuses this and the next before cluster version 8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gathers_evidence: Option<bool>,
+    /// An empty string clears it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reviewer: Option<String>,
 }
 
 impl CommandHandler for UpdateProject {
@@ -85,6 +91,8 @@ impl CommandHandler for UpdateProject {
         }
         self.repository.iter().for_each(|change| change.audit_arguments(audit));
         self.tells_overlaps.iter().for_each(|tells| audit.add("tell_overlaps", tells));
+        self.gathers_evidence.iter().for_each(|gathers| audit.add("evidence", gathers));
+        audit.add_quoted("second_opinion", &self.reviewer);
         audit.add_quoted("command", &self.command);
     }
 
@@ -108,6 +116,12 @@ impl CommandHandler for UpdateProject {
             project.sandbox = Some(Box::new(project.sandbox_rules().changed(change, version)?));
         }
         project.tells_overlaps = self.tells_overlaps.unwrap_or(project.tells_overlaps);
+        project.gathers_evidence = self.gathers_evidence.unwrap_or(project.gathers_evidence);
+        if let Some(name) = &self.reviewer {
+            let profile =
+                (!name.is_empty()).then(|| crate::profile::resolve_shared(tx.state(), &self.project, name));
+            project.reviewer = profile.transpose()?.map(|profile| profile.name.clone());
+        }
         if let Some(change) = &self.repository {
             let (name, url) = (&self.project, project.repository.as_ref().map(|former| &former.url));
             if tx.state().forge(name).is_some() && change.url.as_ref().is_some_and(|new| Some(new) != url) {

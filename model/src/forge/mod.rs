@@ -2,6 +2,7 @@
 //! to G7 in docs/internals/protocol.md). The leader decides what happens next, in `stratavore_contributions`.
 
 mod contribution;
+pub mod outcome;
 pub(crate) mod publishing;
 mod rules;
 

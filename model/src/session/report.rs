@@ -26,6 +26,8 @@ pub struct TaskReport {
     pub withheld_from_start: u32,
     pub by_products: u32,
     pub ignored: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub assessment: Option<Box<super::assessment::Assessment>>,
 }
 
 impl TaskReport {
@@ -34,6 +36,7 @@ impl TaskReport {
         self.answer_is_cut |= self.answer.len() > ANSWER_BYTES_MAX;
         self.answer.truncate(self.answer.floor_char_boundary(ANSWER_BYTES_MAX));
         self.problem.iter_mut().for_each(shorten);
+        self.assessment.iter_mut().for_each(|assessment| assessment.truncate());
         for list in [
             &mut self.denied,
             &mut self.left_running,

@@ -264,6 +264,10 @@ fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
     if let Some(problem) = &report.problem {
         return Some((Outcome::Failed, problem.clone()));
     }
+    // The exit code comes from inside the session, and the evidence does not.
+    if let Some(evidence) = session.evidence().filter(|evidence| evidence.change.holds == Some(false)) {
+        return Some((Outcome::ChecksFailed, evidence.change.text.clone()));
+    }
     if summary.own_changes() > 0 || summary.checkpoint.is_empty() {
         return None;
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::State;
+use crate::forge::outcome::OutcomeRecord;
 use crate::forge::{ContributionRecord, ForgeRecord};
 use crate::id::ProjectName;
 use crate::session::SessionRecord;
@@ -33,6 +34,18 @@ impl State {
     ) -> impl Iterator<Item = &'a ContributionRecord> + use<'a> {
         // `0` follows `/`.
         self.pulls.range(format!("{project}/")..format!("{project}0")).map(|(_, row)| &**row)
+    }
+
+    #[must_use]
+    pub fn outcome(&self, id: &str) -> Option<&OutcomeRecord> {
+        self.outcomes.get(id).map(|row| &**row)
+    }
+
+    pub fn outcomes_of<'a>(
+        &'a self,
+        project: &ProjectName,
+    ) -> impl Iterator<Item = &'a Arc<OutcomeRecord>> + use<'a> {
+        self.outcomes.range(format!("{project}/")..format!("{project}0")).map(|(_, row)| row)
     }
 
     #[must_use]

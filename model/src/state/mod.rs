@@ -85,6 +85,7 @@ pub struct State {
     orders: BTreeMap<TokenId, Arc<crate::pool::OrderRecord>>,
     /// Keyed by holder and name.
     profiles: BTreeMap<(String, String), Arc<crate::profile::ProfileRecord>>,
+    outcomes: BTreeMap<String, Arc<crate::forge::outcome::OutcomeRecord>>,
     /// People's destinations for notifications.
     channels: BTreeMap<String, Arc<ChannelRecord>>,
     /// Lookup tables and totals that are derived from the rows.
@@ -141,6 +142,7 @@ impl State {
             .chain(self.pools.values().map(|row| Row::Pool(row.clone())))
             .chain(self.orders.values().map(|row| Row::Order(row.clone())))
             .chain(self.profiles.values().map(|row| Row::Profile(row.clone())))
+            .chain(self.outcomes.values().map(|row| Row::Outcome(row.clone())))
     }
 
     /// The digest of all rows (rule P24 in docs/internals/protocol.md). Equal states have equal digests.

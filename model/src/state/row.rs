@@ -9,6 +9,7 @@ use crate::apply::dedup::DedupRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::event::SegmentRecord;
 use crate::event::history::ExportRecord;
+use crate::forge::outcome::OutcomeRecord;
 use crate::forge::{ContributionRecord, ForgeRecord};
 use crate::host::HostRecord;
 use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, TokenId, UserName};
@@ -68,11 +69,13 @@ pub enum Table {
     /// The machines of pools.
     Order = 133,
     Profile = 170,
+    /// What has become of each pull.
+    Outcome = 171,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -98,6 +101,7 @@ impl Table {
         Self::Pool,
         Self::Order,
         Self::Profile,
+        Self::Outcome,
     ];
 
     /// The number under which this table is stored.
@@ -146,6 +150,7 @@ pub enum RowKey {
     Order(TokenId),
     /// Its holder and its name.
     Profile(String, String),
+    Outcome(String),
 }
 
 impl RowKey {
@@ -178,6 +183,7 @@ impl RowKey {
             Self::Pool(_) => Table::Pool,
             Self::Order(_) => Table::Order,
             Self::Profile(..) => Table::Profile,
+            Self::Outcome(_) => Table::Outcome,
         }
     }
 
@@ -195,7 +201,7 @@ impl RowKey {
                 format!("{holder}\0{name}").into_bytes()
             }
             Self::Spending(key) => key.as_bytes().to_vec(),
-            Self::Channel(id) | Self::Pull(id) => id.clone().into_bytes(),
+            Self::Channel(id) | Self::Pull(id) | Self::Outcome(id) => id.clone().into_bytes(),
             Self::Key(spki) => spki.to_vec(),
             Self::Pool(name) => name.as_str().as_bytes().to_vec(),
             Self::Token(id) | Self::Order(id) => id.as_str().as_bytes().to_vec(),
@@ -244,6 +250,7 @@ pub enum Row {
     Pool(Arc<PoolRecord>),
     Order(Arc<OrderRecord>),
     Profile(Arc<ProfileRecord>),
+    Outcome(Arc<OutcomeRecord>),
 }
 
 impl Row {
@@ -272,6 +279,7 @@ impl Row {
             Self::Policy(row) => RowKey::Policy(row.id.clone()),
             Self::Mailbox(row) => RowKey::Mailbox(row.session),
             Self::Forge(row) => RowKey::Forge(row.project.clone()),
+            Self::Outcome(row) => RowKey::Outcome(row.id.clone()),
             Self::Pull(row) => RowKey::Pull(row.id.clone()),
             Self::Pool(row) => RowKey::Pool(row.name.clone()),
             Self::Order(row) => RowKey::Order(row.id),
@@ -317,4 +325,5 @@ from_record! {
     Pool PoolRecord,
     Order OrderRecord,
     Profile ProfileRecord,
+    Outcome OutcomeRecord,
 }

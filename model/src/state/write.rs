@@ -51,6 +51,7 @@ impl State {
             Row::History(row) => self.history.replace(row).map(Row::History),
             Row::Session(row) => self.sessions.insert(row.id, row).map(Row::Session),
             Row::Spending(row) => self.spending.insert(row.key(), row).map(Row::Spending),
+            Row::Outcome(row) => self.outcomes.insert(row.id.clone(), row).map(Row::Outcome),
             Row::Profile(row) => {
                 self.profiles.insert((row.holder.clone(), row.name.clone()), row).map(Row::Profile)
             }
@@ -95,6 +96,7 @@ impl State {
             RowKey::Segment(first) => self.segments.remove(first).map(Row::Segment),
             RowKey::History => self.history.take().map(Row::History),
             RowKey::Session(id) => self.sessions.remove(id).map(Row::Session),
+            RowKey::Outcome(id) => self.outcomes.remove(id).map(Row::Outcome),
             RowKey::Profile(holder, name) => {
                 self.profiles.remove(&(holder.clone(), name.clone())).map(Row::Profile)
             }
@@ -133,6 +135,7 @@ impl State {
             RowKey::Segment(first) => self.segments.get(first).copied().map(Row::Segment),
             RowKey::History => self.history.clone().map(Row::History),
             RowKey::Session(id) => self.sessions.get(id).cloned().map(Row::Session),
+            RowKey::Outcome(id) => self.outcomes.get(id).cloned().map(Row::Outcome),
             RowKey::Profile(holder, name) => {
                 self.profiles.get(&(holder.clone(), name.clone())).cloned().map(Row::Profile)
             }
@@ -205,6 +208,7 @@ impl State {
             | Row::Order(_)
             | Row::Project(_)
             | Row::Profile(_)
+            | Row::Outcome(_)
             | Row::Secret(_)
             | Row::History(_) => {}
         }

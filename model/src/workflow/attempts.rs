@@ -63,7 +63,7 @@ pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
     let is_due = |best: &&SessionRecord| match rule {
         _ if attempts.iter().any(|attempt| attempt.is_chosen()) => false,
         // Emptying a test is the fastest way to pass it.
-        Some(ChoiceRule::First) => have_all_ended || best.edited_tests().is_empty(),
+        Some(ChoiceRule::First) => have_all_ended || !Rank::of(best).is_doubtful(),
         Some(ChoiceRule::Best) => have_all_ended,
         Some(ChoiceRule::Manual) | None => false,
     };
@@ -80,9 +80,15 @@ pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
 /// The lowest wins. The fields are in the order of their weight.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// By its evidence.
+    fails_old_tests: bool,
     has_edited_tests: bool,
     /// Checks that pass without any change say little about an attempt.
     has_changed_nothing: bool,
+    /// No evidence says that it passes in a fresh sandbox.
+    is_unconfirmed: bool,
+    /// No evidence says that a test notices its change.
+    is_unnoticed: bool,
     /// Without those that only add tests.
     files: u32,
     lacks_new_tests: bool,
@@ -90,11 +96,19 @@ struct Rank {
 }
 
 impl Rank {
+    const fn is_doubtful(&self) -> bool {
+        self.fails_old_tests || self.has_edited_tests
+    }
+
     fn of(attempt: &SessionRecord) -> Self {
         let summary = &attempt.summary;
         let added_tests = summary.report.as_ref().map_or(0, |report| report.added_tests);
         let files = summary.own_changes().saturating_sub(added_tests);
+        let evidence = attempt.evidence();
         Self {
+            fails_old_tests: evidence.is_some_and(|evidence| evidence.old_tests.holds == Some(false)),
+            is_unconfirmed: evidence.is_none_or(|evidence| evidence.change.holds != Some(true)),
+            is_unnoticed: evidence.is_none_or(|evidence| evidence.new_tests.holds != Some(true)),
             has_edited_tests: !attempt.edited_tests().is_empty(),
             has_changed_nothing: files == 0,
             files,

@@ -201,6 +201,8 @@ impl Lab {
             isolation: None,
             sandbox: None,
             tells_overlaps: None,
+            gathers_evidence: None,
+            reviewer: None,
             repository: Some(Box::new(change)),
         }))
     }

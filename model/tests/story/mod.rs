@@ -80,6 +80,7 @@ pub(crate) fn version_8() -> Lab {
     let mut lab = version_7();
     upgrade(&mut lab, 8);
     workflows::results(&mut lab);
+    pulls::outcome(&mut lab);
     lab
 }
 

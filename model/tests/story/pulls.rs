@@ -4,6 +4,7 @@ use stratavore_model::command::{
     AdvancePull, ConnectForge, DisconnectForge, PublishSession, PullLaunch, PullMessage, RecordOverlaps,
     RecordPoll,
 };
+use stratavore_model::forge::outcome::Measures;
 use stratavore_model::forge::{ContributionState, ContributionStatus, ForgeLogin, ForgeRules, Publishing};
 use stratavore_model::inbox::QuestionContent;
 use stratavore_model::session::overlap::Overlap;
@@ -43,6 +44,7 @@ fn step(lab: &Lab, state: ContributionState) -> AdvancePull {
         stops: false,
         withdraws: false,
         asks: None,
+        measures: None,
     }
 }
 
@@ -95,6 +97,26 @@ pub(super) fn life(lab: &mut Lab) {
     assert_eq!(lab.events_of(EventKind::ForgeFailed), 1);
     lab.apply_as_admin(Command::DisconnectForge(DisconnectForge { project })).unwrap();
     assert!(lab.state.contribution(ID).is_none() && !lab.state.question(&question).unwrap().is_open());
+    assert!(lab.state.outcome(ID).is_none(), "version 7 has no such rows");
     connect(lab);
     lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
+}
+
+pub(super) fn outcome(lab: &mut Lab) {
+    let project = step(lab, ContributionState::Working).project;
+    for (state, number, tokens) in [
+        (ContributionState::Working, 0, 1),
+        (ContributionState::Ready, 2, 5),
+        (ContributionState::Merged, 2, 7),
+    ] {
+        let measures =
+            Measures { tokens, micro_usd: 3, has_persons_commit: true, stuck_causes: vec!["ci".into()] };
+        let mut step = AdvancePull { measures: Some(measures), ..step(lab, state) };
+        step.status.number = number;
+        lab.apply_as_system(Command::AdvancePull(Box::new(step))).unwrap();
+    }
+    lab.apply_as_admin(Command::DisconnectForge(DisconnectForge { project })).unwrap();
+    let outcome = lab.state.outcome(ID).expect("it outlives the contribution");
+    assert_eq!((outcome.state, outcome.measures.tokens), (ContributionState::Merged, 7));
+    assert!(outcome.review_wait_ms().is_some());
 }

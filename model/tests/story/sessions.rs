@@ -102,6 +102,8 @@ fn projects(lab: &mut Lab) {
         isolation: None,
         sandbox: None,
         tells_overlaps: None,
+        gathers_evidence: None,
+        reviewer: None,
         repository: None,
     }))
     .unwrap();

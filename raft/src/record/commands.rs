@@ -37,7 +37,7 @@ commands! {
     CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone, repository }
     SetQuota { project, max_runners }
     SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured }
-    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository, tells_overlaps }
+    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer }
     RemoveProject { project }
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }
@@ -118,7 +118,7 @@ commands! {
     DisconnectForge { project }
     RecordPoll { project, cursor, problem, is_alarm, is_poke }
     PublishSession { session }
-    AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks }
+    AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks, measures }
     RecordOverlaps { session, overlaps }
     Preempt { runner, host, victims }
     DeleteSession { session }

@@ -40,3 +40,8 @@ message!(checks::Checks as Checks { commands, rounds });
 message!(checks::CheckReport as CheckReport { state, round, results });
 message!(checks::CheckResult as CheckResult { command, failure, fails_on_base });
 message!(overlap::Overlap as Overlap { other, files, more_files });
+message!(forge::outcome::Measures as Measures { tokens, micro_usd, has_persons_commit, stuck_causes });
+message!(forge::outcome::OutcomeRecord as OutcomeRow {
+    id, project, profile, model, state, is_opened, is_timed, began_at: began_at_ms, ready_at: ready_at_ms,
+    reviewed_at: reviewed_at_ms, measures
+});

@@ -25,7 +25,8 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox, Forge, Pull, Pool, Order, Profile
+        Secret, Schedule, Spending, Question, Policy, Channel, Mailbox, Forge, Pull, Pool, Order, Profile,
+        Outcome
     ]
 );
 
@@ -69,7 +70,7 @@ message!(model::inbox::PolicyRecord as PolicyRow {
 });
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
-    max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository, tells_overlaps
+    max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer
 });
 
 // `covered` lists the runners that a fence has declared dead.

@@ -1,6 +1,7 @@
 //! How a session's mode and a task's result are stored.
 
 use stratavore_model::session::Mode;
+use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
 use stratavore_model::session::report::TaskReport;
 use stratavore_model::session::result::{Acceptance, Outcome, TaskResult};
 use stratavore_proto::raft as pb;
@@ -16,7 +17,11 @@ scalar!(Outcome as String: |outcome: &Self| outcome.as_str().to_owned(), |word: 
 });
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
-    withheld_from_start, by_products, ignored
+    withheld_from_start, by_products, ignored, assessment
 });
+message!(Assessment as Assessment { commit, base, evidence, opinion });
+message!(Evidence as Evidence { change, new_tests, old_tests });
+message!(Conclusion as Conclusion { holds, text, output });
+message!(Opinion as Opinion { profile, findings, problem, rounds });
 message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptance });
 message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });

@@ -51,6 +51,8 @@ pub(super) fn project_row() -> Row {
         created_at: Millis(2),
         names_given: 3,
         tells_overlaps: true,
+        gathers_evidence: true,
+        reviewer: Some("reviewer".into()),
         agent: String::new(),
         weight: 4,
         isolation: stratavore_model::Isolation::User,

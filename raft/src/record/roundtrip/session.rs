@@ -127,14 +127,28 @@ fn mailbox() -> model::session::mailbox::Mailbox {
     mailbox
 }
 
-/// A session, its mailbox, a secret and a profile as rows.
-pub(super) fn sample_rows() -> [Row; 4] {
+/// A session, its mailbox, a secret, a profile and an outcome as rows.
+pub(super) fn sample_rows() -> [Row; 5] {
     let (holder, name, description) = ("h".into(), "n".into(), "d".into());
     let (options, set_by, set_at) = (SecretBytes::new(vec![2]), Actor::System, Millis(4));
     let secret_value = SecretBytes::new(vec![1]);
     [
         session_record().into(),
         mailbox().into(),
+        model::forge::outcome::OutcomeRecord {
+            id: "web/1".into(),
+            project: "web".parse().unwrap(),
+            profile: None,
+            model: Some("m".into()),
+            state: model::forge::ContributionState::Merged,
+            is_opened: true,
+            is_timed: true,
+            began_at: Millis(1),
+            ready_at: Some(Millis(2)),
+            reviewed_at: None,
+            measures: Default::default(),
+        }
+        .into(),
         model::profile::ProfileRecord { holder, name, description, options, set_by, set_at }.into(),
         SecretRecord {
             holder: "h".into(),
