@@ -103,7 +103,7 @@ const EDGES: [(&str, &[&str]); 26] = [
 
 /// The modules of `node`, from the bottom up. A module uses only those before it.
 const NODE_LAYERS: [&str; 6] = [
-    "limits tasks exit pace paged changes convert time_zone cron propose term config spending error persons forges data_dir storage",
+    "limits tasks exit pace paged outcomes changes convert time_zone cron propose term config spending error persons forges data_dir storage",
     "hub identity listen peer address hosts health project_file join",
     "backups history notify sessions contributions leader link",
     "api",

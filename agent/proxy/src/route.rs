@@ -319,6 +319,13 @@ impl Route {
         !self.endpoints.is_empty()
     }
 
+    /// Whether a further coding agent of the runner would send its requests through the proxy. `None` is one that takes any provider.
+    pub fn counts(&self, provider: Option<Provider>) -> bool {
+        !self.uses_cloud
+            && provider
+                .map_or_else(|| self.is_proxied(), |provider| self.endpoints.contains_key(provider.name))
+    }
+
     /// Whether the coding agent's own requests are known to go past the proxy.
     pub(crate) fn is_bypassed(&self) -> bool {
         self.uses_cloud || !(self.provider.is_empty() || self.endpoints.contains_key(&self.provider))

@@ -57,6 +57,12 @@ pub(crate) fn for_outside(env: Vec<v1::EnvVar>, config: &AgentSection) -> Vec<v1
     all.map(|(name, value)| v1::EnvVar { name, value }).collect()
 }
 
+pub(super) fn of_this_process() -> Variables {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect()
+}
+
 /// The value that the launch has given to a variable.
 pub(super) fn given(name: &str) -> Option<String> {
     std::env::var(format!("{PREFIX}{name}")).ok().filter(|value| !value.is_empty())

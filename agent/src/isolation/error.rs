@@ -54,6 +54,11 @@ pub enum Error {
     Delivery(String),
     #[error("the environment is not kept, because {0}")]
     NotKept(String),
+
+    #[error("the fresh sandbox has ended without a result")]
+    NoResult,
+    #[error("the fresh sandbox has not ended within {0}")]
+    Overdue(humantime::Duration),
 }
 
 impl Error {
@@ -63,6 +68,7 @@ impl Error {
         let registry_of = |image: &str| image.split('/').next().unwrap_or_default().to_owned();
         match self {
             Self::Io(_) | Self::Docker(_) | Self::Bubblewrap { .. } | Self::Commit(_) | Self::Cache(_) => "stratavore doctor".into(),
+            Self::NoResult | Self::Overdue(_) => "stratavore logs".into(),
             Self::Runtime { .. } => "check the image, and run `stratavore doctor`".into(),
             Self::Delivery(_) => "make room on the host, and resume the session".into(),
             Self::User { .. } => "name a user of the image as `remoteUser` in devcontainer.json".into(),

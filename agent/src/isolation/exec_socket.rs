@@ -62,14 +62,12 @@ pub(super) fn start_program(
 ) -> io::Result<()> {
     let stdio = [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()];
     context.sandbox.bubblewrap.uid.map_or(Ok(()), |uid| crate::machine::user::chown_stdio(&stdio, uid))?;
-    let outside = std::env::vars_os()
-        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-        .collect();
+
     let tree = workspace(&context.project);
     // That of a devcontainer.
     let folder = defaults.get("PWD").filter(|_| context.subdirectory.is_empty()).map(Into::into);
     let dirs = folder.into_iter().chain([tree.join(&context.subdirectory), tree]).collect();
-    let env = environment::for_inside(&outside, defaults, &context.sandbox);
+    let env = environment::for_inside(&environment::of_this_process(), defaults, &context.sandbox);
     wire::send(connection, &Request::Run(Run { command, env, dirs, is_root: false }), &stdio)
 }
 

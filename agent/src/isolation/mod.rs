@@ -24,6 +24,7 @@ pub mod docker;
 pub(crate) mod environment;
 mod error;
 pub(crate) mod exec_socket;
+pub(crate) mod fresh;
 pub(crate) mod images;
 pub mod init;
 mod mounts;

@@ -13,11 +13,12 @@
 //! stays/EPOCH.run/              a [`RunDir`]
 //!     shown/                    /run/stratavore, read-only
 //!     tmp/, var-tmp/            /tmp, /var/tmp
+//!     trials/ID/                the files of a fresh sandbox, laid out like those of a session
 //!     door.sock, rules.json, report.json
 //! ```
 
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
@@ -37,7 +38,7 @@ pub(super) const WORKSPACE: &str = "/workspace";
 /// A link to [`REAL_HOME`].
 pub(super) const HOME: &str = "/home/agent";
 pub(super) const REAL_HOME: &str = "/workspace/.home";
-pub(super) const SHOWN: &str = "/run/stratavore";
+pub(crate) const SHOWN: &str = "/run/stratavore";
 /// Has this program, the command line and the host's coding agents.
 pub(super) const BIN: &str = "/run/stratavore/bin";
 pub(super) const OWN_PROGRAM: &str = "/run/stratavore/bin/stratavore-agent";
@@ -140,7 +141,7 @@ impl RunDir {
         Self(plan.with_extension("run"))
     }
 
-    pub(super) fn shown(&self) -> PathBuf {
+    pub(crate) fn shown(&self) -> PathBuf {
         self.0.join("shown")
     }
 
@@ -161,9 +162,14 @@ impl RunDir {
         self.0.join("features")
     }
 
+    /// Has the files of the run's fresh sandboxes, and what its warden is to do in them.
+    pub(crate) fn trials(&self) -> PathBuf {
+        self.0.join("trials")
+    }
+
     /// Removes what only a running sandbox needs. The rest serves `exec` after its end.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        [self.tmp(), self.var_tmp(), self.shown(), self.layers(), self.features()]
+        [self.tmp(), self.var_tmp(), self.shown(), self.layers(), self.features(), self.trials()]
             .iter()
             .try_for_each(|dir| force_remove_dir(dir))
     }
@@ -182,7 +188,7 @@ impl RunDir {
     }
 
     /// Writes a file that can be read inside, whatever the umask is.
-    pub(super) fn show_file(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
+    pub(crate) fn show_file(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
         let path = self.shown().join(name);
         fs::write(&path, content)?;
         fs::set_permissions(path, Permissions::from_mode(0o644))
@@ -197,6 +203,15 @@ impl RunDir {
         let dir = File::open(&self.0)?;
         work(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()))
     }
+}
+
+/// Reads the JSON that a sandbox has left in its coding agent's home. A program there could have put a link or pipe in its place.
+pub(super) fn read_left_file<T: serde::de::DeserializeOwned>(files: &Path, name: &str) -> Option<T> {
+    use rustix::fs::{Mode, OFlags};
+    const BYTES_MAX: u64 = 64 << 20;
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(files.join("agent").join(name), flags, Mode::empty()).ok()?);
+    serde_json::from_reader(io::BufReader::new(file.take(BYTES_MAX))).ok()
 }
 
 pub(super) fn create_dir_with_mode(dir: &Path, mode: u32) -> io::Result<()> {

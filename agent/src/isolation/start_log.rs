@@ -52,6 +52,8 @@ pub(crate) struct StartLog {
     pub(crate) notes: Vec<String>,
     /// The notes that the model needs too.
     pub(crate) warnings: Vec<String>,
+    /// The first of them that is about a failed setup.
+    pub(crate) setup_failure: Option<String>,
     /// The program has been started.
     pub(crate) is_complete: bool,
     #[serde(skip)]

@@ -25,6 +25,7 @@ use super::description::Description;
 use super::devcontainer::DevContainer;
 use super::docker::Engine;
 use super::environment::{self, Variables};
+use super::fresh::FreshSandboxes;
 use super::images::Images;
 use super::runtime::Container;
 use super::sandbox::{OWN_PROGRAM, SHOWN, workspace};
@@ -41,8 +42,14 @@ const WORKTREES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What runs in a sandbox.
 pub(crate) enum Program<'a> {
-    /// A session's entry point. The function returns the plan for inside.
-    Session(StartLog, &'a dyn Fn(Steps, StartLog) -> Vec<u8>),
+    /// A session's entry point.
+    Session {
+        log: StartLog,
+        /// Returns the plan for inside.
+        plan: &'a dyn Fn(Steps, StartLog) -> Vec<u8>,
+        /// Is called just before the entry point starts.
+        on_start: &'a dyn Fn(FreshSandboxes) -> io::Result<()>,
+    },
     Command(Vec<String>),
 }
 
@@ -57,14 +64,15 @@ pub(crate) fn run(
     // Early, so that `exec` waits for an image instead of finding no sandbox.
     let exec_listener = context.run.with_socket(exec_socket::SOCKET, UnixListener::bind)?;
     let mut log = match &program {
-        Program::Session(log, _) => log.clone().kept_in(&context.run.0),
+        Program::Session { log, .. } => log.clone().kept_in(&context.run.0),
         Program::Command(_) => StartLog::default(),
     };
     let mut kept = warden.images().map(|images| Kept::open(images, &context.session)).transpose()?;
-    let (started, file, mut steps) =
-        warden.open(mounts, kept.as_mut(), &mut log).inspect_err(|_| warden.close_egress())?;
+    let file = warden.images().map(|images| log.time(Phase::Image, |log| warden.provide_image(&images, log)));
+    let file = file.transpose().inspect_err(|_| warden.close_egress())?.unwrap_or_default();
+    let (started, steps) =
+        warden.open(&file, mounts, kept.as_mut(), &mut log).inspect_err(|_| warden.close_egress())?;
     let defaults = log.time(Phase::Sandbox, |log| warden.begin(&started, &file, log));
-    steps.sidecars = file.sidecars.map(|sidecars| sidecars.services());
     let services = Vec::from_iter(
         steps.sidecars.iter().chain(&context.recipe.settings.services).filter(|_| steps.has_docker).cloned(),
     );
@@ -78,18 +86,16 @@ pub(crate) fn run(
             }
             command
         }
-        Program::Session(..) if !started.ready.has_shell => {
+        Program::Session { .. } if !started.ready.has_shell => {
             started.finish();
             return Err(Error::NoShell);
         }
-        Program::Session(_, plan) => {
-            steps.commands.extend(file.start_commands);
+        Program::Session { plan, on_start, .. } => {
             if !services.is_empty()
                 && let Ok(marker) = File::create_new(context.run.tmp().join(exec_socket::STARTING_FILE))
             {
                 std::os::unix::fs::fchown(marker, context.sandbox.bubblewrap.uid, None)?;
             }
-            steps.subdirectory = file.folder.and_then(|folder| folder.subdirectory);
             if let Some(problem) = &started.ready.home_problem {
                 log.warn(format!(
                     "tools can be missing, because the session's directories cannot be prepared: {problem}"
@@ -97,8 +103,8 @@ pub(crate) fn run(
             }
             warden.lost_worktrees(&started).into_iter().for_each(|text| log.warn(text));
             print_notes(&started.ready);
-            context.run.show_file("plan.json", plan(steps, log))?;
-            vec![OWN_PROGRAM.into(), SESSION.into(), format!("{SHOWN}/plan.json")]
+            on_start(FreshSandboxes::beside(&warden, file))?;
+            show_plan(context, plan(steps, log))?
         }
     };
     let exit = warden.watch(&started, exec_listener, command, defaults);
@@ -120,6 +126,12 @@ pub(crate) fn run(
             Ok(ExitCode::FAILURE)
         }
     }
+}
+
+/// Returns the command that carries the plan out.
+pub(super) fn show_plan(context: &SandboxContext, plan: Vec<u8>) -> io::Result<Vec<String>> {
+    context.run.show_file("plan.json", plan)?;
+    Ok(vec![OWN_PROGRAM.into(), SESSION.into(), format!("{SHOWN}/plan.json")])
 }
 
 /// Only provides the image and the environment.
@@ -155,7 +167,7 @@ pub(super) struct Warden<'a> {
     pub(super) egress: Arc<Egress>,
     pub(super) toolchains: Arc<Toolchains>,
     /// Runs the proxy and the bridges.
-    tasks: tokio::runtime::Handle,
+    pub(super) tasks: tokio::runtime::Handle,
 }
 
 impl<'a> Warden<'a> {
@@ -200,26 +212,25 @@ impl<'a> Warden<'a> {
         })
     }
 
-    /// Provides the image and the environment, and starts the sandbox with them.
-    fn open(
+    /// Provides the environment, and starts the sandbox with it.
+    pub(super) fn open(
         &self,
+        file: &DevContainer,
         mut mounts: Vec<Mount>,
         mut kept: Option<&mut Kept>,
         log: &mut StartLog,
-    ) -> Result<(Started, DevContainer, Steps), Error> {
-        let file = self.images().map(|images| log.time(Phase::Image, |log| self.provide_image(&images, log)));
-        let file = file.transpose()?.unwrap_or_default();
-        let mut provided = self.provide_environment(&file, log)?;
+    ) -> Result<(Started, Steps), Error> {
+        let mut provided = self.provide_environment(file, log)?;
         mounts.extend(provided.mount.take());
         if let Some(kept) = &mut kept {
             provided.image = log.time(Phase::Image, |log| kept.image_for(&provided.image, log));
         }
         let started = log.time(Phase::Sandbox, |log| {
-            match self.start_sandbox(&provided, &file, &mounts, kept.as_deref_mut()) {
+            match self.start_sandbox(&provided, file, &mounts, kept.as_deref_mut()) {
                 // Whether overlays work depends on the kernel, the file system and the runtime.
                 Err(why) if !provided.layers.is_empty() => {
                     provided.layers.clear();
-                    let started = self.start_sandbox(&provided, &file, &mounts, kept)?;
+                    let started = self.start_sandbox(&provided, file, &mounts, kept)?;
                     log.note(format!("the environment is copied, since overlays fail here: {why}"));
                     self.context.give_up_layers(&mut provided, log)?;
                     Ok(started)
@@ -237,18 +248,19 @@ impl<'a> Warden<'a> {
             toolchains: &self.toolchains,
             is_redirected: started.is_redirected,
             layers: provided.layers.into_iter().map(|layer| layer.to).collect(),
-            file: &file,
+            file,
             account: started.ready.account.as_ref(),
             services: self.context.recipe.settings.services.as_ref(),
         };
         let description = description.text();
         Ok((
             started,
-            file,
             Steps {
                 has_docker: self.context.sandbox.docker.is_some(),
                 description: Some(description),
-                ..provided.steps
+                sidecars: file.sidecars.as_ref().map(|sidecars| sidecars.services()),
+                subdirectory: file.folder.as_ref().and_then(|folder| folder.subdirectory.clone()),
+                commands: [provided.steps.commands, file.start_commands.clone()].concat(),
             },
         ))
     }

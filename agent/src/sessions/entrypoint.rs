@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::fs::{Access, Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use stratavore_adapter::Kind;
+use stratavore_adapter::{Kind, Start};
 use stratavore_checkpoint::ProgressReport;
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_settings::dirs::CURRENT_EXE;
@@ -25,7 +25,7 @@ use stratavore_settings::dirs::CURRENT_EXE;
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
 use super::start_log::{Phase, StartLog};
-use super::work::{Compose, Steward, strays};
+use super::work::{Compose, Purpose, Steward, Work, strays};
 use crate::isolation::SESSION;
 use crate::isolation::exec_socket::STARTING_FILE;
 use crate::isolation::setup::run_command;
@@ -134,6 +134,7 @@ fn run_plan(
         .map(|command| (command, "the `workspace.refresh` command in .stratavore.yaml"));
     let set_up = |log: &mut StartLog, (command, source): (&String, &str)| {
         if let Err(what) = log.time(Phase::Setup, |_| run_command(command, recipe.timeout())) {
+            log.setup_failure.get_or_insert_with(|| format!("{source} {what}"));
             log.warn(format!("{source} {what}; the session starts anyway, with what it has done so far"));
         }
     };
@@ -177,10 +178,23 @@ fn run_plan(
     untracked.iter().for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
     steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
+    if work.purpose == Purpose::Checks {
+        return steward.run_trial(log.setup_failure).map(ExitCode::from).map_err(|error| error.to_string());
+    }
     work.add_notices(&mut start);
     log.complete(&mut start);
-    let of_work = work.describe_checks().into_iter().chain(work.describe_publishing(&tree));
-    let descriptions = Vec::from_iter(steps.description.into_iter().chain(of_work));
+    run_program(steward, &work, start, steps.description)
+}
+
+/// `description` is that of the sandbox.
+fn run_program(
+    steward: Steward<'_>,
+    work: &Work,
+    mut start: Start,
+    description: Option<String>,
+) -> Result<ExitCode, String> {
+    let of_work = work.describe_checks().into_iter().chain(work.describe_publishing(&start.tree));
+    let descriptions = Vec::from_iter(description.into_iter().chain(of_work));
     if !descriptions.is_empty() {
         start.add_instructions(&descriptions.join("\n"));
     }
@@ -191,7 +205,8 @@ fn run_plan(
     }
     // A session of `Kind::Command` runs a plain command instead of a coding agent, so it needs no hook.
     start.hook = (start.kind != Kind::Command).then(hook_program_path).flatten();
-    steward.run(start).map(ExitCode::from).map_err(|error| error.to_string())
+    let code = if work.purpose == Purpose::Review { steward.run_review(start) } else { steward.run(start) };
+    code.map(ExitCode::from).map_err(|error| error.to_string())
 }
 
 fn name_lost_variables() {

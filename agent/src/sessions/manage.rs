@@ -88,8 +88,9 @@ async fn prepare_and_run(
             sessions.active_runs.lock().remove(&session_dir.session);
         };
         let serve_egress = Box::pin(super::egress::serve(&run, &ended));
-        (plan.stored, (), ()) =
-            tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions, serve_egress);
+        let assess = Box::pin(super::assessment::serve(&run, &ended));
+        (plan.stored, (), (), ()) =
+            tokio::join!(Box::pin(run.carry_out(&ended)), forward_questions, serve_egress, assess);
         sessions.keep_container(&session_dir.session, &plan).await;
         if let Some(run_dir) = run.run_dir() {
             sessions.run_tree_job(move || Ok(run_dir.clear()?)).await.ok();

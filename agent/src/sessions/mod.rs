@@ -9,6 +9,7 @@
 //! runner behaves like any other: it shows its progress, it can be stopped, and it can be killed if the host loses contact with
 //! the cluster.
 
+mod assessment;
 mod checkpoints;
 mod container_files;
 pub mod core;
@@ -226,6 +227,7 @@ impl Sessions {
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
     ) -> Result<Option<u32>, Error> {
+        let assessing = work::Assessing::of(start);
         let sandbox = self.take_sandbox(start)?;
         let is_sandboxed = sandbox.is_some();
         // A sandbox keeps people apart by itself.
@@ -234,7 +236,7 @@ impl Sessions {
         // Both arms call `point_at_proxy`, the first through `begin_run`. If the runner uses this host's model proxy, that call
         // replaces the real API keys with encrypted ones, so that model requests must go through the proxy.
         match start.session.clone() {
-            Some(spec) => self.begin_run(key, start, &spec, account.as_ref(), sandbox).await?,
+            Some(spec) => self.begin_run(key, start, &spec, account.as_ref(), sandbox, assessing).await?,
             None => drop(self.point_at_proxy(key, start, account.as_ref(), None).await?),
         }
         let uid = account.as_ref().map(|account| account.uid);
@@ -261,6 +263,7 @@ impl Sessions {
         spec: &v1::SessionSpec,
         account: Option<&Account>,
         sandbox: Option<(Sandbox, bool)>,
+        assessing: work::Assessing,
     ) -> Result<(), Error> {
         let session_dir = SessionDir::new(self.registry.data_dir(), &spec.id)?.for_account(account);
         // An epoch has two parts: a Raft log index, and the cluster's incarnation. The store needs both parts packed into one
@@ -273,6 +276,7 @@ impl Sessions {
             (start.unattended, start.lacks_web_tools, start.has_egress_list) =
                 (unattended, !sandbox.allows_web_tools, !sandbox.is_network_open);
             plan.sandbox = Some(sandbox);
+            plan.work.assessing = assessing;
         }
         let release_new_ports = |_: &Error| {
             if is_new_run {

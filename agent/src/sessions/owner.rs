@@ -25,13 +25,14 @@ use stratavore_adapter::mail::{self, Handed, Outbox};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{
-    Baseline, CheckSettings, Checkpoint, CheckpointRequest, Conflict, History, MergePlan, Merged,
-    NewCheckpoint, Pack, PackDir, RemoteBranch, Settings, SharedHistory, TestChanges, Vault,
+    Baseline, CheckSettings, Checkpoint, CheckpointRequest, Comparison, Conflict, History, MergePlan, Merged,
+    NewCheckpoint, Pack, PackDir, RemoteBranch, Settings, SharedHistory, Sides, TestChanges, Vault,
 };
 use stratavore_journal::Terms;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::Error;
+use super::assessment::{TreeSource, compare, write_trial_tree};
 use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
@@ -126,6 +127,8 @@ jobs! {
     LONG_TIMEOUT baseline(tree: PathBuf, inherited: Option<String>) -> Baseline;
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
     LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings, by_products: Vec<String>) -> TestChanges;
+    LONG_TIMEOUT compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Comparison;
+    LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: PathBuf, shared: SharedHistory) -> ();
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }

@@ -98,7 +98,7 @@ pub(super) fn remove_ended_routes(dir: &Dir) -> bool {
 }
 
 /// The provider that this kind of coding agent is known to use.
-fn provider(kind: Kind) -> Option<Provider> {
+pub(super) fn provider(kind: Kind) -> Option<Provider> {
     Provider::named(kind.coding_agent()?.provider?)
 }
 

@@ -11,7 +11,9 @@ use super::{Error, Owner, Sessions};
 use crate::isolation::container::kept::Kept;
 use crate::isolation::images::Images;
 use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
+use crate::isolation::setup::Steps;
 use crate::isolation::setup::reads::Fingerprints;
+use crate::isolation::start_log::StartLog;
 use crate::isolation::warden::{self, Program};
 use crate::isolation::{FileWorker, SandboxContext, exec_socket};
 
@@ -133,7 +135,7 @@ impl SessionFiles {
     }
 
     /// Its worker ends with it, and so does not stay for the whole run.
-    fn owner(&self) -> Owner {
+    pub(super) fn owner(&self) -> Owner {
         Owner::for_sandbox(self.0.sandbox.bubblewrap.clone(), self.0.files.clone(), self.0.project.clone())
     }
 }
@@ -208,16 +210,26 @@ fn context(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> SandboxContext {
     }
 }
 
-/// Runs the session's entry point again, inside, with a plan that has the paths there.
-pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> ExitCode {
-    let plan_inside = |steps, start_log| {
+impl RunPlan {
+    /// The plan with the paths inside a sandbox, as JSON.
+    pub(super) fn for_inside(&self, steps: Steps, start_log: StartLog) -> Vec<u8> {
         let mut plan =
-            RunPlan { sandbox: None, workdir: PathBuf::new(), setup: None, steps, start_log, ..plan.clone() };
-        (plan.start.tree, plan.start.dir) = (workspace(&plan.project), AGENT_HOME.into());
+            Self { sandbox: None, workdir: PathBuf::new(), setup: None, steps, start_log, ..self.clone() };
+        plan.start.tree = workspace(&plan.project);
+        plan.start.dir = AGENT_HOME.into();
         serde_json::to_vec(&plan).unwrap_or_default()
+    }
+}
+
+/// Runs the session's entry point again, inside.
+pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> ExitCode {
+    let program = Program::Session {
+        log: plan.start_log.clone(),
+        plan: &|steps, log| plan.for_inside(steps, log),
+        on_start: &|sandboxes| super::assessment::trials::start(plan, sandboxes),
     };
     let context = context(plan, sandbox, path);
-    warden::run(&context, &SessionFiles::of(&context), Program::Session(plan.start_log.clone(), &plan_inside))
+    warden::run(&context, &SessionFiles::of(&context), program)
         .unwrap_or_else(|error| report("the session cannot start", &error))
 }
 

@@ -120,6 +120,8 @@ impl SessionRun {
                     has_checks: plan.work.has_check_commands() && plan.work.publishing.is_none(),
                     has_request: start.kind != Kind::Command && !start.is_woken,
                     has_ended_before: plan.finished_with.is_some(),
+                    has_evidence: plan.work.assessing.gathers_evidence,
+                    reviewer: plan.work.assessing.reviewer.as_ref().map(|reviewer| reviewer.profile.clone()),
                 }),
                 first_ids: start.mail.ids.clone(),
                 summary: SessionSummary {

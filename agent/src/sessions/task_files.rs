@@ -87,8 +87,7 @@ impl SessionRun {
         first: Checkpoint,
         last: Checkpoint,
     ) -> Result<TestChanges, Error> {
-        let mut checks = self.plan.work.terms.checks.clone();
-        checks.commands.extend_from_slice(&self.plan.work.checks);
+        let checks = self.plan.work.all_checks();
         let dir = self.session_dir.clone();
         let by_products = self.with_journal(|_, journal| Ok(journal.strays.by_products.clone())).await?;
         let pair = [first.clone(), last];
@@ -96,13 +95,17 @@ impl SessionRun {
         if let Ok(changes) = self.sessions.run_tree_job(compare.clone()).await {
             return Ok(changes);
         }
-        // The session has begun on another host.
+        self.import_checkpoint(first).await?;
+        self.sessions.run_tree_job(compare).await
+    }
+
+    /// Gives the vault a checkpoint that was taken on another host.
+    pub(super) async fn import_checkpoint(&self, checkpoint: Checkpoint) -> Result<(), Error> {
         let dir = self.session_dir.clone();
         let import = move |checkpoint| dir.owner.import(dir.vault_dir(), checkpoint);
         let progress = Progress::unseen(&self.sessions, &self.gateway);
         self.sessions
-            .with_downloaded_packs(&progress, (&self.session_dir, &self.plan), first, import)
-            .await?;
-        self.sessions.run_tree_job(compare).await
+            .with_downloaded_packs(&progress, (&self.session_dir, &self.plan), checkpoint, import)
+            .await
     }
 }

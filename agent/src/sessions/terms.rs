@@ -65,6 +65,7 @@ async fn fetch(
     let (dir, tree, given) = (dir.clone(), plan.start.tree.clone(), tips.clone());
     run_blocking(move || dir.owner.receive(tree, dir.shared_history(), given)).await?;
     publishing.branch_tip = tips.get(&publishing.branch).filter(|_| !publishing.pushed.is_empty()).cloned();
+    publishing.fetched_base = tips.get(&publishing.base).cloned();
     publishing.base_tip = tips
         .get(&publishing.base)
         .filter(|_| publishing.merges_base || publishing.rules.follows_base)

@@ -298,7 +298,7 @@ impl Sessions {
             if last_epoch_per_tree.contains(&plan.epoch)
                 && session_dir.for_plan(&plan).owns_tree(&plan.start.tree)
             {
-                let checkpoint = self.ensure_stored_checkpoint(session_dir, plan).await?;
+                let checkpoint = Box::pin(self.ensure_stored_checkpoint(session_dir, plan)).await?;
                 // `unsaved` counts the files that the checkpoint lacks although git does not ignore them.
                 if checkpoint.unsaved > 0 {
                     return Err(Error::Failed(format!(

@@ -2,6 +2,7 @@
 //! and the git packs of its checkpoints. Nodes, hosts and the command line all read and write it, each through its own
 //! [`Remote`]. `docs/internals/formats.md` describes the format.
 
+pub mod assessment;
 pub mod compare;
 pub mod conversation;
 pub mod memory;

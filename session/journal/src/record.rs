@@ -55,6 +55,7 @@ pub enum Record {
     Verdict(Box<Verdict>),
     /// Of a task's last checkpoint.
     TestChanges(Box<TestChanges>),
+    Assessment(Box<crate::assessment::Assessment>),
     /// Of a session whose work is published.
     Report(Box<crate::publishing::TurnReport>),
     /// Only in journal 0, after the checkpoint with the files of `first`.

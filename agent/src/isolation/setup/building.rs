@@ -1,7 +1,6 @@
 //! The warden's part of a build: runs the builder in a sandbox of its own, and judges what that has left.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,14 +13,13 @@ use super::{Provided, SOURCE, Usage};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
 use crate::isolation::docker::{StopFor, store_dir};
-use crate::isolation::sandbox::{OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode};
+use crate::isolation::sandbox::{OWN_PROGRAM, RunDir, Sandbox, create_dir_with_mode, read_left_file};
 use crate::isolation::start_log::StartLog;
 use crate::isolation::started::Started;
 use crate::isolation::warden::Warden;
 use crate::isolation::wire::{self, Exit, Request};
 use crate::isolation::{BUILD, Error, SandboxContext, environment, say, workspace_dir};
 
-const RESULT_BYTES_MAX: u64 = 64 << 20;
 /// For copying the tree and searching the result, beyond the time of the commands.
 const BUILD_MARGIN: Duration = Duration::from_hours(1);
 
@@ -135,15 +133,8 @@ impl Warden<'_> {
     }
 }
 
-/// The setup could have written this file, or put a link or pipe in its place.
 pub(super) fn read_result(files: &Path) -> Result<Contents, String> {
-    use rustix::fs::{Mode, OFlags};
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = rustix::fs::open(files.join("agent").join(RESULT_FILE), flags, Mode::empty()).map(File::from);
-    let result = file
-        .ok()
-        .and_then(|file| serde_json::from_reader(io::BufReader::new(file.take(RESULT_BYTES_MAX))).ok());
-    result.unwrap_or_else(|| Err("the result of the setup cannot be read".into()))
+    read_left_file(files, RESULT_FILE).unwrap_or_else(|| Err("the result of the setup cannot be read".into()))
 }
 
 fn refusal(contents: &Contents, context: &SandboxContext) -> Option<String> {

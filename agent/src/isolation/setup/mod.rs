@@ -162,7 +162,7 @@ fn own_pid() -> Option<i32> {
 }
 
 /// A process group would be simpler, but its commands could not ask for a password at the terminal.
-pub(super) fn kill_descendants(root: i32) {
+pub(crate) fn kill_descendants(root: i32) {
     // Stopped first, so that none starts another or leaves an orphan.
     for signal in [Signal::STOP, Signal::STOP, Signal::KILL] {
         let others = descendants(root).into_iter().filter(|pid| Some(*pid) != own_pid());
@@ -173,7 +173,7 @@ pub(super) fn kill_descendants(root: i32) {
 }
 
 /// The first few names, for a message.
-pub(super) fn some_of(names: &[String]) -> String {
+pub(crate) fn some_of(names: &[String]) -> String {
     const NAMED_MAX: usize = 5;
     match names.split_at_checked(NAMED_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),

@@ -96,7 +96,7 @@ impl SandboxContext {
     }
 
     /// The variables of the launch that a build gets.
-    pub(super) fn build_variables(&self) -> Variables {
+    pub(in crate::isolation) fn build_variables(&self) -> Variables {
         let names = self
             .recipe
             .variables
@@ -155,6 +155,7 @@ impl Warden<'_> {
                     context.attach(&Attachment { id: about.id, layers, changes })?;
                 }
                 Err(why) => {
+                    log.setup_failure = Some(why.to_string());
                     log.warn(format!("{why}; the session starts without anything that the setup installs"));
                     say(&format!("next: {}", why.next_step()));
                     return context.attach(&Attachment::default()).map(|()| provided);

@@ -1,8 +1,9 @@
 //! What a session's journals say, folded from their records.
 
-use stratavore_adapter::answer::{Answer, ROUND_MARK};
+use stratavore_adapter::answer::{Answer, REVIEW_MARK, ROUND_MARK};
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_checkpoint::{Checkpoint, TestChanges};
+use stratavore_journal::assessment::{Assessment, Opinion};
 use stratavore_journal::{
     CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Strays, Terms,
     Totals, Verdict,
@@ -24,6 +25,14 @@ pub struct History {
     pub first_checkpoint: Option<Checkpoint>,
     pub test_changes: TestChanges,
     pub strays: Strays,
+    /// The newest, which may be of other files than the newest checkpoint has.
+    pub assessment: Option<Assessment>,
+    /// The newest that a reviewer has given.
+    pub opinion: Option<Opinion>,
+    /// Whether the transcript has its findings.
+    pub is_opinion_sent: bool,
+    /// How many messages with findings the transcript has.
+    pub reviews_sent: u32,
     /// Of the last report, like the message for a commit that is still due.
     pub report_id: Option<String>,
     pub commit_message: Option<String>,
@@ -108,6 +117,10 @@ impl History {
             first_checkpoint: None,
             test_changes: TestChanges::default(),
             strays: Strays::default(),
+            assessment: None,
+            opinion: None,
+            is_opinion_sent: false,
+            reviews_sent: 0,
             report_id: None,
             commit_message: None,
             newest_checkpoint: None,
@@ -182,6 +195,15 @@ impl History {
                 self.report_id = Some(report.id);
                 self.commit_message = report.statement.commit_message;
             }
+            Record::Assessment(assessment) => {
+                let is_new =
+                    |opinion: &&Opinion| opinion.problem.is_none() && Some(*opinion) != self.opinion.as_ref();
+                if let Some(opinion) = assessment.opinion.as_ref().filter(is_new) {
+                    self.opinion = Some(opinion.clone());
+                    self.is_opinion_sent = false;
+                }
+                self.assessment = Some(*assessment);
+            }
             Record::TestChanges(changes) => self.test_changes = *changes,
             Record::Said { .. } | Record::Traffic(_) => {}
         }
@@ -192,6 +214,10 @@ impl History {
         entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
         for entry in entries.iter().filter(|entry| entry.role == "person") {
             self.messages.see(&entry.text);
+            if entry.text.lines().any(|line| line.starts_with(REVIEW_MARK)) {
+                self.reviews_sent += 1;
+                self.is_opinion_sent = true;
+            }
             self.rounds_used += u32::from(entry.text.lines().any(|line| line.starts_with(ROUND_MARK)));
         }
         entries

@@ -5,13 +5,16 @@
 //! - [`opening`] decides how a run begins: what the model is sent first, and what person and model are told about losses.
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
 //! - [`verdict`] decides what follows from the results of checks.
+//! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
 
 pub mod briefing;
 mod events;
+pub mod evidence;
 mod history;
 mod message_fetcher;
 mod messages;
 pub mod opening;
+pub mod opinion;
 mod run;
 pub mod task_report;
 #[cfg(test)]

@@ -262,7 +262,7 @@ impl Run {
             activity: state.as_activity().into(),
             detail: detail.clone(),
             checks,
-            report: self.settings.task.filter(|_| has_ended).map(|task| task.report(&self.journal)),
+            report: self.settings.task.as_ref().filter(|_| has_ended).map(|task| task.report(&self.journal)),
             until_ms: self.look.until_ms,
             attached: self.look.is_attached && self.look.process == Process::Running,
             problem: self.problem(now_ms).into(),

@@ -1,20 +1,24 @@
 //! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
 
-use stratavore_proto::v1::TaskReport;
+use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
+use stratavore_proto::v1::{self, TaskReport};
 
-use super::{History, JournalFacts, verdict};
+use super::{History, JournalFacts, evidence, verdict};
 
 /// More than the cluster keeps, so that it sees that an answer is cut.
 const ANSWER_BYTES_MAX: usize = 4096;
 
 /// What the run of a task has to show.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Expectations {
     pub has_checks: bool,
     /// A person has asked a model for something. The cluster also wakes a session just to commit.
     pub has_request: bool,
     /// The run only repeats the exit code of an earlier one.
     pub has_ended_before: bool,
+    pub has_evidence: bool,
+    /// The profile for its second opinion.
+    pub reviewer: Option<String>,
 }
 
 /// The part that follows from the journal.
@@ -42,7 +46,14 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         by_products: history.test_changes.by_products,
         withheld_from_start: withheld_from_start(history).unwrap_or(0),
         rewritten: history.verdict.rewritten.clone(),
+        assessment: current_assessment(history)
+            .map(|found| found.clone().into_proto(history.reviews_sent).into()),
     }
+}
+
+fn current_assessment(history: &History) -> Option<&Assessment> {
+    let newest = &history.newest_checkpoint.as_ref()?.checkpoint;
+    history.assessment.as_ref().filter(|assessment| assessment.tree == newest.tree)
 }
 
 fn withheld_from_start(history: &History) -> Option<u32> {
@@ -53,7 +64,26 @@ fn withheld_from_start(history: &History) -> Option<u32> {
 }
 
 impl Expectations {
-    pub(super) fn report(self, journal: &JournalFacts) -> TaskReport {
+    /// Says why there is none for the task's last files.
+    fn missing_assessment(&self, journal: &JournalFacts) -> Option<Box<v1::Assessment>> {
+        let checks = verdict::report(&journal.verdict, true);
+        let why = match &checks {
+            Some(checks) if checks.state == verdict::FAILED => "the checks fail in the session already",
+            Some(_) => "files have changed after the checks",
+            None => "the task has not ended with a change to assess",
+        };
+        let opinion = |profile| Opinion { profile, problem: Some(why.into()), ..Opinion::default() };
+        let assessment = Assessment {
+            evidence: self
+                .has_evidence
+                .then(|| Evidence::unknown(checks.map_or(evidence::NO_CHECKS, |_| why))),
+            opinion: self.reviewer.clone().map(opinion),
+            ..Assessment::default()
+        };
+        (assessment != Assessment::default()).then(|| assessment.into_proto(0).into())
+    }
+
+    pub(super) fn report(&self, journal: &JournalFacts) -> TaskReport {
         let summary = &journal.summary;
         let problem = if self.has_checks && verdict::report(&journal.verdict, true).is_none() {
             Some("its checks have not run".into())
@@ -66,6 +96,9 @@ impl Expectations {
         TaskReport {
             problem,
             was_blocked: journal.task.was_blocked && self.has_request,
+            assessment: self
+                .missing_assessment(journal)
+                .map(|missing| journal.task.assessment.clone().unwrap_or(missing)),
             ..journal.task.clone()
         }
     }

@@ -1,5 +1,6 @@
 //! What follows from the results of a task's checks, and the words for the model, for people and for commits.
 
+use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::ROUND_MARK;
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::v1;
@@ -9,7 +10,7 @@ pub const CHECKS_FAILED: u8 = 10;
 pub const NOT_COMMITTED: u8 = 11;
 pub(crate) const DEFAULT_ROUNDS: u32 = 3;
 pub(crate) const RUNNING: &str = "running";
-const FIXING: &str = "fixing";
+pub(crate) const FIXING: &str = "fixing";
 const PASSED: &str = "passed";
 const FAILS_ON_BASE: &str = "fails_on_base";
 pub(crate) const FAILED: &str = "failed";
@@ -17,7 +18,7 @@ pub(crate) const FAILED: &str = "failed";
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
 const SUBJECT_CHARS_MAX: usize = 72;
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Finding {
     pub result: CheckResult,
     /// `None` if there is nothing that the model could do.
@@ -27,6 +28,15 @@ pub struct Finding {
 }
 
 impl Finding {
+    pub const fn has_failed(&self) -> bool {
+        !self.result.failure.is_empty()
+    }
+
+    /// Whether it stands between the task and its success.
+    pub const fn counts(&self) -> bool {
+        self.has_failed() && !self.result.fails_on_base
+    }
+
     pub fn new(command: &str, failure: String, output: Option<String>) -> Self {
         Self {
             result: CheckResult { command: command.into(), failure, fails_on_base: false },
@@ -38,8 +48,7 @@ impl Finding {
 
 /// `round` failures have gone back so far, and `rounds` may. Returns the message for the model too, if there is one.
 pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<String>) {
-    let counts = |found: &&Finding| !found.result.failure.is_empty() && !found.result.fails_on_base;
-    let failed = Vec::from_iter(findings.iter().filter(counts));
+    let failed = Vec::from_iter(findings.iter().filter(|found| found.counts()));
     let results = findings.iter().map(|found| found.result.clone()).collect();
     let verdict = |state: &str, round, problem| Verdict {
         state: state.into(),

@@ -408,7 +408,8 @@ impl Preparation<'_> {
             earlier_plans.last().map(|last| session_tree.with_extension(last.epoch.to_string()));
         let mut renamed_tree = rename_target.filter(|path| path.exists()).unwrap_or_default();
         if let Some(last) = earlier_plans.last().filter(|last| last.has_tree()) {
-            let stored = self.sessions.ensure_stored_checkpoint(self.session_dir, last.clone()).await;
+            let stored =
+                Box::pin(self.sessions.ensure_stored_checkpoint(self.session_dir, last.clone())).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
                 self.take_out_tree().await?;
                 renamed_tree = session_tree.with_extension(last.epoch.to_string());

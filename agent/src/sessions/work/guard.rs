@@ -54,10 +54,9 @@ impl<'a> Guard<'a> {
     }
 
     pub(super) fn covers(&self, path: &Path) -> bool {
-        let is_setting = path.iter().any(|part| SETTINGS.split(' ').any(|name| part == name));
         // A link in place of a folder would lead an import elsewhere.
         let is_included = |included: &PathBuf| path.starts_with(included) || included.starts_with(path);
-        is_setting || self.included.iter().any(is_included)
+        is_agent_setting(path) || self.included.iter().any(is_included)
     }
 
     /// Settles conflicts in settings for the incoming side, since the model may not read it. Returns those paths.
@@ -99,6 +98,10 @@ impl<'a> Guard<'a> {
         git.with_paths("update-index -z --skip-worktree --stdin", &among(&paths, &index))?;
         write(git, &paths, &self.trusted, false).map(|()| paths)
     }
+}
+
+pub(crate) fn is_agent_setting(path: &Path) -> bool {
+    path.iter().any(|part| SETTINGS.split(' ').any(|name| part == name))
 }
 
 /// The target of a link, or the Markdown files that a text imports with `@PATH`.

@@ -1,6 +1,7 @@
 //! What a session's entry point does around its program: it merges before, and checks and commits after. All of it runs inside the
 //! session, with its rights and limits. The host agent's part is in [`super::terms`].
 
+mod assessment;
 pub(super) mod base_trial;
 mod branch;
 pub mod checks;
@@ -12,11 +13,13 @@ mod guard;
 mod hooks;
 mod leftovers;
 mod live_commit;
+mod plan;
 mod rewrite;
 mod round;
 mod services;
 mod statement;
 pub(super) mod strays;
+mod trial;
 mod worktree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,20 +27,21 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
 use stratavore_adapter::mail::NOTICE_MARK;
-use stratavore_adapter::{Kind, Mode, Start, Task};
-use stratavore_journal::publishing::{self, CommitRules, STATEMENT_FILE, Statement, TurnReport};
-use stratavore_journal::{Strays, Terms, Verdict};
-use stratavore_proto::v1;
+use stratavore_adapter::{Kind, Start, Task};
+use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
+use stratavore_journal::{Strays, Verdict};
 
+pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
 use self::branch::Branch;
 pub(super) use self::git::Git;
 use self::git::names;
+pub(super) use self::guard::is_agent_setting;
 use self::guard::{Guard, PROPOSED};
 use self::hooks::Hooks;
 pub(super) use self::live_commit::CommitOrder;
 pub use self::live_commit::commit_main;
+pub use self::plan::{Assessing, Publishing, Purpose, Reviewer, Work};
 pub(super) use self::services::Compose;
 pub use self::statement::REPORT_FILE;
 use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COMMITTED};
@@ -48,134 +52,6 @@ use crate::isolation::say;
 pub const VERDICT_FILE: &str = "run/verdict.json";
 const HOW_TO_RESOLVE: &str = "Resolve the conflicts, and keep the intent of both sides. Remove the markers; where a file has none, choose \
     with `git add` or `git rm`. Do not abort the merge. It is committed for you.";
-
-/// The part of a run's plan that concerns checks and publishing.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Work {
-    /// Whether the session gets a result. This run can still be a chat.
-    pub is_task: bool,
-    /// See [`v1::LaunchChoices::task_if_checked`].
-    pub task_if_checked: bool,
-    /// The tree is not the project's own directory.
-    pub owns_tree: bool,
-    /// Those of the launch, like `rounds`.
-    pub checks: Vec<String>,
-    pub rounds: Option<u32>,
-    /// By the runner's earlier runs.
-    pub rounds_used: u32,
-    /// From the session's earlier runs.
-    pub strays: Strays,
-    pub terms: Terms,
-    pub publishing: Option<Publishing>,
-    /// What the model has stated in an earlier run that has not come to its commit.
-    pub commit_message: Option<String>,
-}
-
-/// See [`v1::Publishing`].
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Publishing {
-    pub contribution: String,
-    pub url: String,
-    pub branch: String,
-    pub base: String,
-    pub pushed: String,
-    pub subject: String,
-    pub requester: String,
-    pub merges_base: bool,
-    pub settings_branch: String,
-    /// The commits to merge, which the host has just fetched.
-    pub branch_tip: Option<String>,
-    pub base_tip: Option<String>,
-    pub rules: CommitRules,
-    /// What the session has not been given of its forge, and why.
-    pub omissions: Vec<String>,
-}
-
-impl From<v1::Publishing> for Publishing {
-    fn from(message: v1::Publishing) -> Self {
-        Self {
-            contribution: message.pull,
-            url: message.url,
-            branch: message.branch,
-            base: message.base,
-            pushed: message.pushed,
-            subject: message.subject,
-            requester: message.requester,
-            merges_base: message.merges_base,
-            settings_branch: message.settings_branch,
-            ..Self::default()
-        }
-    }
-}
-
-impl Work {
-    pub(super) fn new(spec: &v1::SessionSpec, start: &Start) -> Self {
-        let v1::Checks { commands, rounds } = spec.checks.clone().unwrap_or_default();
-        Self {
-            is_task: start.mode == Mode::Task
-                || spec.mode == Mode::Task.name()
-                || (start.kind == Kind::Command && !start.command.is_empty()),
-            task_if_checked: spec.task_if_checked,
-            checks: commands,
-            rounds,
-            publishing: spec.publishing.clone().map(Into::into),
-            ..Self::default()
-        }
-    }
-
-    /// Call it once the terms are known.
-    pub(super) fn settle_mode(&mut self, start: &mut Start) {
-        if self.task_if_checked && self.has_check_commands() {
-            self.is_task = true;
-            if start.message.is_some() {
-                start.mode = Mode::Task;
-            }
-        }
-    }
-
-    pub(super) fn has_check_commands(&self) -> bool {
-        !self.checks.is_empty() || !self.terms.checks.commands.is_empty() || self.terms.problem.is_some()
-    }
-
-    /// For the model. `None` if nothing will be checked.
-    pub(super) fn describe_checks(&self) -> Option<String> {
-        let commands = Vec::from_iter(
-            self.checks_of_project()
-                .chain(&self.checks)
-                .map(|command| stratavore_adapter::mail::quoted(&format!("{command:.500}"))),
-        );
-        (self.is_task && !commands.is_empty()).then(|| {
-            format!(
-                "When you have finished, these checks judge your work, and all must pass:\n{}",
-                commands.join("\n")
-            )
-        })
-    }
-
-    fn has_checks(&self) -> bool {
-        self.has_check_commands() || !self.terms.conflicts.is_empty()
-    }
-
-    fn checks_of_project(&self) -> impl Iterator<Item = &String> {
-        self.terms.checks.commands.iter().filter(|command| !self.checks.contains(command))
-    }
-
-    /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.
-    pub(super) fn follows(&self, start: &Start) -> bool {
-        match start.kind {
-            Kind::Command => self.publishing.is_some() || (self.has_checks() && !start.command.is_empty()),
-            // Without a driver the program would replace this process, and nobody would see what it leaves running.
-            kind => {
-                start.mode == Mode::Task
-                    && (self.publishing.is_some()
-                        || self.has_checks()
-                        || !kind.has_driver(&start.command, start.mode))
-            }
-        }
-    }
-}
 
 /// Those that are hidden in what the session prints.
 pub(super) fn secret_values(start: &Start) -> Vec<String> {
@@ -208,6 +84,8 @@ pub struct Steward<'a> {
     report: TurnReport,
     /// Why the last statement cannot be used.
     statement_problem: Option<String>,
+    /// The commit that was made for an assessment, until the model goes on.
+    early_commit: Option<String>,
 }
 
 impl<'a> Steward<'a> {
@@ -244,6 +122,7 @@ impl<'a> Steward<'a> {
                 ..TurnReport::default()
             },
             statement_problem: None,
+            early_commit: None,
         })
     }
 
@@ -316,7 +195,8 @@ impl<'a> Steward<'a> {
         }
         // The task has no checks, or a person has gone on with it in a chat and has ended that.
         self.take_statement();
-        let findings = self.examine(0)?;
+        let mut findings = self.examine(0)?;
+        self.assess(&mut findings, 0)?;
         Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
     }
 
@@ -327,6 +207,7 @@ impl<'a> Steward<'a> {
         // The run is there to resolve them, so that costs no round.
         let mut message = (has_conflicts && !has_work && verdict.round == 0 && task.takes_messages())
             .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
+        let mut is_reviewed = false;
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
                 let mut code = self.watch(|| task.run(message))?;
@@ -338,7 +219,11 @@ impl<'a> Steward<'a> {
                 if code != 0 {
                     return Ok(code);
                 }
-                if verdict.round == 0 {
+                if is_reviewed {
+                    // A reply to the reviewer does not make the work an answer.
+                    let kind = &mut self.report.statement.kind;
+                    *kind = kind.filter(|kind| *kind == TurnKind::Question).or(Some(TurnKind::Change));
+                } else if verdict.round == 0 {
                     self.infer_question();
                 }
                 // The base waits while the branch has conflicts.
@@ -346,10 +231,16 @@ impl<'a> Steward<'a> {
                     self.merge_and_mask()?.iter().for_each(|note| say(note));
                 }
             }
-            let findings = self.examine(verdict.round)?;
+            let mut findings = self.examine(verdict.round)?;
+            let review = self.assess(&mut findings, verdict.round)?.filter(|_| task.takes_messages());
             has_conflicts = !self.conflicts().is_empty();
             (verdict, message) =
                 verdict::judge(&findings, verdict.round, if task.takes_messages() { rounds } else { 0 });
+            is_reviewed = review.is_some();
+            if is_reviewed {
+                message = review;
+                verdict.state = verdict::FIXING.into();
+            }
             if let Some(message) = &mut message {
                 message
                     .extend(self.notes.drain(..).map(|note| format!("\n\n{NOTICE_MARK}Note that {note}.")));
@@ -359,6 +250,7 @@ impl<'a> Steward<'a> {
             if message.is_none() {
                 return Ok(self.end(verdict, &findings));
             }
+            self.reopen()?;
         }
     }
 

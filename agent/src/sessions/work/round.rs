@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use stratavore_journal::Verdict;
 
 use super::git::{Git, names};
-use super::{Steward, base_trial, checks, strays};
+use super::{Purpose, Steward, base_trial, checks, strays};
 use crate::isolation::say;
 use crate::sessions::core::verdict::{self, Finding};
 use crate::sessions::journal::redact;
@@ -50,7 +50,7 @@ impl Steward<'_> {
     }
 
     /// Those of the project come first.
-    fn run_checks(&self, top: &Path) -> Vec<Finding> {
+    pub(super) fn run_checks(&self, top: &Path) -> Vec<Finding> {
         if let Err(finding) = self.ensure_services() {
             return vec![finding];
         }
@@ -58,6 +58,8 @@ impl Steward<'_> {
         let below_top =
             top.join(working_dir.strip_prefix(&self.start.tree).unwrap_or_else(|_| Path::new("")));
         let of_launch = self.work.checks.iter().map(|command| (command, below_top.as_path()));
+        // The warden reports on trials, several of which may run at once.
+        let say = |text: &str| (self.work.purpose == Purpose::Session).then(|| say(text));
         let run = |(command, dir): (&String, &Path)| {
             say(&redact(&self.secrets, format!("checking: {command}")));
             let found = checks::run(command, dir, self.timeout(), &self.secrets);

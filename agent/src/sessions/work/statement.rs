@@ -157,7 +157,7 @@ impl Steward<'_> {
         }
     }
 
-    fn read_transcripts(&self) -> (Reader, Answer) {
+    pub(super) fn read_transcripts(&self) -> (Reader, Answer) {
         let Start { kind, dir, .. } = self.start;
         let mut reader = Reader::new(*kind);
         let mut answer = Answer::default();

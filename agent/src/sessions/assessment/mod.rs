@@ -1,0 +1,332 @@
+//! Assesses a task's files outside its reach (rule G8). This file is the host agent's part.
+//!
+//! ```text
+//! entry point --Request--> host agent --Order--> warden --> fresh sandboxes
+//! entry point <-Response-- host agent <-result-- warden
+//! ```
+//!
+//! The host agent takes a checkpoint and keeps the record. The warden makes the trials, so they have the runner's place in the quota, its
+//! limits, its budget and its fence. All three talk through files, so the host agent may restart meanwhile.
+
+mod base_results;
+pub(super) mod trials;
+
+use std::io::{BufReader, Read};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use stratavore_adapter::answer::is_feedback;
+use stratavore_checkpoint::{CheckSettings, Checkpoint, Comparison, Overlay, SharedHistory, Sides, Vault};
+use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
+use stratavore_journal::{CheckpointReason, MessageSource, Point, Record, names};
+use stratavore_settings::write::replace_private;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use self::trials::{Job, ORDER_FILE, Order};
+use super::core::evidence::{NO_CHECKS, Subject};
+use super::core::opinion;
+use super::core::verdict::Finding;
+use super::journal::{for_each_record, redact};
+use super::owner::Access;
+use super::work::{REQUEST_FILE, RESPONSE_FILE, Request, Response, Reviewer, is_agent_setting};
+use super::{Error, SessionRun, run_blocking};
+use crate::isolation::sandbox::RunDir;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const REQUEST_BYTES_MAX: u64 = 1 << 20;
+
+/// What the tree of a fresh sandbox is made from.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum TreeSource {
+    Variant(Box<Checkpoint>, Overlay),
+    Review { sides: Box<Sides>, task: String, trusted: Option<String> },
+}
+
+/// A job.
+pub(super) fn compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Result<Comparison, Error> {
+    Ok(Vault::open(&vault)?.compare(&sides, &checks)?)
+}
+
+/// A job.
+pub(super) fn write_trial_tree(
+    vault: PathBuf,
+    source: TreeSource,
+    tree: PathBuf,
+    shared: SharedHistory,
+) -> Result<(), Error> {
+    let vault = Vault::open(&vault)?;
+    Ok(match source {
+        TreeSource::Variant(checkpoint, overlay) => {
+            vault.restore_variant(&checkpoint, &overlay, &tree, Some(&shared))
+        }
+        TreeSource::Review { sides, task, trusted } => vault.restore_for_review(
+            &sides,
+            task,
+            trusted.as_deref(),
+            &is_agent_setting,
+            &tree,
+            Some(&shared),
+        ),
+    }?)
+}
+
+/// Answers the requests of a run's entry point until `ended` is cancelled.
+pub(super) async fn serve(run: &Arc<SessionRun>, ended: &CancellationToken) {
+    let Some(dir) = run.run_dir().filter(|_| run.plan.work.is_assessed()) else { return };
+    let mut answered = None;
+    while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        let Some(request) = read_request(run).await.filter(|request| answered.as_ref() != Some(&request.id))
+        else {
+            continue;
+        };
+        match Box::pin(Assessor { run, dir: &dir, request: &request, ended }.answer()).await {
+            Ok(()) => answered = Some(request.id),
+            Err(Error::RunnerEnded) => return,
+            Err(error) => {
+                warn!(session = run.session_dir.session, %error, "cannot assess a task's files; retrying");
+                ended.run_until_cancelled(tokio::time::sleep(RETRY_DELAY)).await;
+            }
+        }
+    }
+}
+
+async fn read_request(run: &SessionRun) -> Option<Request> {
+    let dir = run.session_dir.clone();
+    let read = move || {
+        let path = dir.coding_agent_home().join(REQUEST_FILE);
+        // There is none most of the time, and opening it as its owner costs more.
+        path.symlink_metadata()?;
+        let file = dir.owner.open(&path, Access::Read)?;
+        Ok(serde_json::from_reader(BufReader::new(file.take(REQUEST_BYTES_MAX)))?)
+    };
+    run_blocking(read).await.ok()
+}
+
+/// The work on one request.
+struct Assessor<'a> {
+    run: &'a Arc<SessionRun>,
+    dir: &'a RunDir,
+    request: &'a Request,
+    ended: &'a CancellationToken,
+}
+
+impl Assessor<'_> {
+    async fn answer(&self) -> Result<(), Error> {
+        let (assessment, objections) = match Box::pin(self.assess()).await {
+            Err(error @ (Error::RunnerEnded | Error::Transient(_))) => return Err(error),
+            Err(error) => (self.without_result(&error.to_string()).await?, Vec::new()),
+            Ok(assessed) => assessed,
+        };
+        let id = self.request.id.clone();
+        let dir = self.dir.clone();
+        self.run
+            .with_journal(move |_, journal| {
+                journal.append([Record::Assessment(assessment.into())])?;
+                let response = Response { id, objections, review: opinion::message(journal) };
+                dir.show_file(RESPONSE_FILE, serde_json::to_vec(&response)?)
+            })
+            .await
+    }
+
+    async fn without_result(&self, why: &str) -> Result<Assessment, Error> {
+        let assessing = &self.run.plan.work.assessing;
+        let newest = self.run.with_journal(|_, journal| Ok(journal.newest_checkpoint.clone())).await?;
+        let why = format!("{:.300}", redact(&self.run.secrets(), why.into()));
+        Ok(Assessment {
+            tree: newest.map(|record| record.checkpoint.tree).unwrap_or_default(),
+            evidence: assessing.gathers_evidence.then(|| Evidence::unknown(&why)),
+            opinion: assessing.reviewer.as_ref().map(|reviewer| reviewer.failure(&why)),
+            ..Assessment::default()
+        })
+    }
+
+    async fn assess(&self) -> Result<(Assessment, Vec<Finding>), Error> {
+        let plan = &self.run.plan;
+        let sides = Box::pin(self.store_files()).await?;
+        let comparison = Box::pin(self.compare(&sides)).await?;
+        let conditions = serde_json::to_vec(&(
+            plan.work.all_checks(),
+            &plan.recipe.settings,
+            &comparison,
+            &sides.last.tree,
+        ))?;
+        let mut assessment = Assessment {
+            tree: sides.last.tree.clone(),
+            commit: comparison.commit.clone(),
+            base: comparison.base_commit.clone(),
+            conditions: names::with_content_hash("", &conditions),
+            ..Assessment::default()
+        };
+        let change = comparison.digest.clone();
+        let mut objections = Vec::new();
+        if plan.work.assessing.gathers_evidence {
+            let gathered = self.gather_evidence(&assessment.conditions, &sides.last, comparison).await?;
+            assessment.evidence = Some(gathered.0);
+            objections = gathered.1;
+        }
+        if let Some(reviewer) = &plan.work.assessing.reviewer {
+            assessment.opinion = Some(match change {
+                _ if !objections.is_empty() => reviewer.failure("the checks fail in a fresh sandbox"),
+                None => reviewer.failure("the task has changed nothing"),
+                Some(change) => self.ask_reviewer(reviewer, sides, change).await?,
+            });
+        }
+        Ok((assessment, objections))
+    }
+
+    async fn store_files(&self) -> Result<Sides, Error> {
+        self.run.look().await?;
+        self.run.save_checkpoint(CheckpointReason::Asked).await?;
+        let pair = self.run.with_journal(|_, journal| {
+            Ok(journal.first_checkpoint.clone().zip(journal.permanent_checkpoint.clone()))
+        });
+        let (first, last) = pair.await?.ok_or_else(|| Error::Failed("the files are not stored".into()))?;
+        let work = &self.run.plan.work;
+        let base_tip = work
+            .publishing
+            .as_ref()
+            .and_then(|publishing| publishing.fetched_base.as_ref().or(work.terms.first_commit.as_ref()));
+        Ok(Sides { first, last: last.checkpoint, base_tip: base_tip.cloned() })
+    }
+
+    async fn compare(&self, sides: &Sides) -> Result<Comparison, Error> {
+        let attempt = || {
+            let dir = self.run.session_dir.clone();
+            let sides = sides.clone();
+            let checks = self.run.plan.work.all_checks();
+            self.run.sessions.run_tree_job(move || dir.owner.compare(dir.vault_dir(), sides, checks))
+        };
+        if let Ok(comparison) = attempt().await {
+            return Ok(comparison);
+        }
+        self.run.import_checkpoint(sides.first.clone()).await?;
+        attempt().await
+    }
+
+    async fn gather_evidence(
+        &self,
+        conditions: &str,
+        last: &Checkpoint,
+        comparison: Comparison,
+    ) -> Result<(Evidence, Vec<Finding>), Error> {
+        let plan = &self.run.plan;
+        if !plan.work.has_check_commands() {
+            return Ok((Evidence::unknown(NO_CHECKS), Vec::new()));
+        }
+        let earlier = self.run.with_journal(|_, journal| Ok(journal.assessment.clone())).await?;
+        let known =
+            earlier.filter(|earlier| earlier.conditions == conditions).and_then(|earlier| earlier.evidence);
+        if let Some(evidence) = known.filter(|evidence| evidence.change.holds == Some(true)) {
+            return Ok((evidence, Vec::new()));
+        }
+
+        let may_be_excused =
+            |command: &&String| plan.work.publishing.is_some() && !plan.work.checks.contains(command);
+        let subject = Subject {
+            comparison,
+            excused: self.request.excused.iter().filter(may_be_excused).cloned().collect(),
+            has_setup: plan.recipe.settings.setup.is_some(),
+            withheld: last.left_out.iter().take(last.unsaved as usize).cloned().collect(),
+        };
+        self.order(conditions, Job::Evidence(last.clone().into(), subject.into())).await
+    }
+
+    async fn ask_reviewer(
+        &self,
+        reviewer: &Reviewer,
+        sides: Sides,
+        change: String,
+    ) -> Result<Opinion, Error> {
+        let SessionRun { sessions, plan, .. } = &**self.run;
+        let earlier = self.run.with_journal(|_, journal| Ok(journal.opinion.clone())).await?;
+        if let Some(known) = earlier
+            .filter(|known| known.change.as_ref() == Some(&change) && known.profile == reviewer.profile)
+        {
+            return Ok(known);
+        }
+        if let Some(problem) = &reviewer.problem {
+            return Ok(reviewer.failure(problem));
+        }
+        if !sessions
+            .meter
+            .dir
+            .route(&plan.runner)
+            .is_some_and(|route| route.counts(super::proxy::provider(reviewer.kind)))
+        {
+            return Ok(reviewer
+                .failure("the task has no key for the reviewer's model whose use its budget would count"));
+        }
+        let source = TreeSource::Review {
+            sides: sides.into(),
+            task: self.read_task().await?,
+            trusted: plan.work.terms.settings_commit.clone(),
+        };
+        Ok(match self.order::<Result<Vec<String>, String>>(&change, Job::Review(source)).await? {
+            Ok(findings) => {
+                Opinion { profile: reviewer.profile.clone(), findings, problem: None, change: Some(change) }
+            }
+            Err(problem) => reviewer.failure(&problem),
+        })
+    }
+
+    /// All that the session was asked, and nothing that it has said.
+    async fn read_task(&self) -> Result<String, Error> {
+        self.run
+            .with_journal(|run, journal| {
+                let mut requests = Vec::from_iter(run.plan.start.prompt());
+                for part in
+                    run.plan.parts.iter().chain([&Point { epoch: run.plan.epoch, offset: journal.length }])
+                {
+                    for_each_record(&run.session_dir, *part, |record| {
+                        match record {
+                            Record::Message(message)
+                                if matches!(message.source, MessageSource::Sent | MessageSource::Typed) =>
+                            {
+                                requests.push(message.text)
+                            }
+                            // A fork has only the transcript of what came before it.
+                            Record::Said { role, text }
+                                if part.epoch == 0 && role == "person" && !is_feedback(&text) =>
+                            {
+                                requests.push(text)
+                            }
+                            _ => {}
+                        }
+                        Ok(())
+                    })?;
+                }
+                requests.dedup();
+                Ok(requests.join("\n\n"))
+            })
+            .await
+    }
+
+    /// Has the warden do `job`, unless it has done so for this request and this `key`.
+    async fn order<T: DeserializeOwned>(&self, key: &str, job: Job) -> Result<T, Error> {
+        let order = Order {
+            result_file: names::with_content_hash("result-", format!("{} {key}", self.request.id).as_bytes()),
+            job,
+        };
+        let dir = self.dir.trials();
+        let result_file = dir.join(&order.result_file);
+        run_blocking(move || Ok(replace_private(&dir.join(ORDER_FILE), &serde_json::to_vec(&order)?)?))
+            .await?;
+        loop {
+            self.ended
+                .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL / 2))
+                .await
+                .ok_or(Error::RunnerEnded)?;
+            // The signal that stops a runner ends its trials too, which says nothing about the files.
+            if let Ok(json) = tokio::fs::read_to_string(&result_file).await
+                && self.run.is_running()
+            {
+                return Ok(serde_json::from_str(&redact(&self.run.secrets(), json))?);
+            }
+        }
+    }
+}

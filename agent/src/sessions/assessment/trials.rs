@@ -1,0 +1,237 @@
+//! The warden's part of an assessment: it runs the checks or the reviewer in fresh sandboxes, as the host agent orders.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use stratavore_adapter::Start;
+use stratavore_checkpoint::{Checkpoint, PackDir, SharedHistory, Variant};
+use stratavore_journal::assessment::Evidence;
+use stratavore_settings::remove::force_remove_dir;
+use stratavore_settings::write::replace_private;
+
+use super::base_results::BaseResult;
+use super::{POLL_INTERVAL, RETRY_DELAY, TreeSource};
+use crate::isolation::fresh::FreshSandboxes;
+use crate::isolation::sandbox::{HISTORY, RunDir};
+use crate::isolation::say;
+use crate::machine::memory::MemoryGauge;
+use crate::sessions::core::evidence::{self, Attempt, Subject, Trial, Trials};
+use crate::sessions::core::verdict::Finding;
+use crate::sessions::sandboxes::SessionFiles;
+use crate::sessions::work::{Purpose, Work};
+use crate::sessions::{Error, Owner, RunPlan};
+
+pub(super) const ORDER_FILE: &str = "order.json";
+/// Beside the session's tree, where its worker can write and its sandbox cannot.
+const STAGING_PREFIX: &str = ".stratavore-trial-";
+/// Each check has its own time limit, which leaves out a pause. This one only ends a sandbox that has stopped answering.
+const TRIAL_TIMEOUT: Duration = Duration::from_hours(24);
+/// How much free memory a host needs for each trial that runs beside another.
+const TRIAL_MEMORY_BYTES: u64 = 4 << 30;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Order {
+    /// Beside [`ORDER_FILE`].
+    pub(super) result_file: String,
+    pub(super) job: Job,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Job {
+    Evidence(Box<Checkpoint>, Box<Subject>),
+    Review(TreeSource),
+}
+
+/// Starts the thread that takes the orders for this run.
+pub(in crate::sessions) fn start(plan: &RunPlan, sandboxes: FreshSandboxes) -> io::Result<()> {
+    if !plan.work.is_assessed() {
+        return Ok(());
+    }
+    fs::create_dir_all(sandboxes.session.run.trials())?;
+    let plan = plan.clone();
+    thread::Builder::new().spawn(move || serve(&plan, &sandboxes)).map(drop)
+}
+
+fn serve(plan: &RunPlan, sandboxes: &FreshSandboxes) {
+    let dir = sandboxes.session.run.trials();
+    // An earlier run can have been stopped while it wrote a tree.
+    for entry in sandboxes.session.files.read_dir().into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
+            force_remove_dir(&entry.path()).ok();
+        }
+    }
+    loop {
+        thread::sleep(POLL_INTERVAL);
+        let Some(order) = take_order(&dir).filter(|order| !dir.join(&order.result_file).exists()) else {
+            continue;
+        };
+        let executor = Executor { plan, sandboxes, owner: SessionFiles::of(&sandboxes.session).owner() };
+        let result = match order.job {
+            Job::Evidence(checkpoint, subject) => json!(executor.gather_evidence(&checkpoint, *subject)),
+            Job::Review(source) => json!(executor.review(source)),
+        };
+        while replace_private(&dir.join(&order.result_file), result.to_string().as_bytes()).is_err() {
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+}
+
+/// The next order may arrive at any moment, and must not be removed with this one.
+fn take_order(dir: &Path) -> Option<Order> {
+    let taken = dir.join("taken.json");
+    fs::rename(dir.join(ORDER_FILE), &taken).ok()?;
+    serde_json::from_slice(&fs::read(taken).ok()?).ok()
+}
+
+/// Carries out one order.
+struct Executor<'a> {
+    plan: &'a RunPlan,
+    sandboxes: &'a FreshSandboxes,
+    /// Of the session's files.
+    owner: Owner,
+}
+
+impl Executor<'_> {
+    fn gather_evidence(&self, checkpoint: &Checkpoint, subject: Subject) -> (Evidence, Vec<Finding>) {
+        let RunPlan { work, person, start, .. } = self.plan;
+        let key = json!([
+            subject.comparison.base_tree,
+            work.terms.checks,
+            work.checks,
+            person,
+            start.is_guarded,
+            start.secrets,
+            self.sandboxes.conditions()
+        ]);
+        let kept = BaseResult::new(&self.sandboxes.session.data_dir, &key);
+        let overlays = subject.comparison.overlays.clone();
+        let mut trials = Trials::new(subject);
+        kept.read().into_iter().flatten().for_each(|attempt| trials.record(Variant::Base, attempt));
+        let attempt = |variant| {
+            let overlay = overlays.get(&variant).cloned().unwrap_or_default();
+            self.run_checks(variant, TreeSource::Variant(checkpoint.clone().into(), overlay))
+        };
+        while let due = trials.due()
+            && !due.is_empty()
+        {
+            thread::scope(|scope| {
+                let begin =
+                    |variant| (variant, thread::Builder::new().spawn_scoped(scope, move || attempt(variant)));
+                for (variant, thread) in Vec::from_iter(due.into_iter().take(self.room()).map(begin)) {
+                    let ended = thread.ok().and_then(|thread| thread.join().ok());
+                    trials.record(
+                        variant,
+                        ended.unwrap_or_else(|| Err("the host cannot run another thread".into())),
+                    );
+                }
+            });
+        }
+        trials.lasting_base().map(|attempts| kept.keep(attempts));
+        (trials.evidence(), trials.objections())
+    }
+
+    /// How many trials may run side by side now. A limit of memory was chosen for one run of the checks.
+    fn room(&self) -> usize {
+        if self.plan.work.assessing.has_memory_limit {
+            return 1;
+        }
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+        // The threads that want a core at this moment, among them this one.
+        let running = load.split([' ', '/']).nth(3).and_then(|count| count.parse().ok()).unwrap_or(cores);
+        let memory = MemoryGauge::new([Path::new("/sys/fs/cgroup")]).read();
+        let fitting = memory.iter().map(|memory| memory.available / TRIAL_MEMORY_BYTES).min().unwrap_or(0);
+        (cores + 1).saturating_sub(running).min(fitting as usize).max(1)
+    }
+
+    fn run_checks(&self, variant: Variant, source: TreeSource) -> Attempt {
+        let began = Instant::now();
+        let tree = evidence::describe(variant);
+        say(&format!("evidence: trying {tree} in a fresh sandbox"));
+        let Start { subdirectory, secrets, .. } = self.plan.start.clone();
+        let start = Start { subdirectory, secrets, ..Start::default() };
+        let attempt = self.run::<Trial>(source, Purpose::Checks, start, TRIAL_TIMEOUT);
+        let outcome = match attempt.as_ref().map(|trial| trial.failures().next()) {
+            Ok(None) => "passes".into(),
+            Ok(Some(_)) => "fails".into(),
+            Err(why) => format!("could not be tried: {why}"),
+        };
+        say(&format!("evidence: {tree} {outcome} ({:.2} s)", began.elapsed().as_secs_f64()));
+        attempt
+    }
+
+    fn review(&self, source: TreeSource) -> Result<Vec<String>, String> {
+        let reviewer = self.plan.work.assessing.reviewer.clone().unwrap_or_default();
+        say(&format!("second opinion: asking the reviewer of profile {}", reviewer.profile));
+        let result: Result<Vec<String>, String> =
+            self.run(source, Purpose::Review, reviewer.start(&self.plan.start), reviewer.timeout).flatten();
+        match &result {
+            Ok(findings) if findings.is_empty() => say("second opinion: no findings"),
+            Ok(findings) => findings.iter().for_each(|finding| say(&format!("second opinion: {finding}"))),
+            Err(why) => say(&format!("second opinion: there is none, because {why}")),
+        }
+        result
+    }
+
+    /// The one way to run something on a given tree.
+    fn run<T: DeserializeOwned>(
+        &self,
+        source: TreeSource,
+        purpose: Purpose,
+        start: Start,
+        timeout: Duration,
+    ) -> Result<T, String> {
+        let session = &self.sandboxes.session;
+        let name = uuid::Uuid::new_v4().simple().to_string();
+        let staging = session.files.join(format!("{STAGING_PREFIX}{name}"));
+        let dir = session.run.trials().join(name);
+        let Work { checks, terms, .. } = self.plan.work.clone();
+        let plan =
+            RunPlan { start, work: Work { checks, terms, purpose, ..Work::default() }, ..self.plan.clone() };
+        let attempt = || -> Result<T, Error> {
+            let shared =
+                SharedHistory { packs: PackDir(session.history.clone()), seen_at: Some(HISTORY.into()) };
+            self.owner.write_trial_tree(session.files.join("vault"), source, staging.clone(), shared)?;
+            let inputs = (!session.recipe.inputs.is_empty()).then(|| self.owner.inputs_hash(staging.clone()));
+            let mut context = self.sandboxes.create(&dir, &staging, self.environment_holder())?;
+            // Without the hash, the environment fits no other tree.
+            context.recipe.inputs =
+                inputs.and_then(Result::ok).unwrap_or_else(|| uuid::Uuid::new_v4().simple().to_string());
+            if purpose == Purpose::Review {
+                show_attachments(&session.run, &context.run)?;
+            }
+            let inside = |steps, log| plan.for_inside(steps, log);
+            self.sandboxes
+                .run(&context, &SessionFiles::of(&context), &inside, timeout)
+                .map_err(|error| Error::Failed(error.to_string()))
+        };
+        let result = attempt();
+        // What is left goes at the end of the run.
+        [staging, dir].iter().for_each(|dir| drop(force_remove_dir(dir)));
+        result.map_err(|error| error.to_string())
+    }
+
+    /// The session's own environment may serve everybody, but none from files that a model has written (rule X7).
+    fn environment_holder(&self) -> String {
+        if self.plan.start.is_guarded {
+            format!("session/{}", self.sandboxes.session.session)
+        } else {
+            self.plan.person.clone()
+        }
+    }
+}
+
+/// The attachments of an issue are part of the task. Its thread also has the author's own words, and is left out.
+fn show_attachments(from: &RunDir, to: &RunDir) -> io::Result<()> {
+    let Ok(entries) = from.shown().join("forge").read_dir() else { return Ok(()) };
+    let dir = to.show_new_dir("forge")?;
+    let mut attachments =
+        entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with("attachment-"));
+    attachments.try_for_each(|entry| fs::hard_link(entry.path(), dir.join(entry.file_name())))
+}

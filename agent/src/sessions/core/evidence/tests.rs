@@ -1,0 +1,132 @@
+use stratavore_checkpoint::Overlay;
+
+use super::*;
+
+/// A fix with a changed test, so that all four variants differ.
+fn subject() -> Subject {
+    let overlay = |variant| {
+        let mut overlay = Overlay::default();
+        overlay.put_text(b"a", describe(variant).into());
+        (variant, overlay)
+    };
+    let comparison = Comparison {
+        overlays: Variant::ALL.map(overlay).into(),
+        has_test_files: true,
+        tests: vec!["test_a.py".into()],
+        edited: vec!["test_a.py".into()],
+        ..Comparison::default()
+    };
+    Subject { comparison, has_setup: true, ..Subject::default() }
+}
+
+fn without_tests(subject: &mut Subject) {
+    let comparison = &mut subject.comparison;
+    for (variant, same) in [(Variant::NewTests, Variant::Base), (Variant::OldTests, Variant::Change)] {
+        comparison.overlays.insert(variant, comparison.overlays[&same].clone());
+    }
+    comparison.tests.clear();
+    comparison.edited.clear();
+}
+
+/// A trial passes, fails, lacks a module, lacks a tool, fails after its setup has, or is broken.
+fn attempt(letter: char) -> Attempt {
+    let output = if letter == 'm' { "ModuleNotFoundError" } else { "1 != 2" };
+    let failure = if letter == 'p' { "" } else { "exited with 1" };
+    let found = Finding {
+        is_conclusive: "fms".contains(letter),
+        ..Finding::new("pytest", failure.into(), Some(output.into()))
+    };
+    let trial = Trial {
+        findings: vec![found],
+        setup_failure: (letter == 's').then(|| "the setup has failed".into()),
+    };
+    if letter == 'b' { Err("the disk is full".into()) } else { Ok(trial) }
+}
+
+/// `results` has a word for each variant, with a letter for each trial that must be made.
+fn play(subject: Subject, results: &str) -> Trials {
+    let mut left = BTreeMap::from_iter(Variant::ALL.into_iter().zip(results.split(' ').map(str::chars)));
+    let mut trials = Trials::new(subject);
+    while let Some(variant) = trials.due().first() {
+        let letter = left.get_mut(variant).and_then(Iterator::next);
+        trials.record(*variant, attempt(letter.unwrap_or_else(|| panic!("{results}: {variant:?} again"))));
+    }
+    assert!(left.into_values().flatten().next().is_none(), "{results}: a trial was left out");
+    trials
+}
+
+type Edit = fn(&mut Subject);
+
+fn expect(cases: &[(&str, Edit, &str, &str)]) {
+    for (results, edit, expected, words) in cases {
+        let mut subject = subject();
+        edit(&mut subject);
+        let trials = play(subject, results);
+        let Evidence { change, new_tests, old_tests } = trials.evidence();
+        let all = [change, new_tests, old_tests];
+        let answers = String::from_iter(
+            all.iter().map(|one| one.holds.map_or('?', |holds| if holds { 'y' } else { 'n' })),
+        );
+        assert!(
+            answers == *expected && all.iter().any(|one| one.text.contains(words)),
+            "{results}: {all:#?}"
+        );
+        assert_eq!(trials.objections().is_empty(), !expected.starts_with('n'), "{results}");
+    }
+}
+
+#[test]
+fn g8_only_the_first_tree_counts_against_a_task_and_no_tree_is_tried_in_vain() {
+    expect(&[
+        ("p p ff p", |_| {}, "yyy", "notice the change"),
+        ("p p p p", |_| {}, "yny", "also pass without the change: `test_a.py`"),
+        ("p p ff ff", |_| {}, "yyn", "read the changes to `test_a.py`"),
+        ("p ff p ff", |_| {}, "ynn", "read the changes"),
+        ("p p", without_tests, "yny", "no test was added"),
+        ("p ff", without_tests, "yyy", "the existing checks notice"),
+        ("ff p", |_| {}, "n??", "ignored file"),
+        ("ff ff", |_| {}, "n??", "ignored file"),
+        ("mm mm", |_| {}, "n??", "ignored file"),
+        ("ss p", |_| {}, "n??", "the setup has failed"),
+        ("ff p", |subject| subject.excused.push("pytest".into()), "n??", "ignored file"),
+        ("bp p ff p", |_| {}, "yyy", "notice the change"),
+    ]);
+}
+
+#[test]
+fn g8_what_is_not_known_is_not_claimed() {
+    expect(&[
+        ("fp p ff p", |_| {}, "???", "is flaky"),
+        ("p p fp p", |_| {}, "???", "is flaky"),
+        ("p ff ff p", |_| {}, "y?y", "fails on the base already"),
+        ("p p mm p", |_| {}, "y?y", "import or compile error"),
+        ("p p t p", |_| {}, "y?y", "cannot tell: on the base with"),
+        ("p p ff ss", |_| {}, "yy?", "the setup has failed"),
+        ("p bb ff p", |_| {}, "y?y", "the disk is full"),
+        ("bb p", |_| {}, "???", "the disk is full"),
+        ("tt t", |_| {}, "???", "has to install"),
+        ("ss ss", |_| {}, "???", "the setup has failed"),
+        ("mm mm", |subject| subject.has_setup = false, "???", "has to install"),
+        ("ff ff", |subject| subject.excused.push("pytest".into()), "???", "on the base too"),
+        ("ff ff", |subject| subject.withheld.push(".env".into()), "???", "may need `.env`"),
+        ("p p ff p", |subject| subject.comparison.dependencies.push("uv.lock".into()), "y?y", "`uv.lock`"),
+        ("p ff ff ff", |subject| subject.comparison.edited.clear(), "y??", "no existing test was changed"),
+        ("p p p p", |subject| subject.comparison.inline_tests.push("a.rs".into()), "y?y", "source files"),
+        (
+            "p p ff p",
+            |subject| subject.comparison.edited_inline_tests.push("a`\n.rs".into()),
+            "yy?",
+            "`a' .rs`",
+        ),
+        ("p", |subject| drop(subject.comparison.overlays.split_off(&Variant::Base)), "y??", "submodule"),
+    ]);
+}
+
+#[test]
+fn the_result_of_the_base_is_kept_only_if_it_is_one_of_its_files() {
+    for (results, is_kept) in
+        [("p p p p", true), ("p ff p p", true), ("p fp p p", false), ("p t p p", false), ("p ss p p", false)]
+    {
+        assert_eq!(play(subject(), results).lasting_base().is_some(), is_kept, "{results}");
+    }
+}

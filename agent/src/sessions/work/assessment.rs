@@ -1,0 +1,99 @@
+//! Asks the host to assess the work, and waits for that (rule G8). A model can forge the request, which only starts the trials.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use stratavore_journal::Verdict;
+
+use super::git::Git;
+use super::{Steward, guard};
+use crate::isolation::sandbox::SHOWN;
+use crate::sessions::core::verdict::{self, Finding};
+
+/// In the folder of the private home that each run begins without.
+pub(crate) const REQUEST_FILE: &str = "run/assess.json";
+/// Among the files that a sandbox can only read.
+pub(crate) const RESPONSE_FILE: &str = "assessed.json";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub(crate) id: String,
+    /// See [`crate::sessions::core::evidence::Subject::excused`].
+    pub(crate) excused: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Response {
+    pub(crate) id: String,
+    /// The checks that fail in a fresh sandbox.
+    pub(crate) objections: Vec<Finding>,
+    /// A message for the model, with the findings of the second opinion.
+    pub(crate) review: Option<String>,
+}
+
+impl Steward<'_> {
+    /// Adds to `findings` what fails in a fresh sandbox, unless something fails already. Returns [`Response::review`].
+    pub(super) fn assess(&mut self, findings: &mut Vec<Finding>, round: u32) -> io::Result<Option<String>> {
+        let is_due = self.work.is_assessed()
+            && !findings.iter().any(Finding::counts)
+            && !self.holds_back()
+            && self.branch().is_none_or(|branch| branch.has_changes());
+        // The end of the run reports a commit that fails.
+        if !is_due || self.commit_early().is_err() {
+            return Ok(None);
+        }
+        self.save(&Verdict { state: verdict::RUNNING.into(), round, ..Verdict::default() });
+        let excused = findings
+            .iter()
+            .filter(|found| found.result.fails_on_base)
+            .map(|found| found.result.command.clone());
+        let request = Request { id: uuid::Uuid::new_v4().to_string(), excused: excused.collect() };
+        self.hand_over(REQUEST_FILE, &serde_json::to_vec(&request)?)?;
+        let response = await_response(&request.id);
+        fs::remove_file(self.start.dir.join(REQUEST_FILE)).ok();
+        for objection in response.objections {
+            findings.retain(|found| found.result.command != objection.result.command);
+            findings.push(objection);
+        }
+        Ok(response.review)
+    }
+
+    /// Evidence is for exactly the commit that is published, as its hooks have left it.
+    fn commit_early(&mut self) -> io::Result<()> {
+        let Some(branch) = self.branch() else { return Ok(()) };
+        let git = branch.git;
+        let files = || git.run("rev-parse HEAD^{tree}", &[]);
+        let before = files()?;
+        let was_merging = branch.is_merging();
+        guard::unmask(git)?;
+        branch.commit(&self.commit_message())?;
+        let is_new = !was_merging && files()? != before;
+        self.early_commit = git.commit_of("HEAD").filter(|_| is_new);
+        Ok(())
+    }
+
+    /// Makes the tree ready for another turn. The work and its correction then become one commit.
+    pub(super) fn reopen(&mut self) -> io::Result<()> {
+        if let Some(commit) = self.early_commit.take() {
+            // If a person has committed meanwhile, both commits stay.
+            Git(&self.start.tree).run("update-ref HEAD", &[&format!("{commit}^"), &commit]).ok();
+        }
+        self.guard.iter().filter(|_| self.work.is_assessed()).try_for_each(|guard| guard.mask().map(drop))
+    }
+}
+
+fn await_response(id: &str) -> Response {
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        let content = fs::read(Path::new(SHOWN).join(RESPONSE_FILE)).unwrap_or_default();
+        if let Some(response) =
+            serde_json::from_slice::<Response>(&content).ok().filter(|response| response.id == id)
+        {
+            return response;
+        }
+    }
+}

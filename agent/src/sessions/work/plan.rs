@@ -1,0 +1,234 @@
+//! What a run is to do around its program.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use stratavore_adapter::{Kind, Mode, Start};
+use stratavore_checkpoint::CheckSettings;
+use stratavore_journal::assessment::Opinion;
+use stratavore_journal::publishing::CommitRules;
+use stratavore_journal::{Strays, Terms};
+use stratavore_proto::v1;
+
+/// The part of a run's plan that concerns checks and publishing.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Work {
+    /// Whether the session gets a result. This run can still be a chat.
+    pub is_task: bool,
+    /// See [`v1::LaunchChoices::task_if_checked`].
+    pub task_if_checked: bool,
+    /// The tree is not the project's own directory.
+    pub owns_tree: bool,
+    /// Those of the launch, like `rounds`.
+    pub checks: Vec<String>,
+    pub rounds: Option<u32>,
+    /// By the runner's earlier runs.
+    pub rounds_used: u32,
+    /// From the session's earlier runs.
+    pub strays: Strays,
+    pub terms: Terms,
+    pub publishing: Option<Publishing>,
+    /// What the model has stated in an earlier run that has not come to its commit.
+    pub commit_message: Option<String>,
+    pub assessing: Assessing,
+    pub purpose: Purpose,
+}
+
+/// See [`v1::Publishing`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Publishing {
+    pub contribution: String,
+    pub url: String,
+    pub branch: String,
+    pub base: String,
+    pub pushed: String,
+    pub subject: String,
+    pub requester: String,
+    pub merges_base: bool,
+    pub settings_branch: String,
+    /// The commits to merge, which the host has just fetched.
+    pub branch_tip: Option<String>,
+    pub base_tip: Option<String>,
+    /// The tip of the base, also if it is not to be merged.
+    pub fetched_base: Option<String>,
+    pub rules: CommitRules,
+    /// What the session has not been given of its forge, and why.
+    pub omissions: Vec<String>,
+}
+
+impl From<v1::Publishing> for Publishing {
+    fn from(message: v1::Publishing) -> Self {
+        Self {
+            contribution: message.pull,
+            url: message.url,
+            branch: message.branch,
+            base: message.base,
+            pushed: message.pushed,
+            subject: message.subject,
+            requester: message.requester,
+            merges_base: message.merges_base,
+            settings_branch: message.settings_branch,
+            ..Self::default()
+        }
+    }
+}
+
+impl Work {
+    pub(in crate::sessions) fn new(spec: &v1::SessionSpec, start: &Start) -> Self {
+        let v1::Checks { commands, rounds } = spec.checks.clone().unwrap_or_default();
+        Self {
+            is_task: start.mode == Mode::Task
+                || spec.mode == Mode::Task.name()
+                || (start.kind == Kind::Command && !start.command.is_empty()),
+            task_if_checked: spec.task_if_checked,
+            checks: commands,
+            rounds,
+            publishing: spec.publishing.clone().map(Into::into),
+            ..Self::default()
+        }
+    }
+
+    /// Call it once the terms are known.
+    pub(in crate::sessions) fn settle_mode(&mut self, start: &mut Start) {
+        if self.task_if_checked && self.has_check_commands() {
+            self.is_task = true;
+            if start.message.is_some() {
+                start.mode = Mode::Task;
+            }
+        }
+    }
+
+    pub(in crate::sessions) fn has_check_commands(&self) -> bool {
+        !self.checks.is_empty() || !self.terms.checks.commands.is_empty() || self.terms.problem.is_some()
+    }
+
+    /// For the model. `None` if nothing will be checked.
+    pub(in crate::sessions) fn describe_checks(&self) -> Option<String> {
+        let commands = Vec::from_iter(
+            self.checks_of_project()
+                .chain(&self.checks)
+                .map(|command| stratavore_adapter::mail::quoted(&format!("{command:.500}"))),
+        );
+        (self.is_task && !commands.is_empty()).then(|| {
+            format!(
+                "When you have finished, these checks judge your work, and all must pass:\n{}",
+                commands.join("\n")
+            )
+        })
+    }
+
+    /// With the commands of the launch.
+    pub(in crate::sessions) fn all_checks(&self) -> CheckSettings {
+        CheckSettings {
+            commands: [&self.terms.checks.commands[..], &self.checks].concat(),
+            ..self.terms.checks.clone()
+        }
+    }
+
+    pub(in crate::sessions) fn is_assessed(&self) -> bool {
+        self.is_task
+            && (self.assessing.reviewer.is_some()
+                || (self.assessing.gathers_evidence && self.has_check_commands()))
+    }
+
+    fn has_checks(&self) -> bool {
+        self.has_check_commands() || !self.terms.conflicts.is_empty()
+    }
+
+    pub(super) fn checks_of_project(&self) -> impl Iterator<Item = &String> {
+        self.terms.checks.commands.iter().filter(|command| !self.checks.contains(command))
+    }
+
+    /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.
+    pub(in crate::sessions) fn follows(&self, start: &Start) -> bool {
+        match start.kind {
+            Kind::Command => self.publishing.is_some() || (self.has_checks() && !start.command.is_empty()),
+            // Without a driver the program would replace this process, and nobody would see what it leaves running.
+            kind => {
+                start.mode == Mode::Task
+                    && (self.publishing.is_some()
+                        || self.has_checks()
+                        || self.is_assessed()
+                        || !kind.has_driver(&start.command, start.mode))
+            }
+        }
+    }
+}
+
+/// What an entry point is started for. All but the first are in a fresh sandbox.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    #[default]
+    Session,
+    Checks,
+    Review,
+}
+
+/// What the project asks for a sandboxed task (rule G8).
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Assessing {
+    pub gathers_evidence: bool,
+    pub reviewer: Option<Reviewer>,
+    pub has_memory_limit: bool,
+}
+
+/// See [`v1::Reviewer`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reviewer {
+    pub profile: String,
+    pub kind: Kind,
+    pub command: Vec<String>,
+    pub instructions: String,
+    pub timeout: Duration,
+    pub problem: Option<String>,
+}
+
+impl Assessing {
+    pub(in crate::sessions) fn of(start: &v1::RunnerStart) -> Self {
+        let Some(sandbox) = &start.sandbox else { return Self::default() };
+        let convert =
+            |v1::Reviewer { profile, agent, command, instructions, timeout_ms, problem }| Reviewer {
+                kind: Kind::parse(&agent).unwrap_or_default(),
+                timeout: Duration::from_millis(timeout_ms),
+                profile,
+                command,
+                instructions,
+                problem,
+            };
+        Self {
+            gathers_evidence: sandbox.gathers_evidence,
+            reviewer: sandbox.reviewer.clone().map(convert),
+            has_memory_limit: start.memory_bytes > 0,
+        }
+    }
+}
+
+impl Reviewer {
+    pub(in crate::sessions) fn failure(&self, why: &str) -> Opinion {
+        Opinion { profile: self.profile.clone(), problem: Some(why.into()), ..Opinion::default() }
+    }
+
+    /// A new conversation, which may do no more than that of the `author`.
+    pub(in crate::sessions) fn start(&self, author: &Start) -> Start {
+        let mut start = Start {
+            kind: self.kind,
+            command: self.command.clone(),
+            instructions: self.instructions.clone(),
+            session: uuid::Uuid::new_v4().to_string(),
+            name: author.name.clone(),
+            secrets: author.secrets.clone(),
+            unattended: author.unattended,
+            lacks_web_tools: author.lacks_web_tools,
+            has_egress_list: author.has_egress_list,
+            is_guarded: author.is_guarded,
+            ..Start::default()
+        };
+        start.wake();
+        start.brief(String::new());
+        start
+    }
+}

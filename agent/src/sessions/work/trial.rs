@@ -1,0 +1,76 @@
+//! What the entry point of a fresh sandbox does once its tree is set up: it runs the checks, or the reviewer.
+
+use std::fs::File;
+use std::io::{self, Read};
+
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use serde::Serialize;
+use stratavore_adapter::{Activity, Start, Task};
+use stratavore_journal::publishing::FORGE_DIR;
+
+use super::Steward;
+use crate::isolation::fresh::RESULT_FILE;
+use crate::isolation::setup::kill_descendants;
+use crate::sessions::core::evidence::Trial;
+use crate::sessions::core::opinion;
+use crate::sessions::journal::redact;
+
+/// More than a request quotes.
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+impl Steward<'_> {
+    pub(in crate::sessions) fn run_trial(&self, setup_failure: Option<String>) -> io::Result<u8> {
+        // The code under test has the same user, and must not write to the memory of this process.
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+        self.leave_result(&Trial { findings: self.run_checks(&self.start.tree), setup_failure })
+    }
+
+    pub(in crate::sessions) fn run_review(&self, start: Start) -> io::Result<u8> {
+        // Nobody would see its questions.
+        let result = self.review(Task::new(Start { hook: None, subdirectory: String::new(), ..start }));
+        self.leave_result(&result)
+    }
+
+    fn review(&self, mut task: Task) -> Result<Vec<String>, String> {
+        let Start { kind, tree, dir, .. } = self.start;
+        std::env::set_current_dir(tree).map_err(|error| error.to_string())?;
+        let read = |path: &str| {
+            let mut bytes = Vec::new();
+            File::open(tree.join(path)).ok()?.take(READ_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+            Some(
+                stratavore_settings::file::decode(&bytes)
+                    .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()),
+            )
+        };
+        let mut request = opinion::request(&read);
+        if std::fs::read_dir(FORGE_DIR).is_ok_and(|mut files| files.next().is_some()) {
+            request += &format!("\n\nThe task's attachments are in {FORGE_DIR}.");
+        }
+        let mut first_answer = None;
+        for message in [request, opinion::FORMAT.into()] {
+            let code = task.run(Some(message)).map_err(|error| error.to_string())?;
+            let (reader, answer) = self.read_transcripts();
+            match reader.activity(&kind.status(dir)) {
+                Activity::Failed { error } => return Err(format!("the reviewer has failed: {error}")),
+                _ if code != 0 => return Err(format!("the reviewer has exited with {code}")),
+                _ => {}
+            }
+            if let Some(findings) = answer.text().and_then(opinion::parse) {
+                return Ok(findings);
+            }
+            first_answer =
+                first_answer.or_else(|| answer.text().map(|text| redact(&self.secrets, text.into())));
+        }
+        Err(format!(
+            "the reviewer has given no list of findings, and has said: {:.300}",
+            first_answer.as_deref().unwrap_or("nothing")
+        ))
+    }
+
+    fn leave_result(&self, result: &impl Serialize) -> io::Result<u8> {
+        // A daemon could replace the file.
+        kill_descendants(1);
+        self.hand_over(RESULT_FILE, redact(&self.secrets, serde_json::to_string(result)?).as_bytes())
+            .map(|()| 0)
+    }
+}
