@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use stratavore_forge::{
-    CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post, PostKind, Result, Thread,
-    ThreadId, Update, Upload, connect, locate,
+    CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post, PostKind, Result,
+    StatusState, Thread, ThreadId, Update, Upload, connect, locate,
 };
 
 use crate::{git, now};
@@ -251,12 +251,16 @@ impl Check<'_> {
 
     async fn ci_and_images(&mut self) -> Result<()> {
         let Self { client, pull, .. } = *self;
-        for (has_passed, state) in [(false, CiState::Running), (true, CiState::Passed)] {
+        for (status, state) in [
+            (StatusState::Pending, CiState::Running),
+            (StatusState::Failure, CiState::Failed),
+            (StatusState::Success, CiState::Passed),
+        ] {
             let written = client
                 .update(&Update::Status {
                     commit: self.head.clone(),
                     name: NAME.into(),
-                    has_passed,
+                    state: status,
                     summary: "A check".into(),
                 })
                 .await;

@@ -177,10 +177,11 @@ impl Contribution {
                 if is_idle && self.notes.answering.is_none() && self.status.number > 0 =>
             {
                 let reruns = self.rerun();
-                if !reruns && self.status.state == ContributionState::Ready {
+                self.notes.needs_run |= self.lacks_evidence();
+                if !reruns && !self.notes.needs_run && self.status.state == ContributionState::Ready {
                     return false;
                 }
-                if !reruns {
+                if !reruns && self.status.state != ContributionState::Ready {
                     self.look_at_head_again();
                 }
             }
@@ -400,6 +401,7 @@ impl Contribution {
         }
         orders.withdraws = true;
         if let Some(obstacle) = obstacle {
+            self.notes.stuck_causes.insert(self.stuck_cause(&obstacle));
             orders.asks = Some(messages::question(self, &obstacle));
             self.say(self.thread(), self.obstacle_comment(&key), for_forge::stuck(self, &obstacle, setting));
         }

@@ -9,9 +9,8 @@ use stratavore_model::forge::{CiSummary, ForgeRules};
 use crate::contribution::{Cause, Contribution, ObstacleKind};
 use crate::marker::digest;
 use crate::messages::{self, for_model};
+use crate::statuses::OWN_STATUSES;
 
-/// The cluster's own commit status, which is no job.
-pub(crate) const APPROVAL_STATUS: &str = "stratavore/approval";
 /// A failure waits this long for the other jobs, so that one message has them all. A job that should run again has as long to begin.
 const PATIENCE_MS: u64 = 10 * 60_000;
 const EXCERPT_BYTES_MAX: usize = 8 << 10;
@@ -79,7 +78,7 @@ impl CiReading {
             }
         }
         jobs.retain(|job| {
-            job.key.name != APPROVAL_STATUS
+            !OWN_STATUSES.contains(&job.key.name.as_str())
                 && !rules.ignored_jobs.iter().any(|pattern| is_named(&job.key, pattern))
         });
         Self { jobs, ..Self::default() }

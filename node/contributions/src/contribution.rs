@@ -12,8 +12,10 @@ use crate::ci::Ci;
 use crate::events::Heard;
 use crate::facts::{Budget, Cost, Setting};
 use crate::marker::digest;
+use crate::measures::StuckCause;
 use crate::messages;
 use crate::outbox::Outbox;
+use crate::statuses::Assessed;
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
 const MESSAGE_BYTES_MAX: usize = 96 << 10;
@@ -105,6 +107,10 @@ pub struct Notes {
     /// Why the last attempt at git or at a write has failed. It is tried again.
     pub(crate) problem: String,
 
+    /// See [`stratavore_model::forge::outcome::Measures`], also for the next.
+    pub(crate) has_persons_commit: bool,
+    pub(crate) stuck_causes: BTreeSet<StuckCause>,
+
     pub(crate) report: Report,
     pub(crate) outbox: Outbox,
 }
@@ -151,6 +157,8 @@ pub(crate) struct Report {
     /// In Markdown, like `checks`.
     pub(crate) story: String,
     pub(crate) checks: String,
+    /// Set from the first run on that has been assessed.
+    pub(crate) assessed: Option<Assessed>,
     pub(crate) title: Option<String>,
     /// The change settles only a part of its issue.
     pub(crate) is_partial: bool,

@@ -5,6 +5,7 @@ use stratavore_journal::publishing::TurnReport;
 use stratavore_model::RunnerId;
 use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ForgeRecord;
+use stratavore_model::session::assessment::Assessment;
 use stratavore_model::session::checks::CheckReport;
 use stratavore_model::spending::Unit;
 
@@ -46,6 +47,7 @@ pub struct Session {
     pub has_model: bool,
     pub checks: Option<CheckReport>,
     pub edited_tests: Vec<String>,
+    pub assessment: Option<Box<Assessment>>,
     /// A person has accepted its failed task.
     pub is_accepted: bool,
     /// Of all the contribution's sessions, as far as the cluster still has their meters.

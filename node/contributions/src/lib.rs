@@ -12,11 +12,13 @@ mod facts;
 pub mod loops;
 mod marker;
 pub mod materials;
+mod measures;
 mod messages;
 mod migration;
 mod outbox;
 mod replies;
 mod results;
+mod statuses;
 #[cfg(test)]
 mod tests;
 pub mod warnings;

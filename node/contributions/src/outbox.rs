@@ -1,12 +1,13 @@
 //! Decides what a contribution writes to the forge next (rule G3). Comments wait in its row. The status comment and the description follow
 //! from the row, and are written whenever they would differ.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use stratavore_forge::{NewPullRequest, Place, ThreadId, Update, Upload, WRITE_TIMEOUT, text};
 use stratavore_journal::publishing::Image;
 use stratavore_model::forge::ContributionState;
 
-use crate::ci::APPROVAL_STATUS;
 use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::Setting;
 use crate::marker::{Memo, digest, marker, sealed_prose};
@@ -41,7 +42,8 @@ pub(crate) struct Outbox {
     prose: Option<String>,
     /// The title that was written last, or that a person's has won against.
     pub(crate) title: Option<String>,
-    approval: Option<Update>,
+    /// By name, the commit statuses that were written last.
+    statuses: BTreeMap<String, Update>,
     pub(crate) has_asked_for_review: bool,
     pub(crate) is_marked_ready: bool,
     pub(crate) has_taken_leave: bool,
@@ -128,15 +130,6 @@ impl Write {
             Self::Upload(_, image) => Some(&image.id),
             _ => None,
         }
-    }
-}
-
-pub(crate) fn approval_status(commit: &str, has_passed: bool, summary: &str) -> Update {
-    Update::Status {
-        commit: commit.into(),
-        name: APPROVAL_STATUS.into(),
-        has_passed,
-        summary: summary.into(),
     }
 }
 
@@ -255,7 +248,7 @@ impl Contribution {
             .or_else(comment)
             .or_else(upload)
             .or_else(|| {
-                outbox.updates.first().cloned().or_else(|| self.next_approval(setting)).map(Write::Update)
+                outbox.updates.first().cloned().or_else(|| self.next_status(setting)).map(Write::Update)
             })
             .or_else(|| (is_ready && !outbox.is_marked_ready).then_some(Write::MarkReady))
             .or_else(|| outbox.has_taken_leave.then_some(Write::Seal))
@@ -310,20 +303,10 @@ impl Contribution {
             .map_or_else(|| letters(title) == letters(&self.status.title), |written| written == title)
     }
 
-    fn next_approval(&self, setting: &Setting) -> Option<Update> {
-        let commit = &self.notes.head.commit;
-        let is_wanted = setting.forge.rules.wants_second_approval
-            && self.is_open()
-            && self.status.number > 0
-            && !commit.is_empty();
-        let has_passed = self.notes.approved_commits.contains(commit);
-        let verb = if has_passed { "Has" } else { "Needs" };
-        let status = approval_status(
-            commit,
-            has_passed,
-            &format!("{verb} the approval of a writer other than the requester"),
-        );
-        (is_wanted && self.notes.outbox.approval.as_ref() != Some(&status)).then_some(status)
+    fn next_status(&self, setting: &Setting) -> Option<Update> {
+        self.statuses(setting)
+            .into_iter()
+            .find(|status| self.notes.outbox.statuses.values().all(|written| written != status))
     }
 
     pub(crate) fn opened(&mut self, number: u64, url: &str, setting: &Setting, now_ms: u64) {
@@ -387,11 +370,12 @@ impl Contribution {
                     self.status.title.clone_from(title);
                 }
             }
-            Write::Update(status @ Update::Status { .. }) => outbox.approval = Some(status.clone()),
             Write::Update(update) => {
                 outbox.updates.retain(|other| other != update);
-                if matches!(update, Update::Rerun { .. }) {
-                    self.expect_rerun(now_ms);
+                match update {
+                    Update::Status { name, .. } => drop(outbox.statuses.insert(name.clone(), update.clone())),
+                    Update::Rerun { .. } => self.expect_rerun(now_ms),
+                    _ => {}
                 }
             }
             Write::Upload(_, image) => self.uploaded(image, receipt.upload.as_ref()),
@@ -399,6 +383,7 @@ impl Contribution {
             Write::Seal if outbox.has_taken_leave => {
                 outbox.is_sealed = true;
                 self.notes.report.story.clear();
+                self.notes.report.assessed.iter_mut().for_each(|assessed| assessed.markdown.clear());
                 self.notes.remarks.clear();
             }
             Write::Seal => {}

@@ -3,13 +3,13 @@
 use stratavore_forge::{Place, ThreadId, ThreadKind, Update, text};
 use stratavore_journal::publishing::{LineRemark, TurnKind};
 use stratavore_model::forge::ContributionState;
-use stratavore_model::session::checks;
 
 use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
 use crate::facts::{Session, Turn};
 use crate::marker::digest;
 use crate::messages::{self, for_forge, paragraphs};
 use crate::outbox::Placement;
+use crate::statuses::Assessed;
 
 /// For one turn, like the next. The rest goes into its comment.
 const REPLIES_MAX: usize = 30;
@@ -73,10 +73,19 @@ impl Contribution {
         }
     }
 
-    pub(crate) fn pushed_to_author(&mut self, turn: &Turn, commit: &str, source: String) {
+    pub(crate) fn pushed_to_author(&mut self, session: &Session, turn: &Turn, commit: &str, source: String) {
+        let assessed = Assessed::of(session, commit, &source)
+            .filter(|assessed| assessed.is_for(commit))
+            .unwrap_or_default();
+        assessed.status_for(commit).into_iter().for_each(|status| self.notes.outbox.add(status));
         self.notes.published_elsewhere = Some(source);
         let message = self.notes.answering.take();
-        self.reply(message.as_ref(), turn, turn.text(), for_forge::pushed(commit, None));
+        self.reply(
+            message.as_ref(),
+            turn,
+            turn.text(),
+            paragraphs([for_forge::pushed(commit, None), assessed.markdown]),
+        );
         self.rest_if_done();
     }
 
@@ -110,6 +119,7 @@ impl Contribution {
             && self.notes.sources.contains_key(commit)
             && self.notes.own_commits.iter().all(|own| own != commit);
         let has_pushed = is_new && !is_persons;
+        self.take_assessment(session);
         let is_reworded = self.describe(session, turn, has_pushed);
         let message = self.notes.answering.take();
         let replaced = self.notes.replaced.take();
@@ -155,13 +165,11 @@ impl Contribution {
         if self.notes.report.is_empty && self.notes.obstacle.is_none() && self.notes.head.commit == commit {
             self.block(ObstacleKind::Head, messages::UNDONE, "");
         }
-        if let Some(report) =
-            session.checks.as_ref().filter(|report| report.state == checks::FAILED && !session.is_accepted)
-        {
+        if session.has_failed_checks() && !session.is_accepted {
             let question = self.notes.obstacle.take().map(|obstacle| obstacle.quote);
             self.block(
                 ObstacleKind::Unfinished,
-                &messages::checks_failed(report),
+                &messages::checks_failed(session),
                 &question.unwrap_or_default(),
             );
         }

@@ -73,6 +73,10 @@ impl Contribution {
 
     /// Before the push, since its answer may be lost.
     pub(crate) fn record(&mut self, push: &Push) {
+        // The session may have merged a person's commit before any poll has seen it.
+        if let Some(over) = push.over.as_ref().filter(|_| self.status.number > 0) {
+            self.saw_commit(over);
+        }
         let own = &mut self.notes.own_commits;
         own.retain(|id| !push.commits.contains(id));
         own.extend_from_slice(&push.commits);
@@ -157,7 +161,7 @@ impl Contribution {
             Outcome::Empty => self.changed_nothing(session, turn, was_requested),
             Outcome::Published(commit) if self.notes.pushes_to_author => {
                 match self.notes.sources.remove(&commit) {
-                    Some(source) => self.pushed_to_author(turn, &commit, source),
+                    Some(source) => self.pushed_to_author(session, turn, &commit, source),
                     None => self.changed_nothing(session, turn, was_requested),
                 }
             }

@@ -3,7 +3,8 @@
 use stratavore_forge::{BranchRules, Forge, JobKey, Limitation, Result, SigningKey};
 use stratavore_model::forge::ForgeRules;
 
-use crate::ci::{APPROVAL_STATUS, is_named};
+use crate::ci::is_named;
+use crate::statuses::{APPROVAL_STATUS, EVIDENCE_STATUS, OWN_STATUSES};
 
 /// What the forge says about a repository and the bot's login.
 #[derive(Debug, Default)]
@@ -95,7 +96,7 @@ impl Survey {
         let needs_status =
             of_base.required_jobs.iter().any(|pattern| is_named(&JobKey::named(APPROVAL_STATUS), pattern));
         let jobs = Vec::from_iter(
-            of_base.required_jobs.iter().map(String::as_str).filter(|name| *name != APPROVAL_STATUS),
+            of_base.required_jobs.iter().map(String::as_str).filter(|name| !OWN_STATUSES.contains(name)),
         )
         .join(", ");
         vec![
@@ -120,6 +121,10 @@ impl Survey {
                 format!(
                     "{base} requires the status {APPROVAL_STATUS}, which is not set; {set} --second-approval"
                 ),
+            ),
+            (
+                of_base.required_jobs.iter().any(|name| name == EVIDENCE_STATUS),
+                format!("{base} requires {EVIDENCE_STATUS}, which people's pull requests do not get"),
             ),
             (
                 !self.strangers.is_empty(),

@@ -157,9 +157,18 @@ pub enum Update {
     Status {
         commit: String,
         name: String,
-        has_passed: bool,
+        state: StatusState,
         summary: String,
     },
+}
+
+/// What a commit status of the cluster says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StatusState {
+    Pending,
+    Success,
+    Failure,
 }
 
 /// Where an image of the cluster is.

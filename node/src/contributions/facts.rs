@@ -1,5 +1,7 @@
 //! Reads from the state what the decisions about a contribution need.
 
+use std::collections::BTreeSet;
+
 use stratavore_contributions::{
     Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Question, Session,
 };
@@ -40,7 +42,10 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     });
     let session = session_of(state, project, contribution).map(|session| {
         let mut usage = Usage::default();
-        for id in row.iter().flat_map(|row| &row.sessions).map(ToString::to_string) {
+        // The attempts that have lost are part of what the work has cost.
+        let attempts = session.attempt().into_iter().flat_map(|attempt| state.attempts(attempt.task));
+        let own = row.iter().flat_map(|row| &row.sessions).chain([&session.id]);
+        for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id)).map(ToString::to_string)) {
             usage =
                 spending::meters(state, Some(&id)).flat_map(|meter| &meter.readings).fold(usage, |sum, reading| sum.plus(reading.usage));
         }
@@ -72,6 +77,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             has_model: session.spec.has_coding_agent(),
             checks: session.summary.checks.as_deref().cloned(),
             edited_tests: session.edited_tests().into(),
+            assessment: session.assessment().cloned().map(Box::new),
             is_accepted: session.is_accepted(),
             cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd },
         }

@@ -69,6 +69,8 @@ impl EventReader<'_> {
             contribution.notes.follows = Some(previous.id.clone());
             contribution.notes.profile.clone_from(&previous.notes.profile);
             contribution.notes.published_elsewhere = previous.pushed_from().cloned();
+            // What the session has cost so far belongs to the earlier one.
+            contribution.notes.report.metered = previous.notes.report.metered;
             contribution.notes.report.told.clone_from(&previous.notes.report.told);
             contribution.status.branch = format!(
                 "{}{}-{:.4}",
@@ -114,6 +116,7 @@ impl EventReader<'_> {
         if contribution.notes.outbox.title.is_some() {
             contribution.status.title = messages::cut(&text::plain(&thread.title), messages::TITLE_BYTES_MAX);
         }
+        contribution.saw_commit(&request.head);
         contribution.saw_head(&request.head, now_ms);
         if request.is_merged {
             contribution.status.state = ContributionState::Merged;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stratavore_checkpoint::Examination;
-use stratavore_model::session::checks;
 
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
@@ -119,7 +118,7 @@ async fn why_not_to_author(
     let Project { setting, forge, .. } = project;
     Ok(if !setting.forge.rules.pushes_to_author {
         Some("the project no longer allows a push to this branch")
-    } else if session.checks.as_ref().is_some_and(|report| report.state == checks::FAILED) {
+    } else if session.has_failed_checks() {
         Some("its checks fail")
     } else if branch == setting.base_branch
         || branch == forge.access().await?.default_branch

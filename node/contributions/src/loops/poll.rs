@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_forge::{CiState, Error, Thread, ThreadId, Time};
+use stratavore_forge::{CiState, Error, StatusState, Thread, ThreadId, Time};
 use stratavore_model::command::RecordPoll;
 
 use super::ci::test;
 use super::{Cluster, Failure, Project, Result};
-use crate::ci::{APPROVAL_STATUS, CiOutcome};
+use crate::ci::CiOutcome;
 use crate::contribution::Contribution;
 use crate::events::{EventReader, trust};
-use crate::outbox::approval_status;
+use crate::statuses::{APPROVAL_STATUS, approval_status};
 
 /// Times are whole seconds, so a thread can change again without a sign until this long after its last change.
 const BLUR_S: Time = 2;
@@ -265,7 +265,11 @@ async fn waive_approval(project: &Project<'_, impl Cluster>, thread: &Thread) ->
         }
         project
             .forge
-            .update(&approval_status(&theirs.head, true, "Not needed, since a person has opened this"))
+            .update(&approval_status(
+                &theirs.head,
+                StatusState::Success,
+                "Not needed, since a person has opened this",
+            ))
             .await
     };
     match waive.await {

@@ -68,7 +68,7 @@ pub(crate) fn code(text: &str) -> String {
 }
 
 /// A comment to the bot, as an example.
-fn mention(setting: &Setting, words: &str) -> String {
+pub(super) fn mention(setting: &Setting, words: &str) -> String {
     format!("`@{}{words}`", setting.forge.login.name.trim_end_matches("[bot]"))
 }
 
@@ -166,6 +166,13 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     let set_aside = (!set_aside.is_empty()).then(|| {
         format!("These jobs fail on {} too, and are left alone: {set_aside}.", code(contribution.trunk()))
     });
+    let results = match &notes.report.assessed {
+        None => notes.report.checks.clone(),
+        Some(_) if contribution.has_unassessed_head() => {
+            super::assessment::missing(&notes.head.commit, setting)
+        }
+        Some(assessed) => paragraphs([notes.report.checks.clone(), assessed.markdown.clone()]),
+    };
     let origin = format!(
         "<sub>Made by session {}{}. It has cost {}. {now}</sub>",
         session(contribution, setting),
@@ -174,7 +181,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     );
     paragraphs(notes.report.images.iter().cloned().chain([
         "---".into(),
-        notes.report.checks.clone(),
+        results,
         set_aside.unwrap_or_default(),
         origin,
     ]))
@@ -264,7 +271,7 @@ pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
     paragraphs([prose(text), choices.join("\n"), ANSWER_HERE.into()])
 }
 
-fn fenced(language: &str, text: &str) -> String {
+pub(super) fn fenced(language: &str, text: &str) -> String {
     // Whoever approves it must see what a terminal's sequences would hide.
     let text = plain(&text.replace('\x1b', "␛"));
     let fence = "`".repeat(text.split(|c| c != '`').map(str::len).fold(2, usize::max) + 1);

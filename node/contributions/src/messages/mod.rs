@@ -1,10 +1,11 @@
 //! All that a contribution says. The reasons here are shown both in the cluster and on the forge.
 
+pub(crate) mod assessment;
 pub(crate) mod for_forge;
 pub(crate) mod for_model;
 
 use stratavore_forge::{CiJob, CiState, Update, text};
-use stratavore_model::session::checks::CheckReport;
+use stratavore_model::session::checks;
 
 use crate::contribution::{Contribution, Obstacle, ObstacleKind};
 use crate::facts::{Budget, Question, Session, Setting};
@@ -20,6 +21,7 @@ const QUOTE_BYTES_MAX: usize = 2500;
 const FILES_MAX: usize = 50;
 
 // Reasons. They are shown as they are in the cluster, and as sentences on the forge.
+pub(crate) const CHECKS_FAIL: &str = "the checks still fail";
 pub(crate) const QUEUED: &str = "the session waits for a host, a quota or a budget";
 pub(crate) const ASKING: &str = "the session waits for an answer";
 pub(crate) const HAS_QUESTION: &str = "the session has a question";
@@ -110,10 +112,13 @@ pub(crate) fn fails_on_base(base: &str) -> String {
     format!("CI fails, but the same jobs fail on {base}, so the session leaves them alone")
 }
 
-pub(crate) fn checks_failed(report: &CheckReport) -> String {
+pub(crate) fn checks_failed(session: &Session) -> String {
+    let Some(report) = session.checks.as_ref().filter(|report| report.state == checks::FAILED) else {
+        return format!("{CHECKS_FAIL} in a fresh sandbox");
+    };
     let failed = report.results.iter().filter(|result| !result.failure.is_empty() && !result.fails_on_base);
     format!(
-        "the checks still fail after {} rounds: {}",
+        "{CHECKS_FAIL} after {} rounds: {}",
         report.round,
         Vec::from_iter(failed.map(|result| result.command.as_str())).join("; ")
     )

@@ -131,7 +131,7 @@ fn the_second_approval_is_another_writers_for_the_present_commit() {
         scene.thread.pull_request.as_mut().unwrap().head = head.into();
         scene.act(login, review(ReviewState::Approved, "", vec![]));
         assert!(
-            matches!(scene.updates.last(), Some(Update::Status { commit, has_passed, .. }) if commit == head && *has_passed == expected),
+            matches!(scene.updates.last(), Some(Update::Status { commit, state, .. }) if commit == head && (*state == stratavore_forge::StatusState::Success) == expected),
             "{login} {head}"
         );
     }

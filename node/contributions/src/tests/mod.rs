@@ -2,6 +2,7 @@
 
 mod ci;
 mod events;
+mod evidence;
 mod texts;
 mod turns;
 

@@ -113,13 +113,10 @@ impl Api {
                 );
                 (format!("/pulls/{number}/requested_reviewers"), body)
             }
-            Update::Status { commit, name, has_passed, summary } => {
-                let state = if *has_passed { "success" } else { "pending" };
-                (
-                    format!("/statuses/{}", escaped_ref(commit)?),
-                    json!({"context": name, "state": state, "description": summary}),
-                )
-            }
+            Update::Status { commit, name, state, summary } => (
+                format!("/statuses/{}", escaped_ref(commit)?),
+                json!({"context": name, "state": state, "description": summary}),
+            ),
             _ => return Err(Error::Refused("the forge has no call for that".into())),
         };
         self.post(&path, body).await.map(drop)

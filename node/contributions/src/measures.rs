@@ -1,0 +1,62 @@
+//! What a contribution adds to its project's outcomes.
+
+use serde::{Deserialize, Serialize};
+use stratavore_model::forge::outcome::Measures;
+
+use crate::contribution::{Contribution, Obstacle, ObstacleKind};
+use crate::messages;
+
+/// Why a contribution has needed a person. docs/concepts/outcomes.md explains each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StuckCause {
+    Question,
+    NoChange,
+    Checks,
+    Ci,
+    Conflict,
+    Budget,
+    Approval,
+    Refused,
+    Session,
+}
+
+impl Contribution {
+    #[must_use]
+    pub fn measures(&self) -> Measures {
+        let notes = &self.notes;
+        let word = |cause| serde_json::json!(cause).as_str().map(String::from);
+        Measures {
+            tokens: notes.report.cost.tokens,
+            micro_usd: notes.report.cost.micro_usd,
+            has_persons_commit: notes.has_persons_commit,
+            stuck_causes: notes.stuck_causes.iter().filter_map(word).collect(),
+        }
+    }
+
+    pub(crate) fn stuck_cause(&self, obstacle: &Obstacle) -> StuckCause {
+        let head = &self.notes.head;
+        match (&obstacle.kind, obstacle.reason.as_str()) {
+            (_, messages::HAS_QUESTION | messages::DUPLICATE) => StuckCause::Question,
+            (_, messages::NO_CHANGE | messages::UNDONE) => StuckCause::NoChange,
+            (ObstacleKind::Approval(_) | ObstacleKind::PassOn, _) => StuckCause::Approval,
+            (ObstacleKind::Refusal, _) => StuckCause::Refused,
+            (ObstacleKind::Head, _) if head.ci.has_failed() || head.ci.alert.is_some() => StuckCause::Ci,
+            (ObstacleKind::Head, _) if head.conflicts => StuckCause::Conflict,
+            (ObstacleKind::Unfinished, reason) if reason.starts_with(messages::CHECKS_FAIL) => {
+                StuckCause::Checks
+            }
+            (ObstacleKind::Unfinished, _) if self.notes.spent_budget.is_some() => StuckCause::Budget,
+            (ObstacleKind::Head | ObstacleKind::Unfinished | ObstacleKind::Silence, _) => StuckCause::Session,
+        }
+    }
+
+    /// Notes a commit that the branch has on the forge.
+    pub(crate) fn saw_commit(&mut self, commit: &String) {
+        let notes = &mut self.notes;
+        // After a restore or an upgrade, the last push is the only one on record.
+        let is_known = [&self.status.pushed, &notes.head.previous].contains(&commit)
+            || notes.own_commits.contains(commit);
+        notes.has_persons_commit |= !is_known && !commit.is_empty();
+    }
+}

@@ -1,0 +1,108 @@
+//! How evidence and a second opinion look on the forge (rule G8).
+//!
+//! The evidence is in a `<details>` block with a `<kbd>` label. Markdown has neither, and a model's HTML is shown as text, so no words
+//! of a model can look like it.
+
+use stratavore_forge::text::harmless;
+use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
+
+use super::for_forge::{code, fenced, mention, sentence};
+use super::{cut, paragraphs};
+use crate::facts::Setting;
+
+/// For each output, after escaping. The description has room for 25,000 beside the model's text.
+const QUOTE_BYTES_MAX: usize = 3000;
+
+fn answers(evidence: &Evidence) -> [(&'static str, &Conclusion); 3] {
+    [
+        ("Passes from scratch", &evidence.change),
+        ("Tests notice it", &evidence.new_tests),
+        ("Old tests pass", &evidence.old_tests),
+    ]
+}
+
+fn word(conclusion: &Conclusion) -> &'static str {
+    conclusion.holds.map_or("cannot tell", |holds| if holds { "yes" } else { "no" })
+}
+
+/// For a commit status, which takes 140 characters.
+pub(crate) fn summary(evidence: &Evidence) -> String {
+    answers(evidence).map(|(label, conclusion)| format!("{label}: {}.", word(conclusion))).join(" ")
+}
+
+fn block(commit: &str, body: &str) -> String {
+    format!(
+        "<details open><summary><kbd>Evidence</kbd> for {commit:.10}, from Stratavore and not from the model</summary>\n\n{body}\n\n</details>"
+    )
+}
+
+pub(crate) fn section(assessment: &Assessment, commit: &str) -> String {
+    let of_evidence =
+        assessment.evidence.as_ref().map(|found| block(commit, &evidence(found, assessment.base.as_deref())));
+    paragraphs(of_evidence.into_iter().chain(assessment.opinion.as_ref().map(opinion)))
+}
+
+pub(crate) fn missing(commit: &str, setting: &Setting) -> String {
+    block(
+        commit,
+        &format!(
+            "There is none, because this commit has not been tried. {} tries it.",
+            mention(setting, " retry")
+        ),
+    )
+}
+
+fn evidence(evidence: &Evidence, base: Option<&str>) -> String {
+    if evidence.change == evidence.old_tests && evidence.change.output.is_none() {
+        return sentence(&evidence.change.text);
+    }
+    let lines = answers(evidence).map(|(label, conclusion)| {
+        format!(
+            "- **{label}: {}.** {}",
+            word(conclusion),
+            fitted(conclusion.text.trim_start_matches("cannot tell: "), QUOTE_BYTES_MAX / 2, sentence)
+        )
+    });
+    let mut outputs = Vec::from_iter(
+        answers(evidence).into_iter().filter_map(|(label, one)| Some((label, one.output.as_ref()?))),
+    );
+    outputs.dedup_by_key(|(_, output)| *output);
+    let outputs = outputs.into_iter().map(|(label, output)| {
+        format!(
+            "<details><summary>The end of the output for “{label}”</summary>\n\n{}\n\n</details>",
+            fitted(output, QUOTE_BYTES_MAX, |text| fenced("text", text))
+        )
+    });
+    let base = base.map(|base| format!("The base is {}. ", code(&format!("{base:.10}")))).unwrap_or_default();
+    let limit =
+        format!("<sub>{base}This says what the checks did, and not that the change is correct.</sub>");
+    paragraphs([lines.join("\n")].into_iter().chain(outputs).chain([limit]))
+}
+
+fn opinion(Opinion { profile, findings, problem, rounds }: &Opinion) -> String {
+    let head = format!("**Second opinion** of a model, with the profile {}:", code(profile));
+    let earlier = match rounds {
+        0 => "",
+        1 => " Findings have gone to the author once.",
+        _ => " Findings have gone to the author twice.",
+    };
+    if let Some(problem) = problem {
+        return format!("{head} there is none. {}{earlier}", sentence(problem));
+    }
+    if findings.is_empty() {
+        return format!("{head} no findings.{earlier}");
+    }
+    let list = Vec::from_iter(
+        findings.iter().map(|finding| format!("> - {}", finding.replace(char::is_control, " "))),
+    );
+    format!(
+        "{head} these findings remain, and block nothing.{earlier}\n\n{}",
+        fitted(&list.join("\n"), 2 * QUOTE_BYTES_MAX, harmless)
+    )
+}
+
+/// Escaping can make a text several times as long.
+fn fitted(text: &str, bytes_max: usize, escape: fn(&str) -> String) -> String {
+    let lengths = std::iter::successors(Some(text.len()), |bytes| Some(bytes / 4 * 3));
+    lengths.map(|bytes| escape(&cut(text, bytes))).find(|shown| shown.len() <= bytes_max).unwrap_or_default()
+}

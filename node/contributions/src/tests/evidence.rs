@@ -1,0 +1,82 @@
+use serde_json::json;
+use stratavore_checkpoint::Push;
+use stratavore_forge::{StatusState, Update};
+use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
+use stratavore_model::session::checks::CheckReport;
+
+use super::{Outcome, Scene, comment, turn};
+use crate::messages::for_forge;
+
+/// The session's commit `own` is pushed as `signed`. The host has assessed the commit `assessed`.
+fn published(assessed: Option<&str>, holds: Option<bool>, text: &str) -> Scene {
+    let mut scene = Scene::with_pull_request();
+    scene.act("writer", comment("@bot more"));
+    let [change, new_tests, old_tests] =
+        [1, 2, 3].map(|at| Conclusion { holds, text: text.into(), output: Some(format!("{text}{at}")) });
+    scene.session().checks = Some(CheckReport { state: "passed".into(), ..CheckReport::default() });
+    scene.session().assessment = Some(Box::new(Assessment {
+        commit: assessed.map(Into::into),
+        base: None,
+        evidence: Some(Evidence { change, new_tests, old_tests }),
+        opinion: Some(Opinion { findings: vec![text.into(); 8], ..Opinion::default() }),
+    }));
+    scene.row.record(&Push {
+        commit: "signed".into(),
+        source: "own".into(),
+        commits: vec!["signed".into()],
+        over: Some("c1".into()),
+        ..Push::default()
+    });
+    scene.end_turn(Outcome::Published("signed".into()), turn("Done.", json!({})));
+    scene
+}
+
+#[track_caller]
+fn expect(scene: &Scene, head: &str, expected: StatusState, is_shown: bool) {
+    let last = scene.updates.last();
+    assert!(
+        matches!(last, Some(Update::Status { commit, state, .. }) if commit == head && *state == expected),
+        "{last:?}"
+    );
+    assert_eq!(for_forge::footer(&scene.row, &scene.setting).contains("quince"), is_shown);
+}
+
+#[test]
+fn g8_no_commit_shows_the_result_of_another() {
+    for (assessed, holds, expected, is_shown) in [
+        (Some("own"), Some(true), StatusState::Success, true),
+        (Some("signed"), Some(true), StatusState::Success, true),
+        (Some("own"), Some(false), StatusState::Failure, true),
+        (Some("own"), None, StatusState::Pending, true),
+        (Some("c1"), Some(true), StatusState::Pending, false),
+        (None, Some(true), StatusState::Pending, false),
+    ] {
+        let mut scene = published(assessed, holds, "a quince");
+        expect(&scene, "signed", expected, is_shown);
+        assert_eq!(scene.state() == "stuck", holds == Some(false));
+        assert_eq!(scene.row.measures().stuck_causes == ["checks"], holds == Some(false));
+        assert!(!scene.row.measures().has_persons_commit);
+
+        scene.thread.pull_request.as_mut().unwrap().head = "theirs".into();
+        scene.act("writer", comment("Pushed."));
+        expect(&scene, "theirs", StatusState::Pending, false);
+        assert!(scene.row.measures().has_persons_commit);
+        assert!(scene.act("writer", comment("@bot retry")).run.is_some());
+    }
+}
+
+#[test]
+fn names_outputs_and_findings_fit_into_a_description_and_stay_text() {
+    for text in
+        ["<".repeat(2000), "@a ".repeat(600), "`".repeat(2000), "x\n```\n</details><kbd> closes #1".into()]
+    {
+        let scene = published(Some("own"), Some(true), &text);
+        let footer = for_forge::footer(&scene.row, &scene.setting);
+        assert!(footer.len() < 23_000, "{}", footer.len());
+        let outside_fences = String::from_iter(footer.split("````").step_by(2));
+        assert!(
+            outside_fences.matches("<kbd>").count() == 1 && !outside_fences.contains("closes #1"),
+            "{footer}"
+        );
+    }
+}
