@@ -55,6 +55,7 @@ mod link;
 mod listen;
 mod monitoring;
 mod notify;
+mod outcomes;
 mod pace;
 mod paged;
 mod peer;

@@ -34,6 +34,7 @@ mod logs;
 mod mcp;
 mod new;
 mod notify;
+mod outcomes;
 mod pause;
 mod pools;
 mod pr;
@@ -125,6 +126,11 @@ pub(crate) enum Command {
     /// Show the pull requests, or publish a session's work as one.
     #[command(after_help = "Examples:\n  stratavore pr\n  stratavore pr web-1")]
     Pr(pr::PrArgs),
+    /// Show what has become of the pull requests, and what they have cost.
+    #[command(
+        after_help = "Examples:\n  stratavore outcomes\n  stratavore outcomes --project web --by model,week"
+    )]
+    Outcomes(outcomes::OutcomesArgs),
     /// Show runners.
     #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
     #[command(after_help = "Examples:\n  \
@@ -369,6 +375,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Schedules(args) => Box::pin(schedules::run(app, args)).await,
         Command::Environments(args) => Box::pin(environments::run(app, args)).await,
         Command::Forge(args) => Box::pin(forge::run(app, args)).await,
+        Command::Outcomes(args) => Box::pin(outcomes::run(app, args)).await,
         Command::Pr(args) => Box::pin(pr::run(app, args)).await,
         Command::Runners(args) => runners::run(app, args).await,
         Command::Attach(args) => Box::pin(attach::run(app, args)).await,

@@ -82,6 +82,13 @@ struct SetArgs {
     /// Tell the project's coding agents when their changes conflict with another session's, or with the base branch.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tell_overlaps: Option<bool>,
+    /// Try the checks of sandboxed tasks in fresh sandboxes, with and without their new tests. New projects have this on.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(help_heading = heading::SANDBOX)]
+    evidence: Option<bool>,
+    /// Have the agent and model of this profile review each sandboxed task; "" for no review.
+    #[arg(long, value_name = "PROFILE", help_heading = heading::SANDBOX)]
+    second_opinion: Option<String>,
     /// The least isolation of the project's runners. A launch or a host can ask for more.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
@@ -183,6 +190,8 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         request_id: String::new(),
         weight: args.weight,
         tells_overlaps: args.tell_overlaps,
+        gathers_evidence: args.evidence,
+        reviewer: args.second_opinion.clone(),
         time_zone: args.time_zone.clone(),
         isolation: isolation::to_proto(args.isolation),
         sandbox: args.sandbox.to_proto(),
@@ -204,6 +213,8 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         && request.sandbox.is_none()
         && request.repository.is_none()
         && request.tells_overlaps.is_none()
+        && request.gathers_evidence.is_none()
+        && request.reviewer.is_none()
         && !request.sets_command
     {
         return Err(Failure::usage("there is nothing to change")
@@ -231,13 +242,33 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
             .cause("the node runs a release that does not look for overlaps")
             .advise("update the nodes"));
     }
+    response.project.iter().try_for_each(|project| confirm_assessment(args, project))?;
     // These settings appear only in the verbose table.
     let verbose = request.sandbox.is_some()
         || args.weight.is_some()
         || args.time_zone.is_some()
-        || args.isolation.is_some();
+        || args.isolation.is_some()
+        || args.evidence.is_some();
     view::project::print(app.output(), response.project.as_slice(), verbose)?;
     OK
+}
+
+fn confirm_assessment(args: &SetArgs, project: &stratavore_proto::v1::Project) -> Result<()> {
+    let wants_review = args.second_opinion.as_ref().is_some_and(|profile| !profile.is_empty());
+    if (args.evidence == Some(true) && !project.gathers_evidence)
+        || (wants_review && project.reviewer.is_none())
+    {
+        return Err(Failure::new(Exit::Generic, "the setting was not stored")
+            .cause("the node runs a release that has neither evidence nor second opinions")
+            .advise("update the nodes"));
+    }
+    if wants_review {
+        view::print_message(
+            "tasks in a sandbox or container are reviewed, with the profile's agent, command, model, \
+             instructions and time limit; all else is the task's, also the budget",
+        );
+    }
+    Ok(())
 }
 
 #[derive(Debug, Serialize)]

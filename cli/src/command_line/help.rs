@@ -32,6 +32,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "new",
             "projects",
             "forge",
+            "outcomes",
             "secrets",
             "profiles",
             "schedules",

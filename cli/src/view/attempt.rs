@@ -3,6 +3,7 @@
 use serde::Serialize;
 use stratavore_proto::v1::{Attempt, ListAttemptsResponse};
 
+use super::assessment::{self, EvidenceJson};
 use super::json::non_empty;
 use super::session::abbreviated_count;
 use super::spending::format_dollars;
@@ -30,6 +31,7 @@ struct AttemptJson<'a> {
     chosen: bool,
     outcome: Option<String>,
     edited_tests: &'a [String],
+    evidence: Option<EvidenceJson>,
 }
 
 pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
@@ -51,13 +53,20 @@ pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
         chosen: attempt.chosen,
         outcome: non_empty(&attempt.outcome),
         edited_tests: &attempt.edited_tests,
+        evidence: attempt.evidence.as_ref().map(Into::into),
     });
     super::print_list(output, "AttemptList", items.collect(), || {
-        let mut table = Table::new(&[
+        let mut headers = vec![
             "ATTEMPT", "AGENT", "MODEL", "STATE", "CHECKS", "FILES", "LINES", "TOKENS", "COST", "CHOSEN",
-        ])
-        .optional_columns(&["TOKENS", "FILES"]);
-        task.attempts.iter().for_each(|attempt| table.add_row(row(attempt)));
+        ];
+        let has_evidence = task.attempts.iter().any(|attempt| attempt.evidence.is_some());
+        headers.extend(has_evidence.then_some("EVIDENCE"));
+        let mut table = Table::new(&headers).optional_columns(&["TOKENS", "FILES"]);
+        for attempt in &task.attempts {
+            let evidence =
+                has_evidence.then(|| attempt.evidence.as_ref().map_or("-", assessment::brief).into());
+            table.add_row(row(attempt).into_iter().chain(evidence).collect());
+        }
         table
     })
 }

@@ -1,6 +1,7 @@
 //! Prints the results of commands. Data goes to stdout, as tables for people or as versioned JSON for programs. Messages go to
 //! stderr.
 
+mod assessment;
 pub(crate) mod attempt;
 pub(crate) mod audit;
 pub(crate) mod channel;
@@ -16,6 +17,7 @@ pub(crate) mod host;
 pub(crate) mod inbox;
 pub(crate) mod json;
 pub(crate) mod metrics;
+pub(crate) mod outcomes;
 pub(crate) mod pool;
 pub(crate) mod profile;
 pub(crate) mod project;

@@ -39,6 +39,10 @@ pub(crate) struct ProjectJson {
     repository: Option<RepositoryJson>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     tells_overlaps: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    gathers_evidence: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reviewer: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,6 +70,8 @@ impl From<&v1::Project> for ProjectJson {
             weight: project.weight.max(1),
             runners: project.runners,
             tells_overlaps: project.tells_overlaps,
+            gathers_evidence: project.gathers_evidence,
+            reviewer: project.reviewer.clone(),
             agent: project.agent.clone(),
             time_zone: project.time_zone.clone(),
             description: project.description.clone(),
@@ -103,6 +109,9 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
     }
     let has_overlaps = projects.iter().any(|project| project.tells_overlaps);
     headers.extend(has_overlaps.then_some("OVERLAPS"));
+    headers.extend(verbose.then_some("EVIDENCE"));
+    let has_reviewers = projects.iter().any(|project| project.reviewer.is_some());
+    headers.extend(has_reviewers.then_some("REVIEWER"));
     headers.push("COMMAND");
     let mut table = Table::new(&headers).never_truncate(verbose);
     for project in projects {
@@ -130,6 +139,8 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
             row.extend([network.trim(), &image].map(|text| if text.is_empty() { "-" } else { text }.into()));
         }
         row.extend(has_overlaps.then(|| if project.tells_overlaps { "told" } else { "-" }.into()));
+        row.extend(verbose.then(|| if project.gathers_evidence { "on" } else { "off" }.into()));
+        row.extend(has_reviewers.then(|| project.reviewer.as_deref().unwrap_or("-").into()));
         row.push(command.into());
         table.add_row(row);
     }

@@ -4,6 +4,7 @@ use serde::Serialize;
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{Session, TaskResult};
 
+use super::assessment::{self, EvidenceJson, OpinionJson};
 use super::json::non_empty;
 use super::time;
 use super::work::CheckJson;
@@ -23,6 +24,8 @@ pub(crate) struct ResultJson {
     edited_tests: Option<Vec<String>>,
     checkpoint: Option<String>,
     checks: Vec<RunCheckJson>,
+    evidence: Option<EvidenceJson>,
+    second_opinion: Option<OpinionJson>,
     accepted: Option<AcceptedJson>,
 }
 
@@ -61,6 +64,8 @@ impl From<&TaskResult> for ResultJson {
                     checkpoint: non_empty(&result.checked_checkpoint),
                 })
                 .collect(),
+            evidence: assessment::of(result).and_then(|found| found.evidence.as_ref()).map(Into::into),
+            second_opinion: assessment::of(result).and_then(|found| found.opinion.as_ref()).map(Into::into),
             accepted: non_empty(&result.accepted_by).map(|by| AcceptedJson {
                 by,
                 at: time::format_rfc3339(result.accepted_at_unix_ms),
@@ -107,6 +112,7 @@ fn advice(session: &Session, result: &TaskResult) -> Option<String> {
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Some(result) = &session.result else { return Vec::new() };
     let mut rows = vec![("result", headline(result))];
+    rows.extend(assessment::rows(result));
     rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
     rows.extend(advice(session, result).map(|advice| ("next", advice)));
     rows

@@ -426,7 +426,8 @@ pub(crate) fn details_text(session: &Session) -> String {
             .filter(|(_, text)| !text.is_empty())
             .map(|(name, text)| (name, text.into()))
             .collect::<Vec<_>>(),
-    ) + &result::answer_text(session).unwrap_or_default()
+    ) + &session.result.as_ref().map(super::assessment::outputs).unwrap_or_default()
+        + &result::answer_text(session).unwrap_or_default()
 }
 
 /// Formats a conversation for reading. `with_turn_headings` puts a heading before each turn.

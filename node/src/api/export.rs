@@ -164,6 +164,7 @@ const fn table_name(table: Table) -> &'static str {
         Table::Pool => "pools",
         Table::Order => "orders",
         Table::Profile => "profiles",
+        Table::Outcome => "outcomes",
     }
 }
 

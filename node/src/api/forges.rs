@@ -14,8 +14,8 @@ use stratavore_model::{
 };
 use stratavore_proto::v1::{
     ConnectForgeRequest, ConnectForgeResponse, DisconnectForgeRequest, DisconnectForgeResponse,
-    ListForgesRequest, ListForgesResponse, ListPullsRequest, ListPullsResponse, PublishSessionRequest,
-    PublishSessionResponse,
+    GetOutcomesRequest, GetOutcomesResponse, ListForgesRequest, ListForgesResponse, ListPullsRequest,
+    ListPullsResponse, PublishSessionRequest, PublishSessionResponse,
 };
 
 use crate::api::Api;
@@ -23,6 +23,7 @@ use crate::api::caller::{Authorized, Manage, Operate};
 use crate::convert::session::parse_session_id;
 use crate::convert::{forge, id};
 use crate::error::ApiError;
+use crate::outcomes;
 
 const PAGE_MAX: usize = 500;
 const SECRET_BYTES_MAX: usize = 16 << 10;
@@ -348,6 +349,28 @@ impl Api {
                 next_page_token: rows.next().map(|row| row.id.clone()).unwrap_or_default(),
             })
         })
+    }
+
+    pub(crate) async fn get_outcomes(
+        &self,
+        caller: Authorized<Operate>,
+        request: GetOutcomesRequest,
+    ) -> Result<GetOutcomesResponse, ApiError> {
+        self.prepare_read(None).await?;
+        self.check_project_permission(&caller, &request.project)?;
+        self.check_cluster_version(VERSION_8, "counting outcomes").await?;
+        let wanted: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        let by = outcomes::Dimension::parse_all(&request.by)?;
+        let projects = self.raft.read(|state| {
+            wanted.iter().try_for_each(|project| require_project(state, project).map(drop))?;
+            let counts = |name: &ProjectName| {
+                wanted.as_ref().is_none_or(|wanted| wanted == name) && caller.is_allowed(state, Some(name))
+            };
+            Ok::<_, ApiError>(Vec::from_iter(
+                state.projects().map(|project| project.name.clone()).filter(counts),
+            ))
+        })?;
+        Ok(outcomes::count(&self.raft, &projects, &by, outcomes::since(self.clock.now(), request.weeks)))
     }
 
     /// A webhook only makes the leader poll now, so nothing in its body is read (rule G7).

@@ -101,6 +101,8 @@ impl Api {
             sandbox,
             repository,
             tells_overlaps,
+            gathers_evidence,
+            reviewer,
         } = request;
         // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
         // is true.
@@ -116,9 +118,24 @@ impl Api {
             sandbox: sandbox.map(crate::convert::sandbox::change_from_proto).transpose()?,
             repository: repository.map(crate::convert::repository::change_from_proto).transpose()?,
             tells_overlaps,
+            gathers_evidence,
+            reviewer,
         };
         if tells_overlaps.is_some() {
             self.check_cluster_version(VERSION_7, "--tell-overlaps").await?;
+        }
+        if gathers_evidence.is_some() || update.reviewer.is_some() {
+            self.check_cluster_version(stratavore_model::VERSION_8, "evidence or a second opinion").await?;
+        }
+        if let Some(name) = update.reviewer.as_ref().filter(|name| !name.is_empty()) {
+            self.confirm_state_is_current().await?;
+            // Apply cannot read a profile's options. It refuses, and records, a caller who may not change the project.
+            self.raft.read(|state| {
+                let project = state
+                    .project(&update.project)
+                    .filter(|project| caller.is_allowed(state, Some(&project.name)));
+                project.map(|project| crate::convert::assessment::reviewer(state, project, name)).transpose()
+            })?;
         }
         if update.repository.is_some() {
             self.check_cluster_version(VERSION_7, "a project with a repository").await?;

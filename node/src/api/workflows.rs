@@ -98,6 +98,7 @@ fn attempt_to_proto(record: &SessionRecord, state: &State) -> v1::Attempt {
         chosen: record.is_chosen(),
         outcome: result::outcome(record, state).unwrap_or_default().into(),
         edited_tests: record.edited_tests().into(),
+        evidence: record.evidence().cloned().map(crate::convert::assessment::evidence_to_proto),
         session: id,
     }
 }

@@ -3,6 +3,7 @@
 //! on every node. A malformed field is reported as a `stratavore_model::Rejected` error.
 
 pub(crate) mod agent;
+pub(crate) mod assessment;
 pub(crate) mod command;
 pub(crate) mod constraints;
 pub(crate) mod event;

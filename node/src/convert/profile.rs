@@ -11,7 +11,7 @@ use crate::convert::id;
 const PERSON: &str = "person";
 const PROJECT: &str = "project";
 
-fn options_of(record: &ProfileRecord) -> Result<v1::ProfileOptions, Rejected> {
+pub(super) fn options_of(record: &ProfileRecord) -> Result<v1::ProfileOptions, Rejected> {
     v1::ProfileOptions::decode(record.options.reveal()).map_err(|_| {
         Rejected::new(
             Code::NotSupportedYet,

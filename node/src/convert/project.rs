@@ -42,6 +42,8 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         sandbox: Some(super::sandbox::rules_to_proto(record.sandbox_rules())),
         repository: record.repository.as_deref().map(super::repository::to_proto),
         tells_overlaps: record.tells_overlaps,
+        gathers_evidence: record.gathers_evidence,
+        reviewer: record.reviewer.clone(),
         runners: u32::try_from(state.live_runner_count_of(&record.name)).unwrap_or(u32::MAX),
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         time_zone: record.time_zone.clone(),

@@ -5,16 +5,18 @@ use stratavore_model::session::session_of_runner;
 use stratavore_model::{RunnerRecord, SessionRecord, State};
 use stratavore_proto::v1;
 
-use super::{forge, id};
+use super::{assessment, forge, id};
 
 macro_rules! report {
     ($($field:ident),*) => {
         pub(super) fn report_from_proto(report: v1::TaskReport) -> TaskReport {
-            TaskReport { $($field: report.$field),* }
+            let assessment = report.assessment.map(|found| assessment::from_proto(*found));
+            TaskReport { assessment, $($field: report.$field),* }
         }
 
         fn report_to_proto(report: TaskReport) -> v1::TaskReport {
-            v1::TaskReport { $($field: report.$field),* }
+            let assessment = report.assessment.map(|found| assessment::to_proto(*found).into());
+            v1::TaskReport { assessment, $($field: report.$field),* }
         }
     };
 }

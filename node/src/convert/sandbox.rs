@@ -43,14 +43,18 @@ pub(super) fn egress_rules_of(rules: &SandboxRules, further_hosts: &[String]) ->
 pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state: &State) {
     let spec = &runner.spec;
     let Some(session) = spec.session.as_deref().filter(|_| spec.isolation.is_sandboxed()) else { return };
+    let project = state.project(&runner.project);
     let sandbox = v1::SandboxStart {
         is_container: spec.isolation == Isolation::Container,
         image: spec.image.clone(),
         unattended: spec.unattended,
-        has_docker: spec.needs_docker
-            && state.project(&runner.project).is_some_and(|project| project.has_docker_at(spec.isolation)),
+        has_docker: spec.needs_docker && project.is_some_and(|project| project.has_docker_at(spec.isolation)),
         has_files_of_runner: spec.parent.is_some() && session.origin.is_some(),
         rules: state.session(session.id).map(|row| egress_rules(state, row)),
+        gathers_evidence: project.is_some_and(|project| project.gathers_evidence),
+        reviewer: project
+            .filter(|_| session.has_conversation())
+            .and_then(|project| super::assessment::reviewer_of(state, project)),
         ..v1::SandboxStart::default()
     };
     move_into(sandbox, start);

@@ -199,6 +199,8 @@ mod tests {
             created_at: Millis(3),
             names_given: 0,
             tells_overlaps: false,
+            gathers_evidence: false,
+            reviewer: None,
             agent: String::new(),
             weight: 0,
             isolation: stratavore_model::Isolation::Process,

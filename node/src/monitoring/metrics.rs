@@ -68,6 +68,7 @@ impl MetricSources {
         families.extend(self.raft_families());
         families.extend(self.raft.read(state_families));
         families.push(sessions_family(&self.raft));
+        families.extend(super::outcomes::families(&self.raft, self.clock.now()));
         let store = self.store.status();
         families.extend([
             single_gauge(

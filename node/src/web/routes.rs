@@ -61,6 +61,7 @@ pub(super) const ROUTES: &[Route] = &[
     ("POST", "profiles", "SetProfile", &[]),
     ("DELETE", "profiles/{name}", "RemoveProfile", &[]),
     ("GET", "pulls", "ListPulls", &[]),
+    ("GET", "outcomes", "GetOutcomes", &[]),
     ("GET", "forges", "ListForges", &[]),
     ("PUT", "forges/{project}", "ConnectForge", &[]),
     ("DELETE", "forges/{project}", "DisconnectForge", &[]),
