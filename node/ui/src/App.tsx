@@ -21,6 +21,7 @@ import { Budgets } from "./views/Budgets";
 import { Cluster } from "./views/Cluster";
 import { Hosts } from "./views/Hosts";
 import { Inbox } from "./views/Inbox";
+import { Outcomes } from "./views/Outcomes";
 import { Queue } from "./views/Queue";
 import { Sessions } from "./views/Sessions";
 
@@ -34,6 +35,7 @@ const VIEWS = new Map(
     hosts: Hosts,
     queue: Queue,
     budgets: Budgets,
+    outcomes: Outcomes,
     cluster: Cluster,
     audit: Audit,
     new: Start,

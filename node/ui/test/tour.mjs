@@ -153,6 +153,9 @@ async function farm(page) {
   await sees(page, "of 2M tokens");
   await page.locator(".chart canvas").waitFor();
   await inspect(page, "budgets");
+  await keys("g", "o");
+  await page.getByRole("heading", { name: "Outcomes", exact: true }).waitFor();
+  await inspect(page, "outcomes");
   await keys("g", "c");
   await sees(page, "leader");
   await inspect(page, "cluster");

@@ -56,6 +56,7 @@ export interface Answers {
   SetSecret: SetSecretResponse;
   AcceptTask: AcceptTaskResponse;
   ChooseAttempt: ChooseAttemptResponse;
+  GetOutcomes: GetOutcomesResponse;
   ListAttempts: ListAttemptsResponse;
   ListForges: ListForgesResponse;
   ListMessages: ListMessagesResponse;
@@ -64,11 +65,19 @@ export interface Answers {
   WithdrawMessage: WithdrawMessageResponse;
 }
 
+export interface Assessment {
+  base?: string;
+  commit?: string;
+  evidence?: Evidence;
+  opinion?: Opinion;
+}
+
 export interface Attempt {
   agent: string;
   checks: string;
   chosen: boolean;
   edited_tests: string[];
+  evidence?: Evidence;
   files_changed: number;
   lines_added?: number;
   lines_removed?: number;
@@ -166,6 +175,12 @@ export interface CodingAgent {
   logins: string[];
 }
 
+export interface Conclusion {
+  holds?: boolean;
+  output?: string;
+  text: string;
+}
+
 export interface Constraints {
   avoid: string[];
   forbid: string[];
@@ -238,6 +253,12 @@ export interface EventId {
   incarnation: number;
   index: number;
   ordinal: number;
+}
+
+export interface Evidence {
+  change?: Conclusion;
+  new_tests?: Conclusion;
+  old_tests?: Conclusion;
 }
 
 export interface Exit {
@@ -345,6 +366,17 @@ export interface GetDiffResponse {
   patch: string;
   stored_at_unix_ms: number;
   truncated: boolean;
+}
+
+export interface GetOutcomesRequest {
+  by: string[];
+  project: string;
+  weeks: number;
+}
+
+export interface GetOutcomesResponse {
+  lines: OutcomeLine[];
+  notes: string[];
 }
 
 export interface GetOverviewRequest {
@@ -666,6 +698,32 @@ export interface Node {
   voter: boolean;
 }
 
+export interface Opinion {
+  findings: string[];
+  problem?: string;
+  profile: string;
+  rounds: number;
+}
+
+export interface OutcomeLine {
+  begun: number;
+  closed: number;
+  group: string[];
+  merged: number;
+  merged_unedited: number;
+  micro_usd: number;
+  micro_usd_per_merged?: number;
+  opened: number;
+  ready: number;
+  review_wait_ms?: number;
+  reviewed: number;
+  stuck: number;
+  stuck_causes: StuckCause[];
+  time_to_ready_ms?: number;
+  tokens: number;
+  unreviewed: number;
+}
+
 export interface Overlap {
   files: string[];
   more_files: number;
@@ -735,6 +793,7 @@ export interface Project {
   created_at_unix_ms: number;
   default_agent: string;
   description: string;
+  gathers_evidence: boolean;
   isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   max_runners: number;
   name: string;
@@ -742,6 +801,7 @@ export interface Project {
   quotas: Quota[];
   repository?: ProjectRepository;
   reserved?: Resources;
+  reviewer?: string;
   runners: number;
   sandbox?: SandboxRules;
   tells_overlaps: boolean;
@@ -891,6 +951,7 @@ export interface Requests {
   SetSecret: SetSecretRequest;
   AcceptTask: AcceptTaskRequest;
   ChooseAttempt: ChooseAttemptRequest;
+  GetOutcomes: GetOutcomesRequest;
   ListAttempts: ListAttemptsRequest;
   ListForges: ListForgesRequest;
   ListMessages: ListMessagesRequest;
@@ -1132,10 +1193,16 @@ export interface StartPhase {
   name: string;
 }
 
+export interface StuckCause {
+  cause: string;
+  count: number;
+}
+
 export interface TaskReport {
   added_tests: number;
   answer: string;
   answer_is_cut: boolean;
+  assessment?: Assessment;
   by_products: number;
   denied: string[];
   edited_tests: string[];

@@ -4,6 +4,7 @@ import { Explanation } from "../../parts/Explanation";
 import { Problem, Table } from "../../parts/small";
 import type { Item } from "../../state/live";
 import { useQuery } from "../../state/query";
+import { Assessment } from "./Assessment";
 
 export function Details({ row, session }: { row: Item; session?: Session }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
@@ -25,6 +26,7 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
   };
   return (
     <div class="pane stack" tabIndex={0} role="group" aria-label="Details">
+      <Assessment result={session?.result} />
       <dl class="card padded facts">
         {Object.entries(facts).map(
           ([name, value]) =>

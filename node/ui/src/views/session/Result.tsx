@@ -7,6 +7,7 @@ import { person, revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
 import { Problem, Prose } from "../../parts/small";
 import { useAction } from "../../state/query";
+import { AssessmentMarks } from "./Assessment";
 import { Mark } from "./Work";
 
 export function Result({ session }: { session?: Session }) {
@@ -20,6 +21,7 @@ export function Result({ session }: { session?: Session }) {
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">
         <Mark of="" state={result.outcome} />
+        <AssessmentMarks result={result} session={session.id} />
         {texts.map((text) => (
           <bdi class={text === result.reason ? undefined : "quiet"}>
             <Prose text={sentence(revealed(text))} />

@@ -10,6 +10,7 @@ import { Badge, Loaded, Problem, Prose, State, Table } from "../../../parts/smal
 import { rows, type Item } from "../../../state/live";
 import { useAction, useQuery } from "../../../state/query";
 import { parameter, setParameter } from "../../../state/route";
+import { EvidenceMarks } from "../Assessment";
 import { Mark } from "../Work";
 import { FileDiff } from "./FileDiff";
 import { useFiles } from "./files";
@@ -102,6 +103,7 @@ function cellsOf({
   chosen,
   outcome,
   edited_tests,
+  evidence,
   ...size
 }: Attempt) {
   const row = rows.value.get(session);
@@ -116,6 +118,7 @@ function cellsOf({
     <span>
       {checks ? <Mark of="" state={checks} /> : <span class="quiet">none</span>}{" "}
       {edited_tests.length > 0 && <Badge tone="waiting">edited tests</Badge>}{" "}
+      {checks && <EvidenceMarks evidence={evidence} />}
       {rounds > 0 && <span class="quiet unbroken">{`${rounds} ${rounds === 1 ? "fix" : "fixes"}`}</span>}
     </span>,
     <span class="unbroken">
