@@ -160,8 +160,10 @@ fn main() -> ExitCode {
         Command::Forge { keep } => {
             kill_children_on_signal();
             let farm = stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
+            stratavore_chaos::forge::bent_test::tell(&farm);
             if keep {
-                println!("\nSee {}, and press Enter to end it.", farm.repo.pulls()[0].url);
+                let urls = Vec::from_iter(farm.repo.pulls().into_iter().map(|pull| pull.url));
+                println!("\nSee {}, and press Enter to end it.", urls.join(" and "));
                 std::io::stdin().read_line(&mut String::new()).ok();
             }
             ExitCode::SUCCESS

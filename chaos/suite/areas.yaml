@@ -192,6 +192,8 @@ sandbox:
   gate:
     - "programs/sandbox::plain::x1_x3"
     - "programs/sandbox::escapes::"
+    - "programs/sandbox::evidence::g8_"
+    - "programs/sandbox::second_opinion::a_change_that"
     - "programs/sandbox::redirection::x3"
     - "programs/sandbox::files::work_in"
     - "programs/sandbox::disk::the_"

@@ -8,6 +8,7 @@ pub mod crowd;
 pub mod docker;
 pub mod durable;
 pub mod events;
+pub mod evidence;
 pub mod failover;
 pub mod fleet;
 pub mod forge;
@@ -94,7 +95,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 41] = [
+pub const ALL: [Benchmark; 42] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -112,6 +113,7 @@ pub const ALL: [Benchmark; 41] = [
     Benchmark { name: "inbox", run: |_| inbox::answers() },
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "sandbox", run: sandbox::start },
+    Benchmark { name: "evidence", run: evidence::run },
     Benchmark { name: "container", run: sandbox::container },
     Benchmark { name: "docker", run: docker::start },
     Benchmark { name: "egress", run: sandbox::downloads },

@@ -37,7 +37,7 @@ pub(super) fn farm() -> SessionFarm {
     farm
 }
 
-fn start_host(farm: &mut SessionFarm) {
+pub(super) fn start_host(farm: &mut SessionFarm) {
     let data = farm.path("a0");
     farm.join_agent("host-0", &data);
     farm.start_agent(0);

@@ -1,5 +1,6 @@
 //! A test farm whose project `web` is connected to a private forge.
 
+pub mod bent_test;
 pub mod story;
 pub mod team;
 
@@ -120,6 +121,22 @@ impl ForgeFarm {
                     if began.elapsed() > TIMEOUT * 3 / 4 { describe(&self.pulls()) } else { String::new() }
                 )
             })
+        })
+    }
+
+    /// Waits until the branch's head has this state of evidence, and the description names that head and has `words`. Returns the description.
+    #[track_caller]
+    pub fn await_evidence(&self, pull: &Pull, state: &str, words: &str) -> String {
+        eventually(&format!("the evidence to be {state}, with {words:?}"), TIMEOUT, || {
+            let head = self.repo.head(&pull.branch).expect("a branch");
+            let body = self.repo.pull(pull.number).body;
+            let status = self.repo.status(&head, "stratavore/evidence");
+            let is_shown = body.contains(&format!("Evidence</kbd> for {head:.10}")) && body.contains(words);
+            if is_shown && status.as_deref() == Some(state) {
+                Ok(body)
+            } else {
+                Err(format!("{status:?}\n{body}"))
+            }
         })
     }
 

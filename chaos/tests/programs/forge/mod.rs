@@ -18,7 +18,9 @@ macro_rules! on_both {
 }
 
 mod bad_input;
+mod evidence;
 mod once;
+mod outcomes;
 mod publishing;
 mod strangers;
 mod week;

@@ -7,6 +7,7 @@ mod docker;
 mod egress;
 mod environments;
 mod escapes;
+mod evidence;
 mod files;
 mod freshness;
 mod git;
@@ -19,6 +20,7 @@ mod pause;
 mod plain;
 mod redirection;
 mod repositories;
+mod second_opinion;
 mod toolchains;
 
 use std::io::{BufRead, BufReader, Write};
