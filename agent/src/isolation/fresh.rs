@@ -43,11 +43,11 @@ impl FreshSandboxes {
         }
     }
 
-    /// Makes the files of a sandbox in `dir`, and moves `tree` there. An environment that is built from it serves only `person` (rule X7).
-    pub(crate) fn create(&self, dir: &Path, tree: &Path, person: String) -> io::Result<SandboxContext> {
+    /// Makes the files of a sandbox in `dir`, and moves `tree` there.
+    pub(crate) fn create(&self, dir: &Path, tree: &Path, recipe: Recipe) -> io::Result<SandboxContext> {
         let files = dir.join("files");
         let context = SandboxContext {
-            recipe: Recipe { is_due: true, person, ..self.session.recipe.clone() },
+            recipe,
             agent_home: files.join("agent"),
             run: RunDir(dir.join("run")),
             files,

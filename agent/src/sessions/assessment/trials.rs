@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use stratavore_adapter::Start;
-use stratavore_checkpoint::{Checkpoint, PackDir, SharedHistory, Variant};
+use stratavore_checkpoint::{Checkpoint, PackDir, Settings, SharedHistory, Variant};
 use stratavore_journal::assessment::Evidence;
 use stratavore_settings::remove::force_remove_dir;
 use stratavore_settings::write::replace_private;
@@ -20,6 +20,7 @@ use super::{POLL_INTERVAL, RETRY_DELAY, TreeSource};
 use crate::isolation::fresh::FreshSandboxes;
 use crate::isolation::sandbox::{HISTORY, RunDir};
 use crate::isolation::say;
+use crate::isolation::setup::Recipe;
 use crate::machine::memory::MemoryGauge;
 use crate::sessions::core::evidence::{self, Attempt, Subject, Trial, Trials};
 use crate::sessions::core::verdict::Finding;
@@ -192,17 +193,15 @@ impl Executor<'_> {
         let staging = session.files.join(format!("{STAGING_PREFIX}{name}"));
         let dir = session.run.trials().join(name);
         let Work { checks, terms, .. } = self.plan.work.clone();
-        let plan =
+        let mut plan =
             RunPlan { start, work: Work { checks, terms, purpose, ..Work::default() }, ..self.plan.clone() };
         let attempt = || -> Result<T, Error> {
             let shared =
                 SharedHistory { packs: PackDir(session.history.clone()), seen_at: Some(HISTORY.into()) };
             self.owner.write_trial_tree(session.files.join("vault"), source, staging.clone(), shared)?;
-            let inputs = (!session.recipe.inputs.is_empty()).then(|| self.owner.inputs_hash(staging.clone()));
-            let mut context = self.sandboxes.create(&dir, &staging, self.environment_holder())?;
-            // Without the hash, the environment fits no other tree.
-            context.recipe.inputs =
-                inputs.and_then(Result::ok).unwrap_or_else(|| uuid::Uuid::new_v4().simple().to_string());
+            plan.recipe = self.recipe_for(&staging, purpose);
+            let context = self.sandboxes.create(&dir, &staging, plan.recipe.clone())?;
+
             if purpose == Purpose::Review {
                 show_attachments(&session.run, &context.run)?;
             }
@@ -215,6 +214,31 @@ impl Executor<'_> {
         // What is left goes at the end of the run.
         [staging, dir].iter().for_each(|dir| drop(force_remove_dir(dir)));
         result.map_err(|error| error.to_string())
+    }
+
+    /// The checks get the setup of their own tree, as a new session would, but no further secrets. A guarded task (rule G5) and a reviewer
+    /// keep the one that the run began with.
+    fn recipe_for(&self, tree: &Path, purpose: Purpose) -> Recipe {
+        let mut recipe = Recipe {
+            is_due: true,
+            person: self.environment_holder(),
+            ..self.sandboxes.session.recipe.clone()
+        };
+        if purpose == Purpose::Checks
+            && !self.plan.start.is_guarded
+            && self.plan.work.terms.settings_commit.is_none()
+            && let Ok(Settings { setup, refresh, inputs, .. }) = self.owner.settings(tree.into(), None)
+        {
+            recipe.settings = Settings { setup, refresh, inputs, ..recipe.settings };
+        }
+        if recipe.settings.setup.is_some() || !recipe.inputs.is_empty() {
+            // Without the hash, the environment fits no other tree.
+            recipe.inputs = self
+                .owner
+                .inputs_hash(tree.into())
+                .unwrap_or_else(|_| uuid::Uuid::new_v4().simple().to_string());
+        }
+        recipe
     }
 
     /// The session's own environment may serve everybody, but none from files that a model has written (rule X7).

@@ -118,11 +118,13 @@ fn evidence_ranks_attempts_and_can_be_switched_off() {
 #[test]
 fn a_red_base_a_missing_tool_and_no_tests_are_not_judged() {
     let farm = with_project(SessionFarm::start(Plan::default(), 1), SHELL_PROJECT);
+    let setup = "echo 'workspace: {setup: ln -s /bin/true ~/tool}' >>.stratavore.yaml";
     for (name, before, work, answers, part) in [
         ("red", "echo 'echo 0' >app", FIX, "y?y", "fails on the base already"),
         ("mended", "true", "echo 'echo 2' >app", "yyy", "the existing checks notice"),
         ("emptied", "true", ": >tests/old", "ynn", "`tests/old`"),
         ("tool", "echo '~/tool' >check", "ln -s /bin/true ~/tool", "???", "`workspace.setup` has to install"),
+        ("installed", "true", &format!("ln -s /bin/true ~/tool; {setup}"), "y?y", "pass in a fresh sandbox"),
         ("untested", "rm -rf .git tests; : >check", "touch new", "y??", "no test files"),
         ("unchecked", "rm .stratavore.yaml", "touch new", "???", "no checks have run"),
     ] {
