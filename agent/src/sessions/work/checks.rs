@@ -14,19 +14,23 @@ use crate::sessions::core::verdict::Finding;
 use crate::sessions::journal::redact;
 
 const SHELL: &str = "/bin/sh";
-const TAIL_BYTES: usize = 32 << 10;
+pub(super) const TAIL_BYTES: usize = 32 << 10;
+/// So much of a check's output is searched for failed tests.
+const SEARCHED_BYTES: usize = 8 << 20;
+const FAILURE_MARKS: [&str; 6] = ["not ok ", "--- FAIL", "FAIL ", "FAILED ", "✖ ", "✗ "];
 /// The most that a pipe holds.
 const PIPE_BYTES: u64 = 1 << 20;
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
 pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> Finding {
-    let mut tail = Vec::new();
-    let exit = wait_for(&stop_at_first_failure(command), dir, timeout, &mut tail);
+    let mut searched = Vec::new();
+    let exit = wait_for(&stop_at_first_failure(command), dir, timeout, &mut searched, SEARCHED_BYTES);
+    let tail = &searched[searched.len().saturating_sub(TAIL_BYTES)..];
     // The cut can have gone through a secret.
     let is_cut = tail.len() == TAIL_BYTES;
     let rests = secrets.iter().flat_map(|secret| (0..secret.len()).map(|at| &secret.as_bytes()[at..]));
     let from = rests.filter(|rest| is_cut && tail.starts_with(rest)).map(<[u8]>::len).max().unwrap_or(0);
-    let output =
+    let mut output =
         TranscriptEntry::person(&redact(secrets, String::from_utf8_lossy(&tail[from..]).into())).text;
     let mut is_conclusive = false;
     let failure = match exit.map(|exit| exit.map(|exit| (exit.code(), exit.signal()))) {
@@ -42,18 +46,49 @@ pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> 
             format!("exited with {code}")
         }
     };
+    if !failure.is_empty() {
+        output.extend(earlier_failures(&redact(secrets, String::from_utf8_lossy(&searched).into()), secrets));
+    }
     Finding {
         is_conclusive,
         ..Finding::new(&redact(secrets, command.into()), failure, Some(redact(secrets, output)))
     }
 }
 
-/// Returns `None` if the time has run out.
+/// Repeats the first failed tests if the last lines name none. TAP and `go test -v` print each failure only where it happens.
+fn earlier_failures(output: &str, secrets: &[String]) -> Option<String> {
+    const LAST_LINES: usize = 20;
+    const FAILURES_MAX: usize = 3;
+    const DETAIL_LINES_MAX: usize = 6;
+    const FAILURE_CHARS_MAX: usize = 500;
+    let is_failure = |line: &str| {
+        FAILURE_MARKS.iter().any(|mark| line.trim_start().starts_with(mark)) && !line.contains("# TODO")
+    };
+    if output.lines().rev().take(LAST_LINES).any(is_failure) {
+        return None;
+    }
+    let mut lines = output.lines();
+    let next_failure = || {
+        let first = lines.find(|line| is_failure(line))?;
+        let details = lines
+            .clone()
+            .take(DETAIL_LINES_MAX)
+            .take_while(|line| line.starts_with([' ', '\t']) && !is_failure(line));
+        let text =
+            TranscriptEntry::person(&Vec::from_iter([first].into_iter().chain(details)).join("\n")).text;
+        Some(format!("\n{:.FAILURE_CHARS_MAX$}", redact(secrets, text)))
+    };
+    let failures = String::from_iter(std::iter::from_fn(next_failure).take(FAILURES_MAX));
+    (!failures.is_empty()).then(|| format!("\n[The first failures, from further up:]{failures}\n"))
+}
+
+/// Returns `None` if the time has run out. `tail` gets at least the last `kept_bytes` of the output.
 pub(super) fn wait_for(
     command: &str,
     dir: &Path,
     timeout: Duration,
     tail: &mut Vec<u8>,
+    kept_bytes: usize,
 ) -> io::Result<Option<ExitStatus>> {
     // The writer stays open here, so only the command's exit ends the wait, and no process that it has left behind prolongs it.
     let (output, writer) = io::pipe()?;
@@ -65,7 +100,9 @@ pub(super) fn wait_for(
     let exit = loop {
         let exit = child.try_wait()?;
         (&output).take(PIPE_BYTES).read_to_end(tail).ok();
-        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+        if tail.len() > 2 * kept_bytes {
+            tail.drain(..tail.len() - kept_bytes);
+        }
         if exit.is_some() || began.elapsed() > timeout {
             break exit;
         }
@@ -118,4 +155,24 @@ fn lacks_program(code: i32, output: &str) -> bool {
             || line.split_once(": No module named ").is_some_and(|(program, _)| program.contains("python"))
     };
     [126, 127].contains(&code) || output.lines().any(says_so)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_test_is_named_however_much_follows_it() {
+        for (printed, following, end) in [
+            (r"not ok 1 sum\n  expected: 3\nok 2", 99_999, "up:]\nnot ok 1 sum\n  expected: 3"),
+            ("--- FAIL: TestSum", 50, "up:]\n--- FAIL: TestSum"),
+            (r"not ok 1\nnot ok 2\nnot ok 3\nnot ok 4", 50, "not ok 2\nnot ok 3"),
+            ("not ok 1 sum # TODO", 50, "49\n50"),
+            ("not ok 1 sum", 2, "sum\n1\n2"),
+        ] {
+            let command = format!(r"printf -- '{printed}\n'; seq {following}; false");
+            let output = run(&command, Path::new("/"), Duration::from_mins(1), &[]).output.unwrap();
+            assert!(output.trim_end().ends_with(end), "{printed}: {output}");
+        }
+    }
 }
