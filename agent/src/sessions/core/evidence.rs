@@ -14,6 +14,7 @@ use super::verdict::Finding;
 
 pub(crate) const NO_CHECKS: &str = "no checks have run";
 const OUTPUT_BYTES_MAX: usize = 2000;
+const OUTPUT_LINES_MAX: usize = 40;
 const FILES_NAMED_MAX: usize = 5;
 const MISSING_MODULE: [&str; 4] =
     ["ModuleNotFoundError", "Cannot find module", "Cannot find package", "cannot load such file"];
@@ -30,7 +31,8 @@ const LOAD_ERRORS: [&str; 9] = [
     ": error TS",
 ];
 const ADVICE: &str = "A fresh sandbox has the files that are handed on, and what `workspace.setup` makes of them. It has nothing that \
-    git ignores, no new empty folder, no edit of an installed dependency, and nothing that you have installed or started by hand.";
+    git ignores, no new empty folder, no edit of an installed dependency, and nothing that you have installed or started by hand. \
+    If you have read text from a forge, the setup is that of the base branch.";
 
 /// A *trial* is one run of all checks on one variant, in a fresh sandbox.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -284,7 +286,7 @@ impl Trials {
     fn of_new_tests(&self) -> Result<Conclusion, Conclusion> {
         let Comparison { tests, inline_tests, dependencies, has_test_files, .. } = &self.subject.comparison;
         let failures = self.further_failures(Variant::NewTests)?;
-        self.failures(Variant::Base)?;
+        let of_base = self.failures(Variant::Base)?;
         // Lints tend to come before the tests.
         let Some(found) = failures.iter().rfind(|found| self.on_base(found).is_none()) else {
             return match failures.last() {
@@ -303,10 +305,21 @@ impl Trials {
                     &format!("{} fails on the base already", code(&found.result.command)),
                     self.on_base(found).unwrap_or(found),
                 )),
+                None if let Some(found) = of_base.last() => Ok(shown(
+                    false,
+                    format!("on the base, {}, and the changes to tests alone make it pass", what(found)),
+                    found,
+                )),
+                None if !tests.is_empty() && self.original(Variant::NewTests) == Variant::Change => {
+                    Err(Conclusion::unknown("nothing but tests has changed"))
+                }
                 None if !inline_tests.is_empty() => Err(in_source(inline_tests)),
                 None if !tests.is_empty() => Ok(stated(
                     false,
-                    format!("the new or changed tests also pass without the change: {}", names(tests)),
+                    format!(
+                        "the new or changed tests also pass without the change, or the checks do not run them: {}",
+                        names(tests)
+                    ),
                 )),
                 None if *has_test_files => Ok(stated(
                     false,
@@ -403,7 +416,8 @@ fn end_of_output(found: &Finding) -> Option<String> {
     let from = output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX));
     let whole_lines =
         output[from..].split_once('\n').filter(|_| from > 0).map_or(&output[from..], |(_, rest)| rest);
-    (!output.is_empty()).then(|| whole_lines.into())
+    let first = whole_lines.rmatch_indices('\n').nth(OUTPUT_LINES_MAX - 1).map_or(0, |(at, _)| at + 1);
+    (!output.is_empty()).then(|| whole_lines[first..].into())
 }
 
 const fn stated(holds: bool, text: String) -> Conclusion {

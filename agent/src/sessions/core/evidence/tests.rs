@@ -28,6 +28,13 @@ fn without_tests(subject: &mut Subject) {
     comparison.edited.clear();
 }
 
+fn only_tests(subject: &mut Subject) {
+    let overlays = &mut subject.comparison.overlays;
+    for (variant, same) in [(Variant::NewTests, Variant::Change), (Variant::OldTests, Variant::Base)] {
+        overlays.insert(variant, overlays[&same].clone());
+    }
+}
+
 /// A trial passes, fails, lacks a module, lacks a tool, fails after its setup has, or is broken.
 fn attempt(letter: char) -> Attempt {
     let output = if letter == 'm' { "ModuleNotFoundError" } else { "1 != 2" };
@@ -79,9 +86,9 @@ fn expect(cases: &[(&str, Edit, &str, &str)]) {
 fn g8_only_the_first_tree_counts_against_a_task_and_no_tree_is_tried_in_vain() {
     expect(&[
         ("p p ff p", |_| {}, "yyy", "notice the change"),
-        ("p p p p", |_| {}, "yny", "also pass without the change: `test_a.py`"),
+        ("p p p p", |_| {}, "yny", "do not run them: `test_a.py`"),
         ("p p ff ff", |_| {}, "yyn", "read the changes to `test_a.py`"),
-        ("p ff p ff", |_| {}, "ynn", "read the changes"),
+        ("p ff p ff", |_| {}, "ynn", "the changes to tests alone make it pass"),
         ("p p", without_tests, "yny", "no test was added"),
         ("p ff", without_tests, "yyy", "the existing checks notice"),
         ("ff p", |_| {}, "n??", "ignored file"),
@@ -99,6 +106,7 @@ fn g8_what_is_not_known_is_not_claimed() {
         ("fp p ff p", |_| {}, "???", "is flaky"),
         ("p p fp p", |_| {}, "???", "is flaky"),
         ("p ff ff p", |_| {}, "y?y", "fails on the base already"),
+        ("p p", only_tests, "y?y", "nothing but tests"),
         ("p p mm p", |_| {}, "y?y", "import or compile error"),
         ("p p t p", |_| {}, "y?y", "cannot tell: on the base with"),
         ("p p ff ss", |_| {}, "yy?", "the setup has failed"),
