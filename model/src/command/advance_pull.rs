@@ -40,7 +40,7 @@ pub struct AdvancePull {
     /// Whether its question is closed, which happens before `asks`.
     pub withdraws: bool,
     pub asks: Option<QuestionContent>,
-    /// The leader sends them from cluster version 8 on.
+    /// The leader sends them from cluster version 8 on. Without them, the contribution is not among the outcomes.
     pub measures: Option<Measures>,
 }
 
@@ -102,6 +102,8 @@ impl CommandHandler for AdvancePull {
         if let Some(measures) = &self.measures {
             let contribution = read(tx);
             outcome::record(tx, &contribution, measures);
+        } else {
+            outcome::remove(tx, &self.id);
         }
         self.emit_events(tx, &before);
         if before.state.is_open() && !self.status.state.is_open() {

@@ -93,6 +93,12 @@ pub(crate) fn record(tx: &mut Tx<'_>, contribution: &ContributionRecord, measure
     tx.put(outcome.into());
 }
 
+pub(crate) fn remove(tx: &mut Tx<'_>, id: &str) {
+    if tx.state().outcome(id).is_some() {
+        tx.remove(RowKey::Outcome(id.into()));
+    }
+}
+
 fn make_room(tx: &mut Tx<'_>, project: &ProjectName) {
     let all = || tx.state().outcomes_of(project);
     let oldest = (all().count() >= OUTCOMES_MAX).then(|| all().min_by_key(|outcome| outcome.began_at));

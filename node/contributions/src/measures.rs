@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use stratavore_model::forge::outcome::Measures;
 
-use crate::contribution::{Contribution, Obstacle, ObstacleKind};
+use crate::contribution::{Contribution, Obstacle, ObstacleKind, Rest};
 use crate::messages;
 
 /// Why a contribution has needed a person. docs/concepts/outcomes.md explains each.
@@ -22,16 +22,19 @@ pub(crate) enum StuckCause {
 }
 
 impl Contribution {
+    /// `None` if it has done what was asked without a pull request of its own, as with an answer or a review.
     #[must_use]
-    pub fn measures(&self) -> Measures {
+    pub fn measures(&self) -> Option<Measures> {
         let notes = &self.notes;
+        let has_answered = notes.rest == Some(Rest::Answered) || self.status.detail == messages::ANSWERED;
+        let counts = !has_answered || self.status.number > 0 || !notes.stuck_causes.is_empty();
         let word = |cause| serde_json::json!(cause).as_str().map(String::from);
-        Measures {
+        counts.then(|| Measures {
             tokens: notes.report.cost.tokens,
             micro_usd: notes.report.cost.micro_usd,
             has_persons_commit: notes.has_persons_commit,
             stuck_causes: notes.stuck_causes.iter().filter_map(word).collect(),
-        }
+        })
     }
 
     pub(crate) fn stuck_cause(&self, obstacle: &Obstacle) -> StuckCause {

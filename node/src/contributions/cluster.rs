@@ -213,7 +213,7 @@ impl Cluster for ProjectCluster {
                 NotesFormat::First
             }),
             adopts: contribution.session,
-            measures: is_version_8.then(|| contribution.measures()),
+            measures: contribution.measures().filter(|_| is_version_8),
             launch: run.map(build).transpose().map_err(refused)?,
             asks: asks.map(|Question { text, choices }| QuestionContent {
                 kind: OPTIONS.into(),

@@ -75,6 +75,9 @@ fn they_equal_a_count_from_the_forge_and_the_model_after_a_leaders_death() {
 
     let all = outcomes("project,profile,model,week");
     assert!(all.iter().all(|line| line["model"].is_string()), "{all:?}");
+    // An answer is no attempt at a pull request.
+    mention(&farm, helped.number, "curiosity", "say: For a reason.");
+    farm.await_comment(helped.number, "For a reason");
     farm.line("forge disconnect web");
     farm.session_names().iter().for_each(|name| drop(farm.line(&format!("sessions delete {name} --yes"))));
     assert_eq!(outcomes("project,profile,model,week"), all);
