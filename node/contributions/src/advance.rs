@@ -164,6 +164,15 @@ impl Contribution {
             Some(ObstacleKind::Approval(_) | ObstacleKind::PassOn) => {
                 return self.notes.rest.take().is_some();
             }
+            // A person may have mended it by hand.
+            Some(ObstacleKind::Unfinished)
+                if is_idle
+                    && self.notes.answering.is_none()
+                    && self.has_unassessed_head()
+                    && self.notes.head.commit != self.status.pushed =>
+            {
+                self.notes.needs_run = true
+            }
             Some(ObstacleKind::Unfinished) => self.go_on(id, cause),
             Some(ObstacleKind::Silence) if is_idle => self.go_on(id, cause),
             Some(ObstacleKind::Refusal) if is_idle => self.notes.examined.clear(),

@@ -159,6 +159,8 @@ pub(crate) struct Report {
     pub(crate) checks: String,
     /// Set from the first run on that has been assessed.
     pub(crate) assessed: Option<Assessed>,
+    /// The key of the last comment that has shown it.
+    pub(crate) assessment_comment: Option<String>,
     pub(crate) title: Option<String>,
     /// The change settles only a part of its issue.
     pub(crate) is_partial: bool,

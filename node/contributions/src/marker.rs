@@ -13,6 +13,8 @@ use crate::events::Heard;
 const MEMO: &str = "<!-- stratavore-memo ";
 /// Ends the agent's part of a description, and has the digest of that as it was written.
 const PROSE: &str = "<!-- stratavore-prose ";
+/// Ends the cluster's part of a description, and has a short digest of each of its lines.
+const FOOTER: &str = "<!-- stratavore-footer ";
 const CLOSE: &str = " -->";
 
 /// Enough of a contribution to go on with it after a restore. The status comment and the description each have one. Writers can edit those,
@@ -116,6 +118,30 @@ pub(crate) fn sealed_prose(prose: &str) -> String {
     format!("{prose}\n\n{PROSE}{}{CLOSE}", prose_digest(prose))
 }
 
+fn line_digest(line: &str) -> String {
+    format!("{:.6}", prose_digest(line))
+}
+
+/// The cluster's part of a description, marked so that the lines of people can be told from it.
+pub(crate) fn sealed_footer(footer: &str) -> String {
+    format!("{footer}\n\n{FOOTER}{}{CLOSE}", Vec::from_iter(footer.lines().map(line_digest)).join(" "))
+}
+
+/// The lines that people have added to the footer of `part` or changed in it, as a paragraph to follow it.
+fn added_to_footer(part: &str) -> Option<String> {
+    let (_, rest) = split_after(part, PROSE)?;
+    let (above, rest) = rest.rsplit_once(FOOTER)?;
+    let (digests, below) = rest.split_once(MEMO)?.0.split_once(CLOSE)?;
+    let is_added = |line: &&str| !line.trim().is_empty() && !digests.contains(&line_digest(line));
+    let lines = Vec::from_iter(above.lines().chain(below.lines()).filter(is_added));
+    (!lines.is_empty()).then(|| format!("\n\n{}", lines.join("\n")))
+}
+
+/// Whether `description` shows the footer of `own`.
+pub(crate) fn has_footer_of(description: &str, own: &str) -> bool {
+    own.rfind(FOOTER).is_some_and(|at| description.contains(&own[at..]))
+}
+
 /// Splits after the marker that begins with `start`.
 fn split_after<'a>(text: &'a str, start: &str) -> Option<(&'a str, &'a str)> {
     let at = text.find(start)?;
@@ -135,12 +161,13 @@ pub(crate) fn is_edited(description: &str, begin: &str) -> bool {
 }
 
 /// Brings a description up to date. `own` runs from `begin` to a memo. Whatever people have written stays, also within the agent's
-/// part. If `own` has no such part, the one that is there stays.
+/// part, and moves below the footer if it was within that. If `own` has no such part, the one that is there stays.
 pub fn splice(description: &str, begin: &str, own: &str) -> String {
     let new_prose = split_after(own, PROSE);
     let parts =
         description.split_once(begin).and_then(|(before, rest)| Some((before, split_after(rest, MEMO)?)));
     if let Some((before, (part, after))) = parts {
+        let after = &(added_to_footer(part).unwrap_or_default() + after);
         if new_prose.is_some() && !is_edited(description, begin) {
             return [before, own, after].concat();
         }

@@ -10,7 +10,7 @@ use stratavore_model::forge::ContributionState;
 
 use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::Setting;
-use crate::marker::{Memo, digest, marker, sealed_prose};
+use crate::marker::{Memo, digest, marker, sealed_footer, sealed_prose};
 use crate::messages::{self, for_forge, paragraphs};
 
 /// A leader begins a write within this time of its claim, or not at all.
@@ -112,6 +112,8 @@ pub(crate) struct Receipt {
     pub(crate) was_there: bool,
     /// A person's edit has won.
     pub(crate) is_overruled: bool,
+    /// A person has taken the cluster's part out of the description.
+    pub(crate) lacks_footer: bool,
     pub(crate) upload: Option<Upload>,
 }
 
@@ -271,7 +273,11 @@ impl Contribution {
             }));
         }
         let prose = for_forge::description(self);
-        let parts = prose.as_deref().map(sealed_prose).into_iter().chain([for_forge::footer(self, setting)]);
+        let parts = prose
+            .as_deref()
+            .map(sealed_prose)
+            .into_iter()
+            .chain([sealed_footer(&for_forge::footer(self, setting))]);
         let body = self.framed(DESCRIPTION, &paragraphs(parts), setting);
         if status.number == 0 {
             let is_refused =
@@ -356,6 +362,9 @@ impl Contribution {
                         format!("prose-{}", digest(prose)),
                         for_forge::overruled("description", &self.notes.report.story),
                     );
+                }
+                if receipt.lacks_footer {
+                    self.say_assessment();
                 }
             }
             Write::EditTitle(title) => {

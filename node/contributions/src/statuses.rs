@@ -6,6 +6,7 @@ use stratavore_model::session::checks;
 
 use crate::contribution::Contribution;
 use crate::facts::{Session, Setting};
+use crate::marker::digest;
 use crate::messages::assessment;
 
 pub(crate) const APPROVAL_STATUS: &str = "stratavore/approval";
@@ -88,7 +89,29 @@ impl Contribution {
         let new = Assessed::of(session, pushed, self.pushed_from().unwrap_or(pushed));
         // A chat is not assessed. A task without an assessment is of a project that no longer asks for one.
         if new.is_some() || session.checks.is_some() {
+            if new.is_none() && self.notes.report.assessed.is_some() {
+                self.say(
+                    self.pull_request(),
+                    format!("unassessed-{}", self.status.pushed),
+                    assessment::ENDED.into(),
+                );
+            }
             self.notes.report.assessed = new;
+        }
+    }
+
+    /// For a pull request whose description does not show it.
+    pub(crate) fn say_assessment(&mut self) {
+        let report = &mut self.notes.report;
+        let Some(assessed) =
+            report.assessed.as_ref().filter(|assessed| assessed.is_for(&self.notes.head.commit))
+        else {
+            return;
+        };
+        let text = assessed.markdown.clone();
+        let key = format!("assessment-{}", digest(&format!("{} {text}", self.notes.head.commit)));
+        if report.assessment_comment.replace(key.clone()).as_ref() != Some(&key) {
+            self.say(self.pull_request(), key, text);
         }
     }
 

@@ -186,7 +186,9 @@ async fn send(
             let present = forge.thread(ThreadId::pull_request(number)).await?.body;
             let begin = marker(&contribution.id, DESCRIPTION);
             receipt.is_overruled = marker::is_edited(&present, &begin);
-            forge.edit_description(number, &splice(&present, &begin, text)).await?;
+            let spliced = splice(&present, &begin, text);
+            receipt.lacks_footer = !marker::has_footer_of(&spliced, text);
+            forge.edit_description(number, &spliced).await?;
         }
         Write::EditTitle(title) => {
             let present = forge.thread(ThreadId::pull_request(number)).await?.title;

@@ -118,8 +118,9 @@ pub(crate) fn checks_failed(session: &Session) -> String {
     };
     let failed = report.results.iter().filter(|result| !result.failure.is_empty() && !result.fails_on_base);
     format!(
-        "{CHECKS_FAIL} after {} rounds: {}",
+        "{CHECKS_FAIL} after {} {}: {}",
         report.round,
+        if report.round == 1 { "round" } else { "rounds" },
         Vec::from_iter(failed.map(|result| result.command.as_str())).join("; ")
     )
 }

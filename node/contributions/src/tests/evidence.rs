@@ -6,6 +6,7 @@ use stratavore_model::session::checks::CheckReport;
 
 use super::{Outcome, Scene, comment, turn};
 use crate::messages::for_forge;
+use crate::outbox::{Receipt, Write};
 
 /// The session's commit `own` is pushed as `signed`. The host has assessed the commit `assessed`.
 fn published(assessed: Option<&str>, holds: Option<bool>, text: &str) -> Scene {
@@ -54,15 +55,35 @@ fn g8_no_commit_shows_the_result_of_another() {
         let mut scene = published(assessed, holds, "a quince");
         expect(&scene, "signed", expected, is_shown);
         assert_eq!(scene.state() == "stuck", holds == Some(false));
-        assert_eq!(scene.row.measures().stuck_causes == ["checks"], holds == Some(false));
-        assert!(!scene.row.measures().has_persons_commit);
+        assert_eq!(scene.row.measures().unwrap().stuck_causes == ["checks"], holds == Some(false));
+        assert!(!scene.row.measures().unwrap().has_persons_commit);
 
         scene.thread.pull_request.as_mut().unwrap().head = "theirs".into();
         scene.act("writer", comment("Pushed."));
         expect(&scene, "theirs", StatusState::Pending, false);
-        assert!(scene.row.measures().has_persons_commit);
-        assert!(scene.act("writer", comment("@bot retry")).run.is_some());
+        assert!(scene.row.measures().unwrap().has_persons_commit);
+        let orders = scene.act("writer", comment("@bot retry"));
+        assert!(orders.run.is_some() && orders.messages.is_empty());
+        scene.end_turn(Outcome::Published("theirs".into()), turn("A medlar.", json!({})));
+        assert!(!scene.row.notes.report.story.contains("medlar"), "their push is not the session's");
     }
+}
+
+#[test]
+fn evidence_that_the_description_lacks_is_said_once_and_so_is_its_end() {
+    let mut scene = published(Some("own"), Some(true), "a quince");
+    let count = |scene: &Scene, part| scene.comments.iter().filter(|text| text.contains(part)).count();
+    for _ in 0..2 {
+        let write = Write::EditDescription { text: String::new(), prose: None };
+        scene.row.wrote(&write, &Receipt { lacks_footer: true, ..Receipt::default() }, &scene.setting, 0);
+        scene.step();
+        assert_eq!(count(&scene, "quince"), 1);
+    }
+    scene.act("writer", comment("@bot more"));
+    scene.session().checks = Some(CheckReport { state: "passed".into(), ..CheckReport::default() });
+    scene.session().assessment = None;
+    scene.end_turn(Outcome::Published("later".into()), turn("Done.", json!({})));
+    assert_eq!(count(&scene, "has turned them off"), 1);
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub(super) const TARGET: Target = Target {
         "<!-- stratavore-memo ",
         " -->",
         "<!-- stratavore-prose ",
+        "<!-- stratavore-footer ",
         "e30",
         " ",
         "=",
