@@ -67,7 +67,14 @@ pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
     // Without checks, the result says already that none have run.
     let evidence = assessment.evidence.iter().filter(|_| result.checks.is_some()).flat_map(evidence_lines);
     let opinion = assessment.opinion.iter().flat_map(opinion_lines);
-    evidence.map(|line| ("evidence", line)).chain(opinion.map(|line| ("reviewer", line))).collect()
+    let commit = assessment
+        .commit
+        .iter()
+        .map(|commit| ("assessed", format!("the session's commit {commit:.10}, without later pushes")));
+    commit
+        .chain(evidence.map(|line| ("evidence", line)))
+        .chain(opinion.map(|line| ("reviewer", line)))
+        .collect()
 }
 
 fn evidence_lines(evidence: &Evidence) -> Vec<String> {

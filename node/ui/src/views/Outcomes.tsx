@@ -56,7 +56,9 @@ export function Outcomes() {
             <Empty icon="outcomes" title="No work for a pull request has begun" />
           ) : (
             <>
-              <Table label="Outcomes" columns={[capital(by), ...FIGURES]} rows={lines.map(cells)} numbersFrom={1} />
+              <div class="outcomes" role="region" aria-label="Table of outcomes" tabIndex={0}>
+                <Table label="Outcomes" columns={[capital(by), ...FIGURES]} rows={lines.map(cells)} numbersFrom={1} />
+              </div>
               {notes.map((note) => (
                 <p class="note">{capital(note)}.</p>
               ))}

@@ -49,12 +49,12 @@ export function AssessmentMarks({ result, session }: { result: TaskResult; sessi
 }
 
 export function Assessment({ result }: { result?: TaskResult }) {
-  const { evidence, opinion } = result?.report?.assessment ?? {};
+  const { evidence, opinion, commit } = result?.report?.assessment ?? {};
   return (
     <>
       {evidence && result?.checks && (
         <section class="card padded assessment">
-          <h2>Evidence</h2>
+          <h2>Evidence{commit && ` for ${commit.slice(0, 10)}`}</h2>
           {conclusions(evidence).map(([label, { holds, text, output }]) => (
             <div>
               <Answer label={label} holds={holds} />{" "}
