@@ -20,6 +20,7 @@ const FIX: &str = "echo 2 >app; echo 'grep -q 2 app' >>test.sh";
 pub fn run(effort: Effort) -> Vec<Figure> {
     let mut farm = farm();
     start_host(&mut farm);
+    farm.laptop("git config --global user.name Bench; git config --global user.email bench@example.invalid");
     farm.laptop(FILES);
     farm.repository();
     farm.project("without");
