@@ -358,9 +358,9 @@ async fn an_idle_agent_uses_little_memory() {
         within("a load report", control.next_reports()).await;
     }
     let status = std::fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
+    let line = status.lines().find(|line| line.starts_with("RssAnon")).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
-    eprintln!("agent_idle_rss {kib} KiB");
-    // The limit for a release build is 20 MiB, but an unoptimised build needs more.
-    assert!(kib < 40 * 1024, "{kib} KiB");
+    eprintln!("agent_idle_anonymous {kib} KiB");
+    // The rest is pages of code, which say little in an unoptimised build. The benchmark `idle` measures the whole.
+    assert!(kib < 10 * 1024, "{kib} KiB");
 }
