@@ -79,12 +79,21 @@ pub fn main() -> ExitCode {
     ExitCode::from(u8::from(!matches!(written, Ok(Ok(())))))
 }
 
+fn await_next_second() {
+    /// The times of files come from a clock that lags by up to one tick of the kernel.
+    const LAG_MS: u32 = 20;
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    std::thread::sleep(Duration::from_millis((1000 + LAG_MS - now.subsec_millis()).into()));
+}
+
 fn build() -> io::Result<Result<Contents, String>> {
     let order: Order = serde_json::from_slice(&fs::read(Path::new(SHOWN).join(ORDER_FILE))?)?;
     let tree = std::env::current_dir()?;
     let source = Path::new(SOURCE).join(tree.file_name().unwrap_or_default());
     Copier::default().merge(&source, &tree, "tree")?;
-    // The copy has other inodes, so the first `git status` of the setup would read every file.
+    // The copy has other inodes, so the first `git status` of the setup would read every file. It also reads those that are
+    // from the same second as the index.
+    await_next_second();
     std::process::Command::new("git").args(["update-index", "-q", "--refresh"]).output().ok();
     let watcher = Watcher::start(&tree);
     for command in &order.commands {
