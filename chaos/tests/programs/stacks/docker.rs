@@ -236,6 +236,8 @@ fn services_are_up_again_for_the_checks_and_a_broken_one_fails_the_task() {
         );
         eventually_true("its end", TIMEOUT, || farm.runner(&id)["exit"].is_object());
         assert_eq!(farm.runner(&id)["exit"]["code"], code, "{}", farm.cli(&["logs", &id]));
+        let log = farm.cli(&["logs", &id]).to_string();
+        assert_eq!(log.contains("evidence: the change passes"), code == 0, "{log}");
     }
 }
 
