@@ -103,9 +103,9 @@ const EDGES: [(&str, &[&str]); 26] = [
 
 /// The modules of `node`, from the bottom up. A module uses only those before it.
 const NODE_LAYERS: [&str; 6] = [
-    "limits tasks exit pace paged outcomes changes convert time_zone cron propose term config spending error persons forges data_dir storage",
+    "limits tasks exit gate pace paged outcomes changes convert time_zone cron propose term config spending error persons forges data_dir storage",
     "hub identity listen peer address hosts health project_file join",
-    "backups history notify sessions contributions leader link",
+    "history notify sessions backups contributions leader link",
     "api",
     "web grpc monitoring",
     "server program sans_io",
@@ -415,6 +415,36 @@ fn only_the_history_module_uses_the_postgres_and_rabbitmq_drivers() {
 }
 
 /// The API code must not depend on a transport, so that other transports can reuse it.
+/// What makes a client of another system, or changes one.
+const CLIENTS: &str = "Client::builder Client::new ClientBuilder::new reqwest::get ::connect_with ::connect_uri Connection::connect PgPool \
+    builder_dangerous ::relay( ::from_url( stratavore_forge::connect stratavore_forge::locate Command::new TcpStream::connect \
+    TcpSocket UnixStream::connect .send_to( shelf.put shelf.remove .client().await?.put .client().await?.delete";
+
+#[test]
+fn p30_every_client_of_another_system_needs_a_permit_of_the_gate() {
+    let is_node =
+        |line: &Line| line.file.starts_with("node/src/") || line.file == "node/store/src/archive/mod.rs";
+    let mut has_permit = false;
+    let mut is_test = false;
+    let mut clients = Vec::new();
+    for line in lines().into_iter().filter(is_node) {
+        is_test = line.code.starts_with("mod tests {") || (is_test && line.number > 1);
+        has_permit = (has_permit && !names_word(&line.code, "fn"))
+            || line.code.contains(": Permit")
+            || line.code.contains(".permit()");
+        // These reach only nodes of this cluster.
+        let is_peer = line.file == "node/src/peer/dial.rs" || line.code.contains("ServiceClient::new");
+        if !is_test && !is_peer && CLIENTS.split_whitespace().any(|client| line.code.contains(client)) {
+            clients.push((format!("{}:{}", line.file, line.number), has_permit));
+        }
+    }
+    assert!(clients.len() >= 10, "the search has found only {clients:?}");
+    clients.retain(|(_, has_permit)| !has_permit);
+    assert_eq!(clients, [], "give each of these functions a `Permit` of node/src/gate.rs");
+    let allowed = ["node/src/gate.rs", "node/src/history/check.rs"];
+    assert_eq!(files_with("without_cluster"), allowed.map(String::from).into());
+}
+
 #[test]
 fn the_api_does_not_depend_on_a_transport() {
     let found: Vec<_> = ["tonic", "axum", "hyper", "crate::grpc", "channels.channel"]

@@ -11,13 +11,18 @@ use stratavore_model::{ProjectName, State, VERSION_8};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 
+use crate::gate::{Gate, Permit};
+
 type Client = (ForgeLogin, Arc<dyn Forge>);
 
 /// Cheap to clone.
-#[derive(Clone, Default)]
-pub(crate) struct Forges(Arc<Mutex<BTreeMap<ProjectName, Client>>>);
+#[derive(Clone)]
+pub(crate) struct Forges {
+    clients: Arc<Mutex<BTreeMap<ProjectName, Client>>>,
+    gate: Gate,
+}
 
-pub(crate) fn connect(login: &ForgeLogin) -> Result<Arc<dyn Forge>> {
+pub(crate) fn connect(_: Permit, login: &ForgeLogin) -> Result<Arc<dyn Forge>> {
     let ForgeLogin { kind, api_url, repository, git_url, app_id, secret_value, .. } = login.clone();
     let kind = Kind::parse(&kind)
         .ok_or_else(|| Error::Refused(format!("this node knows no forge of the kind {kind}")))?;
@@ -38,12 +43,17 @@ pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
 }
 
 impl Forges {
+    pub(crate) fn new(gate: Gate) -> Self {
+        Self { clients: Arc::default(), gate }
+    }
+
     pub(crate) fn client(&self, forge: &ForgeRecord) -> Result<Arc<dyn Forge>> {
-        let mut clients = self.0.lock();
+        let permit = self.gate.permit().map_err(|shut| Error::Unavailable(shut.with_next_step()))?;
+        let mut clients = self.clients.lock();
         if let Some((_, client)) = clients.get(&forge.project).filter(|(login, _)| *login == forge.login) {
             return Ok(client.clone());
         }
-        let client = connect(&forge.login)?;
+        let client = connect(permit, &forge.login)?;
         clients.insert(forge.project.clone(), (forge.login.clone(), client.clone()));
         Ok(client)
     }

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 use crate::address::reachable;
 use crate::convert::{command, id};
 use crate::error::ApiError;
+use crate::gate::{Gate, Shut};
 use crate::health::quarantine::Quarantine;
 use crate::hosts::welcome;
 use crate::identity::issuer::{IssueError, Issuer, server_names};
@@ -40,6 +41,7 @@ pub(crate) struct JoinHandler {
     /// Says whether this node is quarantined because its replicated state differs from the majority's. If so, it refuses joins
     /// (rule P24 in docs/internals/protocol.md).
     pub(crate) quarantine: Quarantine,
+    pub(crate) gate: Gate,
 }
 
 #[tonic::async_trait]
@@ -82,6 +84,7 @@ impl JoinHandler {
         // A secret of the wrong length gets an all-zero hash, which matches no token.
         let secret_sha256 = Secret::from_bytes(&request.secret).map_or([0; 32], |secret| secret.hash());
         let command = command::redeem_token(request, secret_sha256, key.hash().0)?;
+        self.check_gate(&command)?;
         self.check_reachable(&command, caller_ip)?;
         let token = if let Command::RedeemToken(redeem) = &command { Some(redeem.token) } else { None };
         let entry = |command| Entry {
@@ -106,6 +109,16 @@ impl JoinHandler {
         match reply {
             Reply::Redeemed { identity, name } => self.build_response(&identity, name, &key),
             other => Err(ApiError::Internal(format!("unexpected reply {other:?}"))),
+        }
+    }
+
+    fn check_gate(&self, command: &Command) -> Result<(), Shut> {
+        let Command::RedeemToken(redeem) = command else { return Ok(()) };
+        match redeem.joiner {
+            // It would not have the gate's file.
+            Joiner::Node { .. } => self.gate.permit().map(drop),
+            Joiner::User { .. } => Ok(()),
+            _ => self.gate.admit_host(),
         }
     }
 

@@ -42,6 +42,7 @@ mod data_dir;
 mod error;
 pub mod exit;
 mod forges;
+mod gate;
 mod grpc;
 mod health;
 pub mod history;

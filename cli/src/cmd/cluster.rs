@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{
-    FinalizeRequest, PruneStoreRequest, RemoveNodeRequest, RemoveNodeResponse, ResetClockRequest,
-    SetMaintenanceRequest, TransferLeaderRequest,
+    FinalizeRequest, OpenGateRequest, PruneStoreRequest, RemoveNodeRequest, RemoveNodeResponse,
+    ResetClockRequest, SetMaintenanceRequest, TransferLeaderRequest,
 };
 use uuid::Uuid;
 
@@ -85,6 +85,9 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
+    /// Let a restored cluster act on forges, pools, the archive and other systems, once its original is gone for good.
+    #[command(after_help = "Example:\n  stratavore cluster open-gate")]
+    OpenGate,
     /// Print the whole replicated state as JSON, without secrets, to inspect it or to compare nodes.
     #[command(after_help = "Example:\n  stratavore cluster export >state.json")]
     Export {
@@ -157,6 +160,7 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
         ClusterCommand::Prune { dry_run } => return prune(app, dry_run).await,
         ClusterCommand::TransferLeader { node } => transfer_leader(app, node).await?,
         ClusterCommand::Snapshot { file } => snapshot::save(app, &file).await?,
+        ClusterCommand::OpenGate => open_gate(app).await?,
         ClusterCommand::Export { at } => return export::run(app, at).await,
         ClusterCommand::Finalize { version, request } => finalize(app, version, request.request_id).await?,
         // With `--end` there is no length, and a length of zero ends the maintenance.
@@ -252,6 +256,11 @@ async fn transfer_leader(app: &App, node: Option<u64>) -> Result<ClusterOutcome>
         })
         .await?;
     Ok(ClusterOutcome::Leader { leader: answer.leader })
+}
+
+async fn open_gate(app: &App) -> Result<ClusterOutcome> {
+    let call = async |channel| client::cluster(channel).open_gate(OpenGateRequest {}).await;
+    Ok(ClusterOutcome::Gate { overruled: app.client()?.read("open the gate", call).await?.overruled })
 }
 
 async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> Result<ClusterOutcome> {

@@ -190,6 +190,7 @@ pub(crate) enum ClusterOutcome {
     Version { version: u32 },
     Maintenance { until: Option<String> },
     Clock { now: Option<String> },
+    Gate { overruled: Option<String> },
     Snapshot { file: String, bytes: u64, applied_index: u64, incarnation: u64, cluster_id: String },
 }
 
@@ -206,6 +207,10 @@ pub(crate) fn print_outcome(output: Output, outcome: &ClusterOutcome) -> Result<
         ClusterOutcome::Maintenance { until: None } => ("Maintenance", "no maintenance".to_owned()),
         ClusterOutcome::Snapshot { file, bytes, applied_index, .. } => {
             ("Snapshot", format!("{file}: {bytes} bytes, everything up to index {applied_index}"))
+        }
+        ClusterOutcome::Gate { overruled: None } => ("Gate", "the gate is open already".to_owned()),
+        ClusterOutcome::Gate { overruled: Some(reason) } => {
+            ("Gate", format!("the gate is open, although {reason}"))
         }
         ClusterOutcome::Clock { now } => {
             ("Clock", format!("the cluster's time is {}", now.as_deref().unwrap_or_default()))

@@ -373,6 +373,7 @@ impl Api {
     fn alarms(&self, raft_metrics: &RaftMetrics, has_quorum: bool, nodes: &[v1::Node]) -> Vec<String> {
         let mut alarms = raft_alarms(raft_metrics, has_quorum);
         alarms.extend(self.quarantine.alarm());
+        alarms.extend(self.gate.permit().err().map(|shut| format!("gate: {}", shut.with_next_step())));
         alarms.extend(nodes.iter().flat_map(node_alarms));
         // The hub holds this node's connections to the hosts.
         let full_hosts = self.hub.hosts_with_full_disk();
@@ -380,7 +381,7 @@ impl Api {
             let name = |id: &HostId| state.host(*id).map(|host| host.name.to_string());
             let alarm = |name| format!("host {name}: its disk is full, so new runners on that host wait");
             let mut state_alarms: Vec<_> = full_hosts.iter().filter_map(name).map(alarm).collect();
-            state_alarms.extend(recovery_alarm(state));
+            state_alarms.extend(recovery_alarm(state).filter(|_| self.gate.admit_host().is_ok()));
             state_alarms.extend(backlog_alarm(state));
             state_alarms.extend(state.forges().filter_map(super::forges::alarm));
             state_alarms.extend(super::pools::alarms(state, self.current_time(state)));

@@ -23,6 +23,7 @@ use crate::api::caller::{Authorized, Manage, Operate};
 use crate::convert::session::parse_session_id;
 use crate::convert::{forge, id};
 use crate::error::ApiError;
+use crate::gate::Permit;
 use crate::outcomes;
 
 const PAGE_MAX: usize = 500;
@@ -115,6 +116,7 @@ fn changed_rules(mut rules: ForgeRules, request: &ConnectForgeRequest) -> Result
 
 /// The login that a request brings, at the place where the project has been connected so far unless it names another.
 async fn new_login(
+    _: Permit,
     request: &ConnectForgeRequest,
     secret: &str,
     url: &str,
@@ -151,12 +153,13 @@ async fn new_login(
 }
 
 async fn login_for(
+    permit: Permit,
     request: &ConnectForgeRequest,
     url: &str,
     former: Result<ForgeLogin, Rejected>,
 ) -> Result<ForgeLogin, Rejected> {
     match &request.secret {
-        Some(secret) => new_login(request, secret.trim(), url, former.as_ref().ok()).await,
+        Some(secret) => new_login(permit, request, secret.trim(), url, former.as_ref().ok()).await,
         None if [&request.kind, &request.api_url, &request.app_id].iter().all(|text| text.is_empty()) => {
             former
         }
@@ -168,9 +171,15 @@ async fn login_for(
 }
 
 /// What the repository's rules would refuse later. `base` is empty for the default branch.
-async fn survey(project: &ProjectName, login: &ForgeLogin, rules: &ForgeRules, base: &str) -> Vec<String> {
+async fn survey(
+    permit: Permit,
+    project: &ProjectName,
+    login: &ForgeLogin,
+    rules: &ForgeRules,
+    base: &str,
+) -> Vec<String> {
     let base = if base.is_empty() { &login.default_branch } else { base };
-    let survey = async { Survey::take(&*crate::forges::connect(login)?, base, rules).await }.await;
+    let survey = async { Survey::take(&*crate::forges::connect(permit, login)?, base, rules).await }.await;
     survey.map_or_else(
         |error| {
             vec![format!(
@@ -182,8 +191,8 @@ async fn survey(project: &ProjectName, login: &ForgeLogin, rules: &ForgeRules, b
 }
 
 /// Tries the login, completes it, and creates the label. Returns the forge's time, and whether the label is new.
-async fn try_login(login: &mut ForgeLogin, label: &str) -> Result<(u64, bool), Rejected> {
-    let client = crate::forges::connect(login).map_err(refusal)?;
+async fn try_login(permit: Permit, login: &mut ForgeLogin, label: &str) -> Result<(u64, bool), Rejected> {
+    let client = crate::forges::connect(permit, login).map_err(refusal)?;
     let Access { login: name, repository, default_branch, lacks, now } =
         client.access().await.map_err(refusal)?;
     if !lacks.is_empty() {
@@ -225,6 +234,7 @@ impl Api {
             ))
         })?;
         self.check_cluster_version(VERSION_7, "a forge").await?;
+        let permit = self.gate.permit()?;
         let repository = repository.ok_or_else(|| {
             Rejected::bad_argument(
                 "project",
@@ -239,15 +249,15 @@ impl Api {
             self.check_cluster_version(VERSION_8, "this setting of a forge").await?;
         }
         let mut login =
-            Box::pin(login_for(&request, &repository.url, former.map(|forge| forge.login))).await?;
-        let (since, is_label_new) = Box::pin(try_login(&mut login, &rules.label)).await?;
+            Box::pin(login_for(permit, &request, &repository.url, former.map(|forge| forge.login))).await?;
+        let (since, is_label_new) = Box::pin(try_login(permit, &mut login, &rules.label)).await?;
         let label_note = match is_label_new {
             true => Some(format!("the label {:?} has been created", rules.label)),
             false => is_first.then(|| {
                 format!("the label {:?} exists; an issue that has it already needs it set again", rules.label)
             }),
         };
-        let of_rules = Box::pin(survey(&project, &login, &rules, &repository.branch)).await;
+        let of_rules = Box::pin(survey(permit, &project, &login, &rules, &repository.branch)).await;
         let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let connect = ConnectForge {
             project: project.clone(),

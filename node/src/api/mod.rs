@@ -17,6 +17,7 @@ mod environments;
 mod events;
 mod export;
 mod forges;
+mod gate;
 mod history;
 mod hosts;
 mod inbox;
@@ -98,6 +99,7 @@ pub(crate) struct Api {
     /// This node.
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    pub(crate) gate: crate::gate::Gate,
     /// Proposes entries to Raft. For a launch, it also tries to choose the runners' hosts in advance, and proposes that choice
     /// along with the launch.
     pub(crate) placer: SpeculativePlacer,

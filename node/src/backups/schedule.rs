@@ -21,10 +21,12 @@ use crate::backups::status::BackupStatus;
 use crate::config::Config;
 use crate::config::secret::Secret;
 use crate::data_dir::saved_ports;
+use crate::gate::Shut;
 use crate::health::clock::Clock;
 use crate::health::notes::NodeNotes;
 use crate::health::quarantine::Quarantine;
 use crate::identity::removed_keys::{self, RemovedKey};
+use crate::sessions::Sessions;
 use crate::tasks::{TaskKind, Tasks};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -43,7 +45,7 @@ pub(crate) fn start(
     config: &Config,
     data_dir: &Path,
     (raft, clock): (&Handle, Clock),
-    (status, quarantine): (BackupStatus, Quarantine),
+    (status, quarantine, sessions): (BackupStatus, Quarantine, Sessions),
 ) {
     Scratch::sweep(data_dir);
     let backup = &config.backup;
@@ -53,6 +55,7 @@ pub(crate) fn start(
         return;
     };
     let schedule = Schedule {
+        sessions,
         raft: raft.clone(),
         clock,
         quarantine,
@@ -71,6 +74,7 @@ pub(crate) fn start(
 }
 
 struct Schedule {
+    sessions: Sessions,
     raft: Handle,
     clock: Clock,
     quarantine: Quarantine,
@@ -99,6 +103,7 @@ struct Progress {
 
 impl Schedule {
     async fn run(self) {
+        self.sessions.gate.opened().await;
         let mut progress = Progress::default();
         loop {
             if let Some(term) = self.leading_term() {
@@ -113,6 +118,10 @@ impl Schedule {
             }
             tokio::time::sleep(TICK).await;
         }
+    }
+
+    fn writable_shelf(&self) -> Result<&Shelf, Shut> {
+        self.sessions.gate.permit().map(|_| &self.shelf)
     }
 
     /// `None` unless this node leads, and its state can be trusted.
@@ -190,7 +199,7 @@ impl Schedule {
         progress.removed_count = removed_count;
         if let Some(checked) = &progress.unpruned {
             for name in policy::expired(&files, checked, self.keep) {
-                self.shelf.remove(&name).await?;
+                self.writable_shelf()?.remove(&name).await?;
             }
         }
         (progress.unpruned, progress.listed_at) = (None, Some(Instant::now()));
@@ -216,7 +225,7 @@ impl Schedule {
         self.store(&file, plain, &scratch).await?;
         if let Err(error) = self.read_back(&file, &scratch).await {
             // It would count as the newest backup.
-            self.shelf.remove(&file).await.ok();
+            self.writable_shelf()?.remove(&file).await.ok();
             return Err(format!("the new backup cannot be read back: {error}").into());
         }
         progress.unused = None;
@@ -242,7 +251,7 @@ impl Schedule {
         let (path, password) = (scratch.join("sealed"), self.password.clone());
         let output = File::create(&path)?;
         tokio::task::spawn_blocking(move || sealed::seal(password.reveal(), plain, output)).await??;
-        Ok(self.shelf.put(name, &path).await?)
+        Ok(self.writable_shelf()?.put(name, &path).await?)
     }
 
     async fn read_back(&self, name: &str, scratch: &Scratch) -> Outcome {

@@ -32,6 +32,9 @@ pub(crate) enum ApiError {
     /// The removal of a node might lose session data, and the caller has not accepted that.
     #[error("{0}")]
     StoreAtRisk(String),
+    /// The request would act on the outside, which this restored cluster may not.
+    #[error(transparent)]
+    GateShut(#[from] crate::gate::Shut),
     /// A backup could not be written.
     #[error("{0}")]
     Backup(String),
@@ -137,6 +140,9 @@ fn from_api_error(error: ApiError) -> Refusal {
             Refusal::new(Kind::Unavailable, "node_stopped", text, OTHER_NODE_HINT)
         }
         ApiError::Store(error) => from_store(&error, text),
+        ApiError::GateShut(shut) => {
+            Refusal::new(Kind::FailedPrecondition, "gate_shut", text, shut.next_step())
+        }
         ApiError::StoreAtRisk(_) => {
             Refusal::new(Kind::FailedPrecondition, "store_at_risk", text, ACCEPT_LOSS_HINT)
         }

@@ -19,6 +19,7 @@ use lapin::{
 use stratavore_model::Millis;
 
 use crate::config::messaging::Rabbitmq;
+use crate::gate::Permit;
 use crate::history::crash_point::{self, CrashPoint};
 use crate::history::endpoint;
 use crate::history::envelope::{format_rfc3339, message_id};
@@ -95,12 +96,13 @@ impl Broker {
     /// # Errors
     /// What is wrong with the settings or the broker.
     pub(crate) async fn connect(
+        permit: Permit,
         settings: &Rabbitmq,
         cluster: String,
         source: String,
     ) -> Result<Self, HistoryError> {
         let with_confirms = true;
-        let (connection, channel) = open(settings, with_confirms).await?;
+        let (connection, channel) = open(permit, settings, with_confirms).await?;
         let exchange = settings.exchange.as_str().into();
         let (unconfirmed, returned, waiting_since) = (Vec::new(), BTreeSet::new(), Instant::now());
         Ok(Self {
@@ -279,7 +281,11 @@ impl Broker {
 ///
 /// # Errors
 /// See [`to_history_error`].
-pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connection, Channel), HistoryError> {
+pub(crate) async fn open(
+    permit: Permit,
+    settings: &Rabbitmq,
+    confirms: bool,
+) -> Result<(Connection, Channel), HistoryError> {
     endpoint::check_host(SECTION, settings.host.as_deref().unwrap_or_default())?;
     let ca = match &settings.ca_file {
         Some(file) => Some(endpoint::read_ca(SECTION, file).await?),
@@ -290,15 +296,17 @@ pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connect
     let mut first_error = None;
     for port in ports {
         let settings = &Rabbitmq { port, ..settings.clone() };
-        let why =
-            match tokio::time::timeout(timeout_per_port, Box::pin(open_port(settings, ca.clone(), confirms)))
-                .await
-            {
-                Ok(Ok(opened)) => return Ok(opened),
-                Ok(Err(error)) if is_unreachable(&error) => to_history_error(&error, settings),
-                Ok(Err(error)) => return Err(to_history_error(&error, settings)),
-                Err(_) => unreachable_error(settings, "it does not answer"),
-            };
+        let why = match tokio::time::timeout(
+            timeout_per_port,
+            Box::pin(open_port(permit, settings, ca.clone(), confirms)),
+        )
+        .await
+        {
+            Ok(Ok(opened)) => return Ok(opened),
+            Ok(Err(error)) if is_unreachable(&error) => to_history_error(&error, settings),
+            Ok(Err(error)) => return Err(to_history_error(&error, settings)),
+            Err(_) => unreachable_error(settings, "it does not answer"),
+        };
         first_error.get_or_insert(why);
     }
     Err(first_error.unwrap_or_else(|| unreachable_error(settings, "it does not answer")))
@@ -319,6 +327,7 @@ pub(crate) fn no_confirms_error() -> HistoryError {
 
 /// Does the work of [`open`] for the one port in `settings`. `ca` holds the certificates to trust.
 async fn open_port(
+    _: Permit,
     settings: &Rabbitmq,
     ca: Option<String>,
     confirms: bool,

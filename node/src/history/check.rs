@@ -12,6 +12,7 @@ use stratavore_raft::Handle;
 
 use crate::config::Config;
 use crate::exit::{Code, Failure};
+use crate::gate::Gate;
 use crate::history::History;
 use crate::history::broker::Broker;
 use crate::history::database::{Database, OperationError};
@@ -39,7 +40,8 @@ pub(crate) enum Finding {
 /// Fails with [`Code::Usage`] and a message that lists every problem found.
 pub async fn check_servers(config: &Config) -> Result<String, Failure> {
     // `History::new` also sets up Prometheus metrics, which is the only step of it that can fail.
-    let history = History::new(config).map_err(|error| Failure::generic("a metric is not valid", &error))?;
+    let history = History::new(config, Gate::without_cluster())
+        .map_err(|error| Failure::generic("a metric is not valid", &error))?;
     let findings = [
         ("database", history.check_database().await),
         ("messaging", history.check_messaging().await),
@@ -69,7 +71,8 @@ pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
         return 0;
     }
     let lookup = Box::pin(async {
-        let cursors = store::read_cursors(&mut Database::connect(settings).await.ok()?).await.ok()?;
+        let permit = Gate::without_cluster().permit().ok()?;
+        let cursors = store::read_cursors(&mut Database::connect(permit, settings).await.ok()?).await.ok()?;
         cursors.iter().filter(|row| row.cluster == cluster).map(|row| row.incarnation + 1).max()
     });
     tokio::time::timeout(CHECK_TIMEOUT, lookup).await.ok().flatten().unwrap_or(0)
@@ -83,7 +86,7 @@ impl History {
             return Finding::NotConfigured("history is read from the cluster's own event log".to_owned());
         }
         let check = Box::pin(async {
-            let mut database = Database::connect(settings).await?;
+            let mut database = Database::connect(self.permit()?, settings).await?;
             let mut description = match schema::read_version(&mut database, settings).await? {
                 // The schema of Stratavore's first release is enough for history queries, so they work even if later migrations
                 // are pending. A lower version means that the database is not fully set up yet (0 if it is empty).
@@ -114,7 +117,7 @@ impl History {
             return Finding::NotConfigured("events are not published".to_owned());
         }
         // The cluster id and the event source are left empty, because nothing is published.
-        match Broker::connect(settings, String::new(), String::new()).await {
+        match async { Broker::connect(self.permit()?, settings, String::new(), String::new()).await }.await {
             Ok(broker) => {
                 broker.close().await;
                 Finding::Healthy(format!("connected, exchange {} exists", settings.exchange))

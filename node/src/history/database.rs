@@ -12,6 +12,7 @@ use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgDatabaseErro
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Postgres, Row, SqlSafeStr, Transaction};
 
 use crate::config::database::{Postgresql, Tls};
+use crate::gate::Permit;
 use crate::history::error::HistoryError;
 use crate::history::{endpoint, sql};
 
@@ -39,6 +40,7 @@ pub(crate) fn statement(sql: impl SqlSafeStr) -> Statement {
 /// A connection to a primary server, which is one that accepts writes.
 pub(crate) struct Database {
     connection: PgConnection,
+    pub(super) permit: Permit,
     /// The SQL that begins each transaction.
     begin_sql: String,
     /// The quoted names in the search path.
@@ -52,9 +54,9 @@ impl Database {
     ///
     /// # Errors
     /// Fails if the settings are invalid or the server cannot be used.
-    pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, HistoryError> {
+    pub(crate) async fn connect(permit: Permit, settings: &Postgresql) -> Result<Self, HistoryError> {
         let options = connect_options(settings).await?;
-        let opening = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(options, settings)));
+        let opening = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(permit, options, settings)));
         match opening.await.map_err(|_| timeout_error(settings))? {
             Ok((database, true)) => Ok(database),
             Ok((_, false)) => Err(HistoryError::new(
@@ -66,7 +68,11 @@ impl Database {
     }
 
     /// Connects, and returns the connection and whether the server is a primary.
-    async fn open(options: PgConnectOptions, settings: &Postgresql) -> Result<(Self, bool), sqlx::Error> {
+    async fn open(
+        permit: Permit,
+        options: PgConnectOptions,
+        settings: &Postgresql,
+    ) -> Result<(Self, bool), sqlx::Error> {
         static WARNED: Once = Once::new();
         let (connection, tls_error) = match PgConnection::connect_with(&options).await {
             Err(error) if settings.tls == Tls::Prefer && is_tls_error(&error) => {
@@ -84,7 +90,7 @@ impl Database {
             connected => (connected?, None),
         };
         let mut database =
-            Self { connection, begin_sql: BEGIN_SQL.to_owned(), schemas: Vec::new(), tls_error };
+            Self { connection, permit, begin_sql: BEGIN_SQL.to_owned(), schemas: Vec::new(), tls_error };
         let server_info = database.fetch_row(statement(sql::WRITABLE_AND_SCHEMA)).await?;
         // Column 0 says whether the server accepts writes. Column 1 is the quoted name of the schema with Stratavore's tables.
         if let Some(quoted_schema) = server_info.try_get::<Option<String>, _>("quoted_schema")? {

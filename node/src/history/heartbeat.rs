@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::messaging::Rabbitmq;
 use crate::convert::id;
+use crate::gate::Permit;
 use crate::history::envelope::format_rfc3339;
 use crate::history::error::HistoryError;
 use crate::history::progress::Backoff;
@@ -50,9 +51,10 @@ impl History {
             return;
         }
         let publishing = async {
+            let permit = self.gate.opened().await;
             let mut backoff = Backoff::default();
             loop {
-                let ended = connect_and_publish(settings, &raft, &hub, &mut backoff).await;
+                let ended = connect_and_publish(permit, settings, &raft, &hub, &mut backoff).await;
                 tracing::debug!(?ended, "publishing heartbeats failed, and will be retried");
                 backoff.wait().await;
             }
@@ -66,6 +68,7 @@ impl History {
 
 /// Connects to the broker, and publishes heartbeats until an error occurs.
 async fn connect_and_publish(
+    permit: Permit,
     settings: &Rabbitmq,
     raft: &Handle,
     hub: &Hub,
@@ -73,7 +76,7 @@ async fn connect_and_publish(
 ) -> Result<std::convert::Infallible, HistoryError> {
     let wants_confirms = false;
     // Keep the connection in a variable, since dropping it would close the channel.
-    let (_connection, channel) = broker::open(settings, wants_confirms).await?;
+    let (_connection, channel) = broker::open(permit, settings, wants_confirms).await?;
     loop {
         for (host, load) in hub.take_new_load_reports() {
             for heartbeat in raft.read(|state| build_heartbeats(state, host, &load, id::now())) {

@@ -57,6 +57,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::database::Postgresql;
 use crate::config::messaging::Rabbitmq;
 use crate::config::{Config, Embeddings};
+use crate::gate::{Gate, Permit};
 use crate::history::error::HistoryError;
 use crate::history::progress::ExportStatus;
 use crate::history::progress_notes::Destination;
@@ -72,6 +73,7 @@ const EVENT_LOG_BYTES_MAX: u64 = 1 << 30;
 #[derive(Clone)]
 pub(crate) struct History {
     settings: Arc<Settings>,
+    gate: Gate,
     /// The progress and the errors of the projector and the relay.
     pub(crate) export_status: ExportStatus,
     /// Why the leader cannot keep the sessions' vectors up to date.
@@ -96,7 +98,7 @@ struct Settings {
 impl History {
     /// # Errors
     /// Fails if the definition of a Prometheus metric is invalid, which is a bug.
-    pub(crate) fn new(config: &Config) -> Result<Self, prometheus::Error> {
+    pub(crate) fn new(config: &Config, gate: Gate) -> Result<Self, prometheus::Error> {
         let keep = KeepWindow {
             age_ms: config.history.keep_days.saturating_mul(DAY_MS),
             count: config.history.keep_events,
@@ -115,6 +117,7 @@ impl History {
         };
         Ok(Self {
             settings: Arc::new(settings),
+            gate,
             export_status: ExportStatus::new()?,
             vectors_problem: Arc::default(),
         })
@@ -174,6 +177,19 @@ impl History {
         alarms
     }
 
+    fn when_open<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
+        let gate = self.gate.clone();
+        let task = Box::pin(task);
+        async move {
+            gate.opened().await;
+            task.await;
+        }
+    }
+
+    fn permit(&self) -> Result<Permit, HistoryError> {
+        self.gate.permit().map_err(|shut| HistoryError::needing_operator(shut.to_string(), shut.next_step()))
+    }
+
     /// Starts the projector and the relay in the task group `tasks`, which is cancelled when this node stops being the leader.
     pub(crate) fn start(&self, raft: &Handle, tasks: &Tasks) {
         // Forget the progress of earlier terms, since another leader may have moved the cursor.
@@ -182,14 +198,14 @@ impl History {
             let projector = Projector::new(self, raft.clone());
             tasks.spawn_infallible(
                 TaskKind::History,
-                until_cancelled(tasks.cancellation_token().clone(), projector.run()),
+                until_cancelled(tasks.cancellation_token().clone(), self.when_open(projector.run())),
             );
         }
         if self.settings.rabbitmq.is_configured() {
             let relay = Relay::new(self, raft.clone());
             tasks.spawn_infallible(
                 TaskKind::History,
-                until_cancelled(tasks.cancellation_token().clone(), relay.run()),
+                until_cancelled(tasks.cancellation_token().clone(), self.when_open(relay.run())),
             );
         }
     }

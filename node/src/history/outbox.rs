@@ -14,6 +14,7 @@ use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 
 use crate::config::database::Postgresql;
+use crate::gate::Permit;
 use crate::history::History;
 use crate::history::database::{self, Database};
 use crate::history::error::HistoryError;
@@ -43,10 +44,10 @@ impl Outbox {
     ///
     /// # Errors
     /// Fails if the settings are invalid or the Postgres server cannot be used.
-    pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, HistoryError> {
+    pub(crate) async fn in_postgres(permit: Permit, settings: &Postgresql) -> Result<Self, HistoryError> {
         // Commits need not be durable. If Postgres forgets that a message was delivered, the message is sent again, and
         // duplicates are allowed.
-        let connection = Box::new(Database::connect(settings).await?.with_asynchronous_commit());
+        let connection = Box::new(Database::connect(permit, settings).await?.with_asynchronous_commit());
         Ok(Self::Postgres { connection, settings: settings.clone() })
     }
 

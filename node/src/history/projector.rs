@@ -133,7 +133,7 @@ impl Projector {
 
     /// Connects, creates the tables, and reads the cursor.
     pub(crate) async fn connect(&self) -> Result<Attempt, OperationError> {
-        let mut database = Database::connect(&self.settings).await?;
+        let mut database = Database::connect(self.history.permit()?, &self.settings).await?;
         let (cluster_id, incarnation, row_hmac, is_version_6) = self.raft.read(|state| {
             let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
             (id, state.incarnation(), RowHmac::from_state(state), state.is_version_at_least(VERSION_6))

@@ -116,9 +116,13 @@ impl Relay {
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
         let cluster = cluster
             .ok_or_else(|| HistoryError::new("this node has no cluster yet", "run `stratavored init`"))?;
-        let broker =
-            Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::cloud_events_source(cluster))
-                .await?;
+        let broker = Broker::connect(
+            self.history.permit()?,
+            &self.rabbitmq,
+            cluster.to_string(),
+            envelope::cloud_events_source(cluster),
+        )
+        .await?;
 
         let mut attempt = Attempt::new(outbox, broker);
         let result = self.publish_until_error(&mut attempt, &mut new_messages).await;
@@ -152,7 +156,7 @@ impl Relay {
                 std::future::pending::<()>().await;
             }
         }
-        Ok((Outbox::in_postgres(&self.postgresql).await?, commits))
+        Ok((Outbox::in_postgres(self.history.permit()?, &self.postgresql).await?, commits))
     }
 
     /// Reads, publishes and marks messages until an error occurs.

@@ -34,10 +34,14 @@ impl History {
                 "set messaging.rabbitmq.host on every node",
             ));
         }
-        let mut broker =
-            Broker::connect(settings, cluster.to_string(), envelope::cloud_events_source(cluster))
-                .await?
-                .for_queue(queue);
+        let mut broker = Broker::connect(
+            self.permit()?,
+            settings,
+            cluster.to_string(),
+            envelope::cloud_events_source(cluster),
+        )
+        .await?
+        .for_queue(queue);
         let mut published_count = 0;
         for found in events {
             // Skip an event that could not be decoded (`None`), or that a restore has undone (`abandoned`).

@@ -8,6 +8,7 @@ use sqlx::postgres::PgRow;
 use sqlx::{Executor, PgConnection, Row};
 
 use crate::config::database::Postgresql;
+use crate::gate::Permit;
 use crate::history::database::{self, Database, OperationError, statement, with_timeout};
 use crate::history::error::HistoryError;
 use crate::history::sql;
@@ -138,13 +139,14 @@ pub(crate) async fn migrate(
         return Ok(());
     }
     check_ddl_rights(database, settings).await?;
+    let permit = database.permit;
     let mut tx = with_timeout(database.begin(MIGRATION_TIMEOUTS)).await?;
     // The migration lock is an advisory lock that lets only one node migrate at a time. The statement takes it, and returns the
     // pid of the Postgres server process (the "backend") that now holds it.
     let backend_pid = with_timeout(statement(sql::LOCK_SCHEMA).fetch_one(&mut *tx)).await?.try_get(0)?;
     tokio::select! {
         result = apply_migrations(&mut tx, wanted) => result?,
-        () = wait_until_backend_is_gone(settings, backend_pid) => return Err(database::timeout_error(settings).into()),
+        () = wait_until_backend_is_gone(permit,settings, backend_pid) => return Err(database::timeout_error(settings).into()),
     }
     Ok(with_timeout(tx.commit()).await?)
 }
@@ -175,12 +177,12 @@ async fn apply_migrations(tx: &mut PgConnection, wanted: i64) -> Result<(), Oper
 
 /// Returns when the Postgres server process `backend_pid` no longer holds the migration lock or cannot be reached. A timeout on
 /// the migration's own connection could not tell a long migration from a dead server, so each probe opens a separate connection.
-async fn wait_until_backend_is_gone(settings: &Postgresql, backend_pid: i32) {
+async fn wait_until_backend_is_gone(permit: Permit, settings: &Postgresql, backend_pid: i32) {
     let mut failed_probes = 0;
     while failed_probes < FAILED_PROBES_MAX {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let probe = async {
-            let mut database = Database::connect(settings).await.ok()?;
+            let mut database = Database::connect(permit, settings).await.ok()?;
             let lock_row = database.fetch_row(statement(sql::HOLDS_SCHEMA_LOCK).bind(backend_pid)).await.ok();
             database.close().await;
             lock_row

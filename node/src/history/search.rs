@@ -48,7 +48,7 @@ impl History {
         let (mut sources, mut log_query) = (Vec::new(), query.clone());
         if self.has_postgres() {
             let settings = &self.settings.postgresql;
-            let mut database = Database::connect(settings).await?;
+            let mut database = Database::connect(self.permit()?, settings).await?;
             let result = Box::pin(search_postgres(&mut database, raft, query, is_current)).await;
             let (pages, last_shared) = result.map_err(|fault| fault.explain(settings))?;
             database.close().await;
@@ -72,7 +72,7 @@ impl History {
         }
         let settings = &self.settings.postgresql;
         let lookup = async {
-            let mut database = Database::connect(settings).await?;
+            let mut database = Database::connect(self.permit()?, settings).await?;
             let mut ids = Vec::new();
             for row in database.fetch_rows(statement(sql::FIND_RUNNER).bind(store::replace_nul(text))).await?
             {

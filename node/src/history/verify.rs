@@ -163,7 +163,8 @@ impl Verification {
 
     /// Verifies the rows in Postgres against their HMACs, the chain, and the links that the cursors record.
     async fn verify_postgres(&self) -> Result<SourceProgress, Aborted> {
-        let mut connection = Database::connect(&self.history.settings.postgresql).await?;
+        let mut connection =
+            Database::connect(self.history.permit()?, &self.history.settings.postgresql).await?;
         let cursors = store::read_cursors(&mut connection).await?;
         // The active cursor belongs to the newest incarnation that has not been replaced by a restore.
         let (Some(active_cursor), Some(mut after)) =

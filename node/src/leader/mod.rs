@@ -27,11 +27,14 @@ pub(crate) mod trimming;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use stratavore_model::{Isolation, NodeId};
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::config;
+use crate::gate::{Gate, Permit};
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
 use crate::leader::liveness::{LivenessTask, RenewalQueue};
@@ -47,8 +50,12 @@ use crate::term::Term;
 /// How long to wait for the loops to stop. They normally stop at their next await, unless they are waiting for Raft.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
+type StartLoop = fn(Leader, Permit, Term, CancellationToken) -> BoxFuture<'static, ()>;
+
 /// Starts and stops the leader's loops as this node gains and loses leadership.
+#[derive(Clone)]
 pub(crate) struct Leader {
+    pub(crate) gate: Gate,
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
     /// The hosts' requests to renew their leases.
@@ -136,8 +143,7 @@ impl Leader {
             quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
-        let pools = pools::run(term.clone(), self.notifier.clone(), self.tasks.clone(), stop.clone());
-        tasks.spawn_infallible(TaskKind::LeaderLoop, pools);
+        self.start_outward_loops(&term, &tasks);
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
             keep_warm::run(
@@ -147,26 +153,34 @@ impl Leader {
                 stop.clone(),
             ),
         );
-        let contributions = crate::contributions::run(
-            term.clone(),
-            self.sessions.clone(),
-            self.notifier.web_url.clone(),
-            stop.clone(),
-        );
-        tasks.spawn_infallible(TaskKind::LeaderLoop, contributions);
-        let notifier = || self.notifier.clone();
-        tasks.spawn_infallible(
-            TaskKind::LeaderLoop,
-            notify::deliver::run(term.clone(), notifier(), stop.clone()),
-        );
-        tasks.spawn_infallible(
-            TaskKind::LeaderLoop,
-            notify::listen::run(term.clone(), notifier(), stop.clone()),
-        );
         self.history.start(&self.raft, &tasks);
         let liveness = LivenessTask::new(term, self.renewals.clone(), self.idle_renewals_per_second);
         tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));
         tasks
+    }
+
+    /// Starts the loops that act on other systems.
+    fn start_outward_loops(&self, term: &Term, tasks: &Tasks) {
+        let starts: [StartLoop; 4] = [
+            |leader, permit, term, stop| {
+                pools::run(permit, term, leader.notifier, leader.tasks, stop).boxed()
+            },
+            |leader, _, term, stop| {
+                crate::contributions::run(term, leader.sessions, leader.notifier.web_url, stop).boxed()
+            },
+            |leader, _, term, stop| notify::deliver::run(term, leader.notifier, stop).boxed(),
+            |leader, _, term, stop| notify::listen::run(term, leader.notifier, stop).boxed(),
+        ];
+        for start in starts {
+            let leader = self.clone();
+            let term = term.clone();
+            let stop = tasks.cancellation_token().clone();
+            let gated = self
+                .gate
+                .clone()
+                .run_when_open(stop.clone(), move |permit| start(leader, permit, term, stop));
+            tasks.spawn_infallible(TaskKind::LeaderLoop, gated);
+        }
     }
 
     async fn stop_loops(&self, tasks: &Tasks) {

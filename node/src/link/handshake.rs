@@ -150,7 +150,11 @@ impl Handshaker {
             return Err(Refusal::with_code("busy", format!("this node serves {LINKS_MAX} agents already")));
         }
         // The agent must belong to this cluster, and not to an earlier or later restored copy of it.
-        self.raft.read(|state| check_cluster(state, hello))
+        self.raft.read(|state| check_cluster(state, hello))?;
+        self.sessions
+            .gate
+            .admit_host()
+            .map_err(|shut| Refusal::with_code("unavailable", shut.with_next_step()))
     }
 
     /// Commits the hello, which describes the host and reports the state of all its runners. Returns the host epoch (rule P3 in

@@ -15,6 +15,7 @@ use rustls::CertificateError;
 use serde_json::Value;
 
 use super::address::{self, AddressError};
+use crate::gate::Permit;
 
 /// The time limit for sending one message, from connecting to the response.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
@@ -99,7 +100,7 @@ impl Resolve for CheckedResolver {
 }
 
 /// Builds the HTTP client. It follows no redirect and uses no proxy, since either would bypass [`CheckedResolver`].
-pub(super) fn build_client() -> Result<Client, ServiceError> {
+pub(super) fn build_client(_: Permit) -> Result<Client, ServiceError> {
     let builder = || -> ClientBuilder {
         Client::builder()
             .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))

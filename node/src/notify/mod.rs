@@ -31,6 +31,7 @@ use stratavore_model::{Millis, Rejected};
 
 use self::http::ServiceError;
 use self::metrics::Counters;
+use crate::gate::{Gate, Permit};
 use crate::time_zone;
 
 /// What a node needs to send messages. Cheap to clone.
@@ -41,15 +42,21 @@ pub(crate) struct Notifier {
     /// The HTTP client. It is created on first use, because creating it is costly: it reads all of the machine's CA certificates.
     client: Arc<OnceLock<Result<Client, ServiceError>>>,
     counters: Counters,
+    gate: Gate,
 }
 
 impl Notifier {
-    pub(crate) fn new(web_url: Option<String>) -> Self {
-        Self { web_url, client: Arc::default(), counters: Counters::default() }
+    pub(crate) fn new(web_url: Option<String>, gate: Gate) -> Self {
+        Self { web_url, client: Arc::default(), counters: Counters::default(), gate }
+    }
+
+    fn permit(&self) -> Result<Permit, ServiceError> {
+        self.gate.permit().map_err(|shut| ServiceError::new(shut.with_next_step()))
     }
 
     fn client(&self) -> Result<&Client, ServiceError> {
-        self.client.get_or_init(http::build_client).as_ref().map_err(Clone::clone)
+        let permit = self.permit()?;
+        self.client.get_or_init(|| http::build_client(permit)).as_ref().map_err(Clone::clone)
     }
 
     /// Posts `body` once to a webhook that is not a channel, signed like a notification. The caller limits the time.

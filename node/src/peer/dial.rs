@@ -190,6 +190,15 @@ async fn connect_tls(
     Ok((stream, peer))
 }
 
+/// The node that answers at `address` with a certificate of this cluster, whether it is a member or not.
+pub(crate) async fn certified_node_at(credentials: &Credentials, address: &str) -> io::Result<NodeId> {
+    let config = tls::grpc_client(credentials).map_err(io::Error::other)?;
+    match connect_tls(config, address).await?.1.actor {
+        Actor::Node(node) => Ok(node),
+        other => Err(io::Error::other(format!("{other} is no node"))),
+    }
+}
+
 /// Opens a gRPC channel to `node` with a single connection. Use it before the local node has started Raft: until then there is no
 /// registry to check the peer's key against. If the peer answers that the local node was removed from the cluster, the answer is
 /// recorded in `removal_reports`.

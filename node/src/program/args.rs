@@ -158,6 +158,9 @@ pub enum Command {
         /// this option if the old cluster's incarnation was raised after the backup
         #[arg(long, value_name = "N", default_value_t = 0)]
         incarnation: u64,
+        /// Only try the backup out: the cluster listens on loopback, takes no host, and changes nothing outside itself
+        #[arg(long)]
+        trial: bool,
     },
     /// List and check backups, without a running cluster
     #[command(after_help = "Example:\n  \

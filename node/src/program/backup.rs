@@ -12,7 +12,7 @@ use crate::exit::{Code, Failure};
 use crate::program::args::BackupCommand;
 use crate::program::build_runtime;
 use crate::program::fetch::{self, Fetched, Source};
-use crate::program::restore::{self, Request};
+use crate::program::restore::{self, Purpose, Request};
 
 /// A longer file is not a password.
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
@@ -23,7 +23,13 @@ pub(super) fn run(command: BackupCommand, config: Config) -> Result<String, Fail
         BackupCommand::List => build_runtime()?.block_on(list(&config)),
         BackupCommand::Verify { backup, password_file, removed_keys } => {
             let config = with_password(config, password_file.as_deref())?;
-            let request = Request { file: backup, advertise: None, removed_keys, incarnation_min: 0 };
+            let request = Request {
+                file: backup,
+                advertise: None,
+                removed_keys,
+                incarnation_min: 0,
+                purpose: Purpose::Trial,
+            };
             let scratch =
                 create_scratch(&std::env::temp_dir(), "set TMPDIR to a directory that you can write")?;
             until_signal(Box::pin(verify(request, &config, &scratch)))

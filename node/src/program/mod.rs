@@ -12,6 +12,7 @@ pub mod join;
 pub(crate) mod lost_quorum_check;
 pub mod recover;
 pub mod restore;
+pub mod restored;
 pub mod run;
 
 use std::io::Write;
@@ -135,11 +136,25 @@ fn execute(args: Args) -> Result<(), Failure> {
                 build_runtime()?.block_on(recover::recover_accepting_data_loss(&data_dir, lost_quorum))?;
             print(&recovered.to_string())
         }
-        Some(Command::Restore { data_dir, from, password_file, advertise, removed_keys, incarnation }) => {
+        Some(Command::Restore {
+            data_dir,
+            from,
+            password_file,
+            advertise,
+            removed_keys,
+            incarnation,
+            trial,
+        }) => {
             let config = backup::with_password(load_config(&shared)?, password_file.as_deref())?;
+            let purpose = if trial { restore::Purpose::Trial } else { restore::Purpose::Replacement };
             // `removed_keys` is a file that lists the keys of users, hosts and nodes that were removed after the backup.
-            let request =
-                restore::Request { file: from, advertise, removed_keys, incarnation_min: incarnation };
+            let request = restore::Request {
+                file: from,
+                advertise,
+                removed_keys,
+                incarnation_min: incarnation,
+                purpose,
+            };
             print(&backup::restore(&data_dir, request, &config)?)
         }
         Some(Command::Backup { command }) => print(&backup::run(command, load_config(&shared)?)?),

@@ -5,8 +5,9 @@
 //! A restore raises the incarnation, so that new ids cannot collide with those issued after the backup (rules P1, P30 in
 //! docs/internals/protocol.md).
 
-use std::fmt;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, Validity};
@@ -22,23 +23,37 @@ use stratavore_settings::context::{Context, Contexts};
 use stratavore_settings::format_error_chain;
 
 use crate::address::{self, Advertise};
+use crate::backups::heartbeat::Heartbeat;
+use crate::backups::original::Probe;
 use crate::config::{Config, daemon};
 use crate::convert::id;
 use crate::data_dir::{DataDir, NodeFile, Ports};
 use crate::exit::{Code, Failure};
+use crate::gate::{Life, Original, Shut};
 use crate::identity::issuer::server_names;
 use crate::identity::removed_keys::{self, RemovedKey};
 use crate::program::init::{ADMIN_FILE, generate_credentials, refuse_port_zero};
+use crate::program::restored::Restored;
 use crate::storage;
 
 /// The lifetime of the join tokens that the restore creates. It can be short, because each token is redeemed by the
 /// next Raft log entry.
 const TOKEN_TTL_MS: u64 = 60_000;
 
+/// What the restored cluster is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// It takes the place of a cluster that is lost.
+    Replacement,
+    /// It is only looked at.
+    Trial,
+}
+
 /// What was asked for on the command line.
 #[derive(Debug)]
 pub struct Request {
     pub file: PathBuf,
+    pub purpose: Purpose,
     /// The address at which others reach the new node. `None` means the address of the node that made the backup.
     pub advertise: Option<Advertise>,
     /// An old node's `removed-keys` file, which lists the public keys that were revoked. With it, keys that were revoked after
@@ -49,90 +64,34 @@ pub struct Request {
     pub incarnation_min: u64,
 }
 
-/// The result of `restore`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restored {
-    pub cluster_id: String,
-    pub data_dir: PathBuf,
-    pub node_id: u64,
-    pub incarnation: u64,
-    /// The last Raft index that the backup contains.
-    pub index: u64,
-    /// Whether the backup had a reserved node key, which agents already trust.
-    pub is_key_known_to_agents: bool,
-    /// The number of hosts in the backup. All of them must report their runners before the backup's pending runners start.
-    pub host_count: usize,
-    /// When the backup was taken, as Unix time.
-    pub taken_at_ms: u64,
-    /// What the backup holds, such as `3 nodes, 2 hosts`.
-    pub contents: String,
-    /// The user name of the new admin.
-    pub admin: String,
-    /// The file with the new admin's credentials and the node's address.
-    pub admin_file: PathBuf,
-    pub addresses: NodeAddresses,
-}
-
-impl fmt::Display for Restored {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster_id, node_id, incarnation, index, admin, host_count: hosts, addresses, .. } = self;
-        writeln!(
-            f,
-            "cluster {cluster_id} is restored up to Raft index {index}: node {node_id}, incarnation {incarnation}"
-        )?;
-        writeln!(f, "run: {}", stratavore_settings::dirs::start_command("stratavored", &self.data_dir))?;
-        writeln!(f, "admin context: {} (user {admin})", self.admin_file.display())?;
-        writeln!(
-            f,
-            "users: their saved logins (contexts) still work; if the node's address has changed, pass `--cluster {}`",
-            addresses.grpc
-        )?;
-        writeln!(
-            f,
-            "nodes: never start an old node with its old data directory; let new nodes join instead"
-        )?;
-        writeln!(
-            f,
-            "hosts: the backup's pending runners wait until all {hosts} host(s) in the backup have reported their runners"
-        )?;
-        writeln!(
-            f,
-            "hosts that joined after the backup show as `forgotten`: run `stratavore-agent join --again` there with a new token"
-        )?;
-        if self.is_key_known_to_agents {
-            writeln!(f, "agents: those that know the address {} reconnect by themselves", addresses.quic)?;
-        } else {
-            writeln!(
-                f,
-                "agents: none will reconnect by itself, because the backup has no node key that they trust"
-            )?;
-        }
-        writeln!(
-            f,
-            "for each agent that does not reconnect, run `stratavore-agent trust --data-dir DIR --node {}`",
-            addresses.quic
-        )
-    }
-}
-
 /// Restores `request.file` into an empty `data_dir`.
 ///
 /// # Errors
 /// [`Code::Conflict`] for a directory in use, [`Code::Corrupt`] for a damaged backup, [`Code::Usage`] for a backup that this
 /// version of `stratavored` cannot use.
 pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Result<Restored, Failure> {
-    let Request { file, advertise, removed_keys: removed_file, incarnation_min } = request;
+    let Request { file, advertise, removed_keys: removed_file, incarnation_min, purpose } = request;
     let header = stratavore_raft::read_backup_header(&file).map_err(|error| backup_failure(&error))?;
     let removed = removed_file.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
     let dir = DataDir::create(data_dir).map_err(|failure| add_backup_cluster_id(failure, &header))?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
     // The old cluster might have reached a later incarnation than the backup's. If it exported events to Postgres, the highest
     // incarnation is recorded there.
-    let first_unused_incarnation =
-        crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
+    let first_unused_incarnation = match purpose {
+        Purpose::Replacement => {
+            crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await
+        }
+        Purpose::Trial => 0,
+    };
     let incarnation_min = incarnation_min.max(first_unused_incarnation);
-    let plan =
-        RestorePlan { config: config.clone(), advertise, nonce, incarnation_min, removed: removed.clone() };
+    let plan = RestorePlan {
+        purpose,
+        config: config.clone(),
+        advertise,
+        nonce,
+        incarnation_min,
+        removed: removed.clone(),
+    };
     let (restored, identities) =
         stratavore_raft::restore_from_file(&file, dir.path(), move |header, state| {
             plan.prepare(header, state)
@@ -144,9 +103,25 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
     identities.save_admin(&admin_file)?;
+    let gate = match purpose {
+        Purpose::Trial => Shut::Trial,
+        Purpose::Replacement => {
+            let heartbeat = Heartbeat::of(config, identities.cluster, data_dir);
+            let probe = Probe { credentials: Arc::new(identities.node), heartbeat };
+            let original = Original {
+                addresses: identities.old_addresses,
+                restored_at_ms: id::now().0,
+                life: Life::Silent,
+            };
+            Shut::Restored(Original { life: probe.look(&original, None).await, ..original })
+        }
+    };
+    // The node cannot start before its own file exists.
+    gate.save(data_dir).map_err(|error| Failure::generic("cannot save the gate's file", &error))?;
     let Location { host: host_name, ports, addresses } = identities.location;
     dir.write_node_file(&NodeFile::new(identities.cluster, identities.node_id, &nonce, host_name, ports))?;
     Ok(Restored {
+        gate,
         cluster_id: identities.cluster.to_string(),
         data_dir: data_dir.to_owned(),
         node_id: identities.node_id.0,
@@ -167,6 +142,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
 
 /// The inputs of a restore, other than the backup.
 struct RestorePlan {
+    purpose: Purpose,
     config: Config,
     advertise: Option<Advertise>,
     /// Random bytes that are stored with the incarnation. Two restores of one backup can reach the same incarnation, and these
@@ -182,6 +158,8 @@ struct NewIdentities {
     cluster: ClusterId,
     node_id: NodeId,
     location: Location,
+    /// The API addresses of the nodes in the backup.
+    old_addresses: Vec<String>,
     node: Credentials,
     admin_name: UserName,
     admin: Credentials,
@@ -229,6 +207,9 @@ impl RestorePlan {
             Some(advertise) => {
                 (advertise.host.clone(), old_addresses.find(|(host, _)| *host == advertise.host))
             }
+            None if self.purpose == Purpose::Trial => {
+                (Ipv4Addr::LOCALHOST.to_string(), Some((String::new(), unused_ports()?)))
+            }
             None => {
                 let first =
                     old_addresses.next().ok_or("the backup names no address; pass --advertise HOST")?;
@@ -249,7 +230,9 @@ impl RestorePlan {
         let location = self.choose_location(header, state)?;
         // The cluster revokes a reserved key once there are enough newer backups, and a revoked key cannot join.
         let is_revoked = |node| self.removed.iter().any(|(_, owner)| *owner == Actor::Node(node));
-        let (id, key) = match header.reserved.as_ref().filter(|reserved| !is_revoked(reserved.node)) {
+        // No host is to trust a trial.
+        let reserved = header.reserved.as_ref().filter(|_| self.purpose == Purpose::Replacement);
+        let (id, key) = match reserved.filter(|reserved| !is_revoked(reserved.node)) {
             Some(ReservedNode { node, key, .. }) => (*node, KeyPair::from_pkcs8_der(key.reveal())?),
             None => (cluster.next_node, KeyPair::generate()?),
         };
@@ -264,6 +247,11 @@ impl RestorePlan {
         let host_count = state.hosts().filter(|host| host.state != HostState::Removed).count();
         let contents = describe_contents(state, host_count);
         Ok(NewIdentities {
+            old_addresses: state
+                .nodes()
+                .filter(|node| !node.removed)
+                .map(|node| node.addresses.grpc.clone())
+                .collect(),
             cluster: cluster.id,
             node_id: id,
             location,
@@ -330,6 +318,18 @@ struct Location {
     host: String,
     ports: Ports,
     addresses: NodeAddresses,
+}
+
+/// Ports for a trial, which may share its machine with a node of the original.
+fn unused_ports() -> std::io::Result<Ports> {
+    let mut held = Vec::new();
+    let mut next = || {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let port = listener.local_addr().map(|address| address.port());
+        held.push(listener);
+        port
+    };
+    Ok(Ports { grpc: next()?, quic: next()?, raft: next()?, join: next()?, metrics: next()? })
 }
 
 /// Splits a node's recorded addresses into its host name and its ports.

@@ -3,6 +3,7 @@
 pub(crate) mod hand_over;
 mod parts;
 pub(crate) mod planned_stop;
+mod restored;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -94,6 +95,7 @@ impl Server {
         }
         let ports = address::choose_ports(&options.config, None, Some(node_file.ports));
         let credentials = Arc::new(data_dir.load_credentials(&node_file)?);
+        let (gate, probe) = restored::load_gate(&options, &node_file, &credentials).await?;
         let sockets = Sockets::bind(
             &address::resolve_bind_addresses(&options.config, &node_file.advertise, ports).await?,
         )?;
@@ -123,11 +125,11 @@ impl Server {
         let (root, fatal_errors) = Tasks::root();
         let groups = TaskGroups::new_under(&root);
         // `history` exports the cluster's events to Postgres and RabbitMQ, and `notifier` sends notifications to people.
-        let history = History::new(&options.config)
+        let history = History::new(&options.config, gate.clone())
             .map_err(|error| Failure::generic("a history metric is not valid", &error))?;
-        let notifier = crate::notify::Notifier::new(options.config.web.origin());
+        let notifier = crate::notify::Notifier::new(options.config.web.origin(), gate.clone());
         let services = (clock.clone(), history, notifier, (&options.config.sessions, data_dir.path()));
-        let peer_access = (dialer, registry.clone());
+        let peer_access = (dialer, registry.clone(), gate.clone());
         let parts = NodeParts::new(&node_file, raft.clone(), tls, peer_access, services, &root, started_at)?;
         // QUIC derives its stateless reset tokens from a seed that must be secret and must survive restarts. The node's private
         // key meets both needs.
@@ -141,8 +143,9 @@ impl Server {
             options.config.daemon.idle_renewals_per_second,
             &options.config.quotas,
         );
-        let watched = (parts.backups.clone(), parts.quarantine.clone());
+        let watched = (parts.backups.clone(), parts.quarantine.clone(), parts.sessions.clone());
         backups::schedule::start(&groups.loops, &options.config, data_dir.path(), (&raft, clock), watched);
+        restored::start(&groups.loops, gate, probe, &raft, NodeId(node_file.node_id));
         parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, web_listener)).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
         // New nodes, hosts and users join the cluster through this port.

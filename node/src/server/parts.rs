@@ -17,6 +17,7 @@ use crate::backups::status::BackupStatus;
 use crate::config::{self, daemon};
 use crate::data_dir::NodeFile;
 use crate::exit::Failure;
+use crate::gate::Gate;
 use crate::grpc;
 use crate::grpc::peer_service::PeerServiceImpl;
 use crate::health::clock::{Clock, ClockWatch};
@@ -125,7 +126,7 @@ pub(super) struct NodeParts {
     history: History,
     /// Notifies people of events, for example by e-mail.
     notifier: Notifier,
-    sessions: Sessions,
+    pub(super) sessions: Sessions,
     tls: TlsPorts,
     started: Instant,
 }
@@ -135,7 +136,7 @@ impl NodeParts {
         node: &NodeFile,
         raft: Handle,
         tls: TlsPorts,
-        (dialer, registry): (Dialer, Arc<Registry>),
+        (dialer, registry, gate): (Dialer, Arc<Registry>, Gate),
         (clock, history, notifier, (sessions_config, data_dir)): (
             Clock,
             History,
@@ -152,9 +153,15 @@ impl NodeParts {
         // the only voter (rule P24 in docs/internals/protocol.md).
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
         let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
-        let sessions =
-            Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), (sessions_config, data_dir))
-                .map_err(|error| Failure::generic("the session store cannot be opened", &error))?;
+        let sessions = Sessions::open(
+            me,
+            raft.clone(),
+            hub.clone(),
+            channels.clone(),
+            gate,
+            (sessions_config, data_dir),
+        )
+        .map_err(|error| Failure::generic("the session store cannot be opened", &error))?;
         Ok(Self {
             node: me,
             hub,
@@ -313,6 +320,7 @@ impl NodeParts {
         quotas: &config::Quotas,
     ) {
         let leader = Leader {
+            gate: self.sessions.gate.clone(),
             node: self.node,
             raft: self.raft.clone(),
             renewals: self.renewals.clone(),
@@ -349,6 +357,7 @@ impl NodeParts {
         (config, web_listener): (&config::Web, Option<Listener>),
     ) {
         let api = Api {
+            gate: self.sessions.gate.clone(),
             backups: self.backups.clone(),
             web_origin: config.origin(),
             environments: self.environment_calls(),
@@ -428,6 +437,7 @@ impl NodeParts {
             AdmissionPolicy::Unauthenticated { lifetime: join::CONNECTION_LIFETIME, rate_limiter };
         let acceptor = self.acceptor("join", listener, self.tls.join(), admission_policy, groups);
         let join = JoinHandler {
+            gate: self.sessions.gate.clone(),
             node: self.node,
             raft: self.raft.clone(),
             issuer: self.issuer.clone(),

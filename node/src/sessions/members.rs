@@ -10,6 +10,7 @@ use stratavore_proto::v1::peer_service_client::PeerServiceClient;
 use stratavore_raft::Handle;
 use stratavore_store::Cluster;
 
+use crate::gate::Gate;
 use crate::peer::channels::Channels;
 
 /// The size limit of a message between the stores of two nodes.
@@ -22,6 +23,7 @@ pub(super) struct ClusterView {
     pub(super) raft: Handle,
     /// The gRPC connections to the other nodes.
     pub(super) channels: Channels,
+    pub(super) gate: Gate,
 }
 
 impl Cluster for ClusterView {
@@ -53,6 +55,10 @@ impl Cluster for ClusterView {
             // `first_ca` returns the certificate and the key.
             state.cluster().map(|cluster| derive_key(cluster.first_ca().1.reveal())).into_iter().collect()
         })
+    }
+
+    fn may_write_archive(&self) -> bool {
+        self.gate.permit().is_ok()
     }
 
     fn call(&self, node: u64, data: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {

@@ -44,6 +44,7 @@ use stratavore_store::{Config, DiskShortage, Error, Key, Status, Store};
 use crate::config;
 use crate::convert::id;
 use crate::error::ApiError;
+use crate::gate::Gate;
 use crate::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::propose::propose_until_committed;
@@ -66,6 +67,7 @@ pub(crate) struct Sessions {
     pub(crate) config: Arc<config::Sessions>,
     /// Whatever answers runners holds this struct, so the reference is weak and is set after construction.
     pub(crate) runner_api: Arc<OnceLock<Weak<dyn calls::RunnerApi>>>,
+    pub(crate) gate: Gate,
     node: NodeId,
     raft: Handle,
     /// The connections to this node from host agents.
@@ -86,6 +88,7 @@ impl Sessions {
         raft: Handle,
         hub: Hub,
         channels: Channels,
+        gate: Gate,
         (config, data_dir): (&config::Sessions, &Path),
     ) -> Result<Self, Error> {
         // Through this view the store finds and calls the other nodes. It gets its own connections, so that its traffic and the
@@ -94,6 +97,7 @@ impl Sessions {
             node,
             raft: raft.clone(),
             channels: channels.clone().into_separate_cache(),
+            gate: gate.clone(),
         };
         let options = Config {
             dir: data_dir.join("store"),
@@ -107,7 +111,8 @@ impl Sessions {
             store,
             config: Arc::new(config.clone()),
             runner_api: Arc::default(),
-            forges: crate::forges::Forges::default(),
+            forges: crate::forges::Forges::new(gate.clone()),
+            gate,
             started_at: Instant::now(),
             node,
             raft,

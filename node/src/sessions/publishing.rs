@@ -31,6 +31,7 @@ impl Sessions {
 
     /// The project's repository, as this node reads it.
     pub(crate) async fn project_remote(&self, project: &ProjectName) -> Option<Remote> {
+        self.gate.permit().ok()?;
         let (url, own) = self.raft.read(|state| {
             let url = &state.project(project)?.repository.as_ref()?.url;
             let url = state.forge(project).map_or(url, |forge| &forge.login.git_url);

@@ -16,6 +16,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use stratavore_journal::names;
 use stratavore_model::apply::dedup;
 use stratavore_model::command::{AdoptSession, DeleteSession, DropSessions};
@@ -55,7 +56,7 @@ impl Sessions {
             () = Box::pin(self.run_leader_upkeep()) => {}
             () = Box::pin(self.run_sweeps()) => {}
             () = Box::pin(self.sweep_repositories()) => {}
-            () = Box::pin(self.watch_overlaps()) => {}
+            () = Box::pin(self.gate.opened().then(|_| self.watch_overlaps())) => {}
             () = Box::pin(self.follow_earlier_runs()) => {}
         }
     }

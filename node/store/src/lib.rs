@@ -200,6 +200,8 @@ pub trait Cluster: Send + Sync + 'static {
     fn is_unused(&self) -> bool;
     /// The keys that encrypt the archive, the newest last.
     fn archive_keys(&self) -> Vec<[u8; 32]>;
+    /// False while the archive may belong to another cluster, as after a restore. It is then only read.
+    fn may_write_archive(&self) -> bool;
     /// Sends `request` to another node, which passes it to its [`Store::handle_request`], and returns the response.
     fn call(&self, node: u64, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 }

@@ -225,6 +225,10 @@ impl Cluster for View {
         false
     }
 
+    fn may_write_archive(&self) -> bool {
+        true
+    }
+
     fn archive_keys(&self) -> Vec<[u8; 32]> {
         Vec::new()
     }

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use url::{Host, Url};
 
 use crate::config::Embeddings;
+use crate::gate::Permit;
 use crate::history::error::HistoryError;
 
 /// About 200 tokens of English.
@@ -54,7 +55,7 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(settings: &Embeddings) -> Result<Self, HistoryError> {
+    pub(super) fn new(_: Permit, settings: &Embeddings) -> Result<Self, HistoryError> {
         let unusable = |error: &dyn std::error::Error| {
             HistoryError::new(format!("embeddings.url cannot be used: {error}"), "correct it")
         };

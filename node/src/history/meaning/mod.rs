@@ -51,7 +51,8 @@ impl History {
     }
 
     async fn open_vectors(&self) -> Result<Table<'_>, HistoryError> {
-        Box::pin(Table::open(&self.settings.postgresql, &self.settings.embeddings.model)).await
+        Box::pin(Table::open(self.permit()?, &self.settings.postgresql, &self.settings.embeddings.model))
+            .await
     }
 
     /// Returns the similarity of `text` to each session in the table. If the text is that of a `session` which has a vector, the
@@ -85,7 +86,10 @@ impl History {
     }
 
     async fn embed_now(&self, text: &str, timeout: Duration) -> Result<Vec<f32>, HistoryError> {
-        Endpoint::new(&self.settings.embeddings)?.embed(text, timeout).await.map_err(|error| error.problem)
+        Endpoint::new(self.permit()?, &self.settings.embeddings)?
+            .embed(text, timeout)
+            .await
+            .map_err(|error| error.problem)
     }
 
     /// Asks the endpoint for one vector.
@@ -105,7 +109,7 @@ impl History {
             return;
         }
         let keeper = Keeper { history: &self, raft, store };
-        until_cancelled(stop, Box::pin(keeper.run())).await;
+        until_cancelled(stop, self.when_open(keeper.run())).await;
     }
 }
 
@@ -154,7 +158,7 @@ impl Keeper<'_> {
 
     /// Runs rounds until the table must be read again. A round that succeeds resets `retry_pause`.
     async fn work(&self, retry_pause: &mut Duration) -> Result<(), HistoryError> {
-        let endpoint = Endpoint::new(&self.history.settings.embeddings)?;
+        let endpoint = Endpoint::new(self.history.permit()?, &self.history.settings.embeddings)?;
         let (mut table, began) = (self.history.open_vectors().await?, Instant::now());
         let rounds = async {
             let mut known = Known { stored: table.list().await?, refused: HashSet::new(), refusal: None };

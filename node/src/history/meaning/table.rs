@@ -11,6 +11,7 @@ use sqlx::postgres::PgRow;
 
 use super::Stored;
 use crate::config::database::Postgresql;
+use crate::gate::Permit;
 use crate::history::database::{Database, Statement, explain, has_code, statement};
 use crate::history::error::HistoryError;
 
@@ -48,8 +49,12 @@ pub(super) struct Table<'a> {
 
 impl<'a> Table<'a> {
     /// Connects, and creates the extension and the table where they are missing.
-    pub(super) async fn open(settings: &'a Postgresql, model: &'a str) -> Result<Self, HistoryError> {
-        let mut table = Self { database: Database::connect(settings).await?, settings, model };
+    pub(super) async fn open(
+        permit: Permit,
+        settings: &'a Postgresql,
+        model: &'a str,
+    ) -> Result<Self, HistoryError> {
+        let mut table = Self { database: Database::connect(permit, settings).await?, settings, model };
         match table.prepare().await {
             Ok(()) => Ok(table),
             Err(problem) => {

@@ -15,6 +15,7 @@ use stratavore_model::command::{AdvanceOrder, OrderStep};
 use stratavore_model::pool::{PoolRecord, PoolWebhook};
 use stratavore_model::{State, TokenId};
 
+use crate::gate::Permit;
 use crate::notify::Notifier;
 
 /// How much of the end of a command's output is read, and how much of that is kept.
@@ -51,14 +52,14 @@ impl Call {
     }
 
     /// Returns the step to record. A successful `create` has none: what counts is that the host connects.
-    pub(super) async fn make(self, notifier: &Notifier) -> Option<AdvanceOrder> {
+    pub(super) async fn make(self, permit: Permit, notifier: &Notifier) -> Option<AdvanceOrder> {
         let (pool, order, call) = (self.pool.name.as_str(), self.order, self.verb());
         tracing::info!(pool, %order, call, "calling a pool's provider");
         let mut output = String::new();
         let outcome = match &self.pool.settings.webhook {
             Some(webhook) => self.post(webhook, notifier).await,
             None => self
-                .run(&mut output)
+                .run(permit, &mut output)
                 .await
                 .unwrap_or_else(|error| Err(format!("the command cannot be run on the leader: {error}"))),
         };
@@ -89,7 +90,7 @@ impl Call {
     }
 
     /// The outer error says that the command could not be run, and the inner one how it has failed.
-    async fn run(&self, output: &mut String) -> io::Result<Result<(), String>> {
+    async fn run(&self, _: Permit, output: &mut String) -> io::Result<Result<(), String>> {
         let (program, arguments) =
             self.pool.settings.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let file = unnamed_file()?;

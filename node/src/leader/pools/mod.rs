@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::call::Call;
 use super::planning_input::remaining_host_wait;
+use crate::gate::Permit;
 use crate::notify::Notifier;
 use crate::tasks::{TaskKind, Tasks};
 use crate::term::Term;
@@ -32,6 +33,7 @@ const PAUSE_FACTOR: u32 = 20;
 const CALLS_AT_ONCE: usize = 64;
 
 struct PoolLoop {
+    permit: Permit,
     term: Term,
     term_began: Instant,
     notifier: Notifier,
@@ -44,8 +46,15 @@ struct PoolLoop {
 }
 
 /// Runs until this node's term as leader ends.
-pub(super) async fn run(term: Term, notifier: Notifier, tasks: Tasks, stop: CancellationToken) {
+pub(super) async fn run(
+    permit: Permit,
+    term: Term,
+    notifier: Notifier,
+    tasks: Tasks,
+    stop: CancellationToken,
+) {
     let mut pools = PoolLoop {
+        permit,
         term,
         term_began: Instant::now(),
         notifier,
@@ -122,9 +131,10 @@ impl PoolLoop {
     fn start_call(&mut self, id: TokenId, token: Option<JoinToken>) {
         let Some(call) = self.term.raft.read(|state| Call::new(state, id, token)) else { return };
         let ((sender, outcome), notifier) = (oneshot::channel(), self.notifier.clone());
+        let permit = self.permit;
         let node_stop = self.tasks.cancellation_token().clone();
         self.tasks.spawn_infallible(TaskKind::LeaderLoop, async move {
-            let step = node_stop.run_until_cancelled(Box::pin(call.make(&notifier))).await;
+            let step = node_stop.run_until_cancelled(Box::pin(call.make(permit, &notifier))).await;
             sender.send(step.flatten()).ok();
         });
         self.calling.insert(id);

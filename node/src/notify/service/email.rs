@@ -13,6 +13,7 @@ use stratavore_model::inbox::channel::{Destination, Priority};
 use stratavore_proto::v1::AddChannelRequest;
 use url::Url;
 
+use crate::gate::Permit;
 use crate::notify::address;
 use crate::notify::http::{ServiceError, TIMEOUT};
 use crate::notify::message::Message;
@@ -78,7 +79,11 @@ fn compose(destination: &Destination, message: &Message) -> Option<lettre::Messa
 }
 
 /// Sends the mail, trying each IP address of the mail server in turn.
-pub(super) async fn send(destination: &Destination, message: &Message) -> Result<(), ServiceError> {
+pub(super) async fn send(
+    permit: Permit,
+    destination: &Destination,
+    message: &Message,
+) -> Result<(), ServiceError> {
     let mail = compose(destination, message)
         .ok_or_else(|| ServiceError::new("the sender's or the recipient's e-mail address is invalid"))?;
     let url = super::parse_url(destination)?;
@@ -88,8 +93,8 @@ pub(super) async fn send(destination: &Destination, message: &Message) -> Result
     let port = url.port().unwrap_or_else(|| if url.scheme() == "smtps" { 465 } else { 587 });
     let mut outcome = Ok(());
     for server in address::resolve(&host, port).await.map_err(ServiceError::new)? {
-        let transport =
-            build_transport(destination, &url, &host, server).map_err(|error| to_service_error(&error))?;
+        let transport = build_transport(permit, destination, &url, &host, server)
+            .map_err(|error| to_service_error(&error))?;
         match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {
             Ok(Ok(_)) => return Ok(()),
             // Stop at an SMTP error reply or a bad certificate. An error from the next IP address would only hide this one.
@@ -115,6 +120,7 @@ fn tls_parameters(host: &str) -> Result<TlsParameters, lettre::transport::smtp::
 
 /// Builds an SMTP client for the IP address `server`. `host` is the name that the server's certificate must have.
 fn build_transport(
+    _: Permit,
     destination: &Destination,
     url: &Url,
     host: &str,

@@ -26,7 +26,7 @@ impl Notifier {
                 Service::Ntfy => ntfy::send(self.client()?, destination, message).await,
                 Service::Telegram => telegram::send(self.client()?, destination, message).await,
                 Service::Slack => slack::send(self.client()?, destination, message).await,
-                Service::Email => email::send(destination, message).await,
+                Service::Email => email::send(self.permit()?, destination, message).await,
             }
         };
         let outcome = Box::pin(attempt).await;

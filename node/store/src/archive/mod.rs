@@ -137,6 +137,16 @@ impl Archive {
         self.client.get_or_try_init(|| run_blocking(move || config.build_client())).await
     }
 
+    /// The client for every change.
+    async fn writer(&self) -> Result<&Arc<dyn ObjectStore>> {
+        if !self.cluster.may_write_archive() {
+            return Err(Error::Unavailable(
+                "this restored cluster only reads the archive; see `stratavore status`".into(),
+            ));
+        }
+        self.client().await
+    }
+
     async fn list(&self, prefix: &str, mut on_object: impl FnMut(ObjectMeta)) -> Result<()> {
         let mut listing = self.client().await?.list(Some(&prefix.into()));
         while let Some(meta) = listing.try_next().await.map_err(|error| self.config.archive_error(&error))? {
@@ -192,12 +202,12 @@ impl Archive {
         let (stream_key, encryption_key) = (key.clone(), self.newest_encryption_key()?);
         let (object, bytes) =
             run_blocking(move || Object::encrypt(&stream_key, &chunk, &encryption_key)).await?;
-        let put = self.client().await?.put(&object.path(key), bytes.into()).await;
+        let put = self.writer().await?.put(&object.path(key), bytes.into()).await;
         put.map(|_| object).map_err(|error| self.config.archive_error(&error))
     }
 
     async fn remove(&self, paths: Vec<Path>) -> Result<()> {
-        let mut removals = self.client().await?.delete_stream(stream::iter(paths).map(Ok).boxed());
+        let mut removals = self.writer().await?.delete_stream(stream::iter(paths).map(Ok).boxed());
         while let Some(removal) = removals.next().await {
             match removal {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
@@ -213,7 +223,7 @@ impl Archive {
         let (objects_prefix, tombstones_prefix) =
             (format!("streams/{}", key.path()), format!("deleted/{}", key.path()));
         let tombstone = Path::from(format!("{tombstones_prefix}/gone"));
-        let put = self.client().await?.put(&tombstone, "deleted\n".into()).await;
+        let put = self.writer().await?.put(&tombstone, "deleted\n".into()).await;
         put.map_err(|error| self.config.archive_error(&error))?;
         let mut paths = Vec::new();
         self.list(&objects_prefix, |meta| paths.push(meta.location)).await?;

@@ -2,9 +2,9 @@
 //! every node is gone.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,18 +27,18 @@ pub struct Shelf(Place);
 #[derive(Debug, Clone)]
 enum Place {
     /// `root` must exist, since a missing one might be a disk that is not mounted. `dir` is `root` or lies in it.
-    Directory {
-        root: PathBuf,
-        dir: PathBuf,
-    },
-    Bucket(ArchiveConfig),
+    Directory { root: PathBuf, dir: PathBuf },
+    /// With the prefix of the objects.
+    Bucket(ArchiveConfig, String),
 }
 
 impl fmt::Display for Shelf {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Place::Directory { dir, .. } => write!(formatter, "{}", dir.display()),
-            Place::Bucket(config) => write!(formatter, "{}/{PREFIX}", config.url.trim_end_matches('/')),
+            Place::Bucket(config, prefix) => {
+                write!(formatter, "{}/{prefix}", config.url.trim_end_matches('/'))
+            }
         }
     }
 }
@@ -56,7 +56,16 @@ impl Shelf {
     pub fn in_archive(config: ArchiveConfig) -> Self {
         Self(match config.local_directory() {
             Some(root) => Place::Directory { dir: root.join(PREFIX), root },
-            None => Place::Bucket(config),
+            None => Place::Bucket(config, PREFIX.into()),
+        })
+    }
+
+    /// A shelf within this one, which lists none of its files.
+    #[must_use]
+    pub fn folder(&self, name: &str) -> Self {
+        Self(match self.0.clone() {
+            Place::Directory { root, dir } => Place::Directory { root, dir: dir.join(name) },
+            Place::Bucket(config, prefix) => Place::Bucket(config, format!("{prefix}/{name}")),
         })
     }
 
@@ -64,8 +73,8 @@ impl Shelf {
     pub async fn list(&self) -> Result<Vec<(String, u64)>> {
         match self.0.clone() {
             Place::Directory { root, dir } => in_directory(root, move || list_directory(&dir)).await,
-            Place::Bucket(config) => {
-                let listing = client(&config).await?.list_with_delimiter(Some(&PREFIX.into())).await;
+            Place::Bucket(config, prefix) => {
+                let listing = client(&config).await?.list_with_delimiter(Some(&prefix.into())).await;
                 let objects = listing.map_err(|error| config.archive_error(&error))?.objects.into_iter();
                 Ok(objects
                     .filter_map(|meta| Some((meta.location.filename()?.to_owned(), meta.size)))
@@ -79,10 +88,10 @@ impl Shelf {
         match self.0.clone() {
             Place::Directory { root, dir } => {
                 let (name, source) = (name.to_owned(), source.to_owned());
-                in_directory(root, move || copy_into(&dir, &name, &source)).await
+                in_directory(root.clone(), move || copy_into(&root, &dir, &name, &source)).await
             }
-            Place::Bucket(config) => {
-                let (client, path) = (client(&config).await?, object_path(name));
+            Place::Bucket(config, prefix) => {
+                let (client, path) = (client(&config).await?, object_path(&prefix, name));
                 let failed = |error: object_store::Error| config.archive_error(&error);
                 let file = tokio::fs::File::open(source).await?;
                 if file.metadata().await?.len() <= PART_BYTES {
@@ -109,8 +118,8 @@ impl Shelf {
                 })
                 .await
             }
-            Place::Bucket(config) => {
-                let (client, path) = (client(&config).await?, object_path(name));
+            Place::Bucket(config, prefix) => {
+                let (client, path) = (client(&config).await?, object_path(&prefix, name));
                 let failed = |error: object_store::Error| config.archive_error(&error);
                 let size = client.head(&path).await.map_err(failed)?.size;
                 let mut file = tokio::fs::File::create(target).await?;
@@ -141,16 +150,18 @@ impl Shelf {
                 let path = dir.join(name);
                 in_directory(root, move || remove_if_present(&path)).await
             }
-            Place::Bucket(config) => match client(&config).await?.delete(&object_path(name)).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-                Err(error) => Err(config.archive_error(&error)),
-            },
+            Place::Bucket(config, prefix) => {
+                match client(&config).await?.delete(&object_path(&prefix, name)).await {
+                    Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+                    Err(error) => Err(config.archive_error(&error)),
+                }
+            }
         }
     }
 }
 
-fn object_path(name: &str) -> ObjectPath {
-    format!("{PREFIX}/{name}").into()
+fn object_path(prefix: &str, name: &str) -> ObjectPath {
+    format!("{prefix}/{name}").into()
 }
 
 async fn client(config: &ArchiveConfig) -> Result<Arc<dyn ObjectStore>> {
@@ -202,11 +213,25 @@ fn list_directory(dir: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(files)
 }
 
-fn copy_into(dir: &Path, name: &str, source: &Path) -> io::Result<()> {
+/// Nodes with different user ids can share `root` through its group, and each leader goes on in the folders of the last one.
+fn create_folder(root: &Path, dir: &Path) -> io::Result<()> {
+    let Some(parent) = dir.parent().filter(|_| dir != root && !dir.is_dir()) else { return Ok(()) };
+    create_folder(root, parent)?;
     fs::create_dir_all(dir)?;
+    // Some network file systems have no modes.
+    fs::set_permissions(dir, Permissions::from_mode(fs::metadata(root)?.permissions().mode() & 0o770)).ok();
+    File::open(parent)?.sync_all()
+}
+
+fn copy_into(root: &Path, dir: &Path, name: &str, source: &Path) -> io::Result<()> {
+    create_folder(root, dir)?;
     let unfinished = dir.join(format!("{name}{}", Shelf::UNFINISHED));
     remove_if_present(&unfinished)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    // The folder alone decides who may read it.
+    if dir != root && fs::metadata(dir)?.permissions().mode() & 0o007 == 0 {
+        file.set_permissions(Permissions::from_mode(0o644)).ok();
+    }
     let mut copy = || -> io::Result<()> {
         io::copy(&mut File::open(source)?, &mut file)?;
         file.sync_all()?;

@@ -87,8 +87,9 @@ impl Node {
     async fn adopt(self: &Arc<Self>, archive: &Archive) -> Result<UploadPlan> {
         // If the archive is a directory, create it only on first use, when the catalog records no archived bytes yet. Later, a
         // missing directory must not be mistaken for an empty archive.
-        let is_first_use =
-            self.disk.is_caught_up() && !self.disk.catalog().any_state(|state| state.archived > 0);
+        let is_first_use = self.cluster.may_write_archive()
+            && self.disk.is_caught_up()
+            && !self.disk.catalog().any_state(|state| state.archived > 0);
         if let (Some(dir), true) = (archive.config.local_directory(), is_first_use) {
             run_blocking(move || Ok(make_dir(&dir)))
                 .await?
@@ -183,7 +184,8 @@ impl Node {
                 .await?;
             }
             // Objects are encrypted, so the jobs wait until the cluster has an encryption key.
-            if plan.due.is_empty() || !self.cluster.is_leader() || archive.newest_encryption_key().is_err() {
+            let may_write = self.cluster.is_leader() && self.cluster.may_write_archive();
+            if plan.due.is_empty() || !may_write || archive.newest_encryption_key().is_err() {
                 return Ok(());
             }
             let is_disk_nearly_full =

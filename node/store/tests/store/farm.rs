@@ -94,6 +94,10 @@ impl Cluster for Member {
     fn is_unused(&self) -> bool {
         self.1.lock().unwrap().unused
     }
+    fn may_write_archive(&self) -> bool {
+        true
+    }
+
     fn archive_keys(&self) -> Vec<[u8; 32]> {
         self.1.lock().unwrap().keys.clone()
     }
