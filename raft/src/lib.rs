@@ -32,7 +32,7 @@ pub use client::forward::serve::Caller;
 pub use client::handle::{Applied, ENTRY_BYTES_MAX, Handle, Leadership};
 pub use client::linearize::FRESHNESS_PERIOD;
 pub use client::propose::set_entry_timestamp;
-pub use cluster::backup::{BackupHeader, ReservedNode};
+pub use cluster::backup::{BackupHeader, ReservedNode, open_backup_tail};
 pub use cluster::bootstrap::{BootstrapParams, bootstrap, prepare_learner};
 pub use cluster::inspect::read_applied_state;
 pub use cluster::lost_quorum::recover_lost_quorum;

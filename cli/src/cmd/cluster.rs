@@ -12,6 +12,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
+use super::snapshot::Extent;
 use super::status::{self, StaleReadArgs};
 use super::{constraints, export, snapshot};
 use crate::app::App;
@@ -78,12 +79,15 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: Option<u64>,
     },
-    /// Write a backup of the cluster's state to a file. The file contains the cluster's private CA key.
+    /// Write a backup of the cluster's state and sessions to a file. The file contains the cluster's private CA key.
     #[command(after_help = "Example:\n  stratavore cluster snapshot farm.backup")]
     Snapshot {
         /// The file to create; an existing file is not overwritten.
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        /// Leave out the conversations and checkpoints.
+        #[arg(long)]
+        state_only: bool,
     },
     /// Let a restored cluster act on forges, pools, the archive and other systems, once its original is gone for good.
     #[command(after_help = "Example:\n  stratavore cluster open-gate")]
@@ -159,7 +163,10 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
         }
         ClusterCommand::Prune { dry_run } => return prune(app, dry_run).await,
         ClusterCommand::TransferLeader { node } => transfer_leader(app, node).await?,
-        ClusterCommand::Snapshot { file } => snapshot::save(app, &file).await?,
+        ClusterCommand::Snapshot { file, state_only } => {
+            snapshot::save(app, &file, if state_only { Extent::StateOnly } else { Extent::WithSessions })
+                .await?
+        }
         ClusterCommand::OpenGate => open_gate(app).await?,
         ClusterCommand::Export { at } => return export::run(app, at).await,
         ClusterCommand::Finalize { version, request } => finalize(app, version, request.request_id).await?,
@@ -178,7 +185,7 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
 async fn upgrade(app: &App, args: UpgradeArgs) -> Result<ExitCode> {
     let mut upgrade = Box::pin(Upgrade::prepare(app, &args)).await?;
     if let Some(file) = upgrade.backup_file(app, &args)? {
-        snapshot::save(app, &file).await?;
+        snapshot::save(app, &file, Extent::StateOnly).await?;
         view::print_message(&format!("backup: {}; it contains the cluster's private CA key", file.display()));
     }
     let is_complete = Box::pin(upgrade.carry_out(app)).await;

@@ -11,6 +11,7 @@ use tonic::Streaming;
 use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
+use crate::view;
 use crate::view::cluster::ClusterOutcome;
 
 /// Only the owner may read the file, because it contains the private key of the cluster's certificate authority.
@@ -19,27 +20,40 @@ const FILE_MODE: u32 = 0o600;
 /// The name of this operation in error messages.
 const OPERATION: &str = "save a snapshot of the cluster";
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    StateOnly,
+    WithSessions,
+}
+
 /// Downloads a snapshot and writes it to `file`.
 ///
 /// # Errors
 /// Fails with exit code 5 if the file already exists. Also fails if the disk or the cluster reports an error.
-pub(crate) async fn save(app: &App, file: &Path) -> Result<ClusterOutcome> {
+pub(crate) async fn save(app: &App, file: &Path, extent: Extent) -> Result<ClusterOutcome> {
     if file.exists() {
         return Err(Failure::new(Exit::Conflict, format!("{} exists", file.display()))
             .cause("this command never overwrites a file")
             .advise("give the name of a new file"));
     }
+    let with_sessions = extent == Extent::WithSessions;
     // This is a new stream. The client would retry for longer if it were reopening a broken one.
     let is_resumed_stream = false;
     let mut stream = app
         .client()?
         .open_stream(OPERATION, is_resumed_stream, async |channel| {
-            client::cluster(channel).save_snapshot(SaveSnapshotRequest {}).await
+            client::cluster(channel).save_snapshot(SaveSnapshotRequest { with_sessions }).await
         })
         .await?;
     let partial_file = PartialFile::create(file)?;
     let summary = receive(&mut stream, &partial_file).await?;
     partial_file.finish(file)?;
+    if with_sessions && !summary.has_sessions {
+        view::print_message(
+            "the file has no conversations or checkpoints, because the node runs an earlier release; upgrade it, or set sessions.archive",
+        );
+    }
+    summary.notes.iter().for_each(|note| view::print_message(note));
     Ok(ClusterOutcome::Snapshot {
         file: file.display().to_string(),
         bytes: summary.bytes,

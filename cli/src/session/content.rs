@@ -52,6 +52,12 @@ pub(crate) async fn read_current(
     let store = Store::new(app, "read the session");
     // The journals are listed oldest first, so the end of the last one is the end of the conversation.
     let end = conversation::journal_ends(&store, &session.id).await?.pop();
+    let report = super::latest_report(session);
+    if end.is_none() && (report.turns > 0 || !report.checkpoint.is_empty()) {
+        return Err(Failure::new(Exit::Generic, format!("the cluster does not have the conversation and files of {}", session.name))
+        .cause("the cluster was restored without them, or its nodes have lost them")
+        .advise(format!("start host {} if it still exists, check sessions.archive, or restore a backup that has the sessions", session.host)));
+    }
     collect_records(
         &store,
         Records::until(&store, &session.id, end).await?,

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use stratavore_model::Actor;
-use stratavore_proto::v1::SaveSnapshotResponse;
+use stratavore_proto::v1::{SaveSnapshotRequest, SaveSnapshotResponse};
 use stratavore_raft::Handle;
+use stratavore_store::backup::Export;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
@@ -18,6 +19,7 @@ use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::backups::reserve::{KEY_PROPAGATION_TIME, reserve_node};
 use crate::data_dir::saved_ports;
 use crate::error::ApiError;
+use crate::sessions::Sessions;
 use crate::tasks::TaskKind;
 
 /// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
@@ -30,17 +32,19 @@ impl Api {
     pub(super) fn start_backup(
         &self,
         caller: &Authorized<Administer>,
+        request: SaveSnapshotRequest,
     ) -> ResponseStream<SaveSnapshotResponse> {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let (raft, stop, actor) =
             (self.raft.clone(), self.tasks.cancellation_token().clone(), caller.actor().clone());
         // The name is random so that concurrent backups do not collide. The file is unlinked as soon as it is open for reading.
         let path = self.data_dir.join(format!("backup-{}", uuid::Uuid::new_v4().simple()));
+        let sessions = request.with_sessions.then(|| self.sessions.clone());
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = sender.closed() => {}
-                result = send_backup(&raft, actor, path, &sender) => if let Err(error) = result {
+                result = Box::pin(send_backup(&raft, sessions, actor, path, &sender)) => if let Err(error) = result {
                     // Sending fails if the client has disconnected, which is harmless.
                     sender.send(Err(error)).await.ok();
                 }
@@ -53,6 +57,7 @@ impl Api {
 /// Writes a backup to `path`, which is in the data directory, and streams it to `sender`.
 async fn send_backup(
     raft: &Handle,
+    sessions: Option<Sessions>,
     actor: Actor,
     path: PathBuf,
     sender: &mpsc::Sender<StreamItem>,
@@ -79,7 +84,30 @@ async fn send_backup(
             return Ok(());
         }
     }
+    let mut notes = Vec::new();
+    if let Some(sessions) = &sessions {
+        let failed = |error| {
+            ApiError::Backup(format!("the sessions cannot be read (--state-only leaves them out): {error}"))
+        };
+        let mut export = Export::begin(&sessions.store).await.map_err(failed)?;
+        while let Some(bytes) = export.next_bytes().await.map_err(failed)? {
+            total_bytes += bytes.len() as u64;
+            if sender
+                .send(Ok(SaveSnapshotResponse { data: bytes.into(), ..Default::default() }))
+                .await
+                .is_err()
+            {
+                return Ok(());
+            }
+        }
+        notes.extend(crate::backups::describe_unreadable(&export));
+        if sessions.config.archive().is_some() {
+            notes.push("what the archive has of the sessions is not in this file, so a restore needs the same sessions.archive".into());
+        }
+    }
     let last_message = SaveSnapshotResponse {
+        has_sessions: sessions.is_some(),
+        notes,
         bytes: total_bytes,
         applied_index: header.index,
         // A number that rises each time the cluster is restored from a backup or recovered by force.

@@ -47,10 +47,10 @@ impl Api {
     pub(crate) async fn save_snapshot(
         &self,
         caller: Authorized<Administer>,
-        _: SaveSnapshotRequest,
+        request: SaveSnapshotRequest,
     ) -> Result<ResponseStream<SaveSnapshotResponse>, ApiError> {
         self.check_not_quarantined()?;
-        Ok(self.start_backup(&caller))
+        Ok(self.start_backup(&caller, request))
     }
 
     /// Answers with a stream, because a large store takes longer than a client waits for one reply.

@@ -12,3 +12,15 @@ pub(crate) mod reserve;
 pub(crate) mod schedule;
 pub(crate) mod scratch;
 pub(crate) mod status;
+
+use stratavore_store::backup::Export;
+
+/// What the store has lost already does not keep the rest from being backed up.
+pub(crate) fn describe_unreadable(export: &Export) -> Option<String> {
+    let first = export.unreadable.first()?;
+    Some(format!(
+        "the backup lacks parts of {} file(s) of sessions, such as {first}, because neither a node nor the archive has them; check \
+         sessions.archive, and keep the older backups",
+        export.unreadable.len()
+    ))
+}

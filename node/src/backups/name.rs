@@ -9,8 +9,8 @@ const BACKUP: &str = ".backup";
 const REMOVED_KEYS: &str = ".removed-keys";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// The backups of one incarnation of one cluster. A cluster that was restored for a trial has another incarnation, and so never
-/// deletes the backups of the real one.
+/// The backups of one incarnation of one cluster. A restored cluster has another incarnation, and so never deletes the backups of
+/// its original.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Series {
     pub(crate) cluster: String,
@@ -28,6 +28,11 @@ impl Series {
     /// The name of the series' list of removed keys.
     pub(crate) fn removed_keys_name(&self) -> String {
         format!("{PREFIX}{}-{}{REMOVED_KEYS}", self.cluster, self.incarnation)
+    }
+
+    /// The name of the folder with the series' sessions.
+    pub(crate) fn sessions_name(&self) -> String {
+        format!("{PREFIX}{}-{}.sessions", self.cluster, self.incarnation)
     }
 
     pub(crate) fn of_removed_keys(name: &str) -> Option<Self> {

@@ -11,6 +11,7 @@ use stratavore_model::command::NodeNote;
 use stratavore_model::{Actor, VERSION_7};
 use stratavore_raft::{Handle, ReservedNode, Role};
 use stratavore_settings::format_error_chain;
+use stratavore_store::backup::{Export, Segments};
 use stratavore_store::{Shelf, sealed};
 
 use crate::backups::name::{BackupName, Series};
@@ -191,7 +192,7 @@ impl Schedule {
         }
         let list = series.removed_keys_name();
         if is_due() {
-            progress.unpruned = Some(Box::pin(self.take_backup(series, progress)).await?);
+            progress.unpruned = Some(Box::pin(self.take_backup(series, newest, progress)).await?);
         }
         if removed_count > 0 && (removed_count != progress.removed_count || !files.contains(&list)) {
             self.store_removed_keys(&list).await?;
@@ -201,12 +202,18 @@ impl Schedule {
             for name in policy::expired(&files, checked, self.keep) {
                 self.writable_shelf()?.remove(&name).await?;
             }
+            Box::pin(self.sweep_sessions(checked)).await?;
         }
         (progress.unpruned, progress.listed_at) = (None, Some(Instant::now()));
         Ok(())
     }
 
-    async fn take_backup(&self, series: Series, progress: &mut Progress) -> Outcome<BackupName> {
+    async fn take_backup(
+        &self,
+        series: Series,
+        previous_ms: Option<u64>,
+        progress: &mut Progress,
+    ) -> Outcome<BackupName> {
         let is_valid = |reserved: &ReservedNode| {
             self.raft.read(|state| state.keys_of(&Actor::Node(reserved.node)).any(|key| !key.removed))
         };
@@ -222,7 +229,9 @@ impl Schedule {
         let plain = File::open(&path)?;
         std::fs::remove_file(&path)?;
         let file = name.to_string();
-        self.store(&file, plain, &scratch).await?;
+        // The sessions are read after the state, so they have all that it names.
+        let tail = Box::pin(self.store_sessions(&name, previous_ms, &scratch)).await?;
+        self.store(&file, plain.chain(io::Cursor::new(tail)), &scratch).await?;
         if let Err(error) = self.read_back(&file, &scratch).await {
             // It would count as the newest backup.
             self.writable_shelf()?.remove(&file).await.ok();
@@ -232,6 +241,49 @@ impl Schedule {
         self.status.update(|knowledge| knowledge.newest = Some(name.at_ms));
         tracing::info!(backup = %file, "a backup is stored");
         Ok(name)
+    }
+
+    fn segments(&self, scratch: &Scratch) -> Outcome<Segments> {
+        Ok(Segments {
+            shelf: self.writable_shelf()?.clone(),
+            password: self.password.reveal().to_owned(),
+            scratch_file: scratch.join("segment"),
+        })
+    }
+
+    /// Returns the tail of the backup's file.
+    async fn store_sessions(
+        &self,
+        name: &BackupName,
+        previous_ms: Option<u64>,
+        scratch: &Scratch,
+    ) -> Outcome<Vec<u8>> {
+        // A night of failed attempts must not fill the shelf.
+        self.sweep_sessions(name).await?;
+        let mut export = Export::begin(&self.sessions.store).await?;
+        let folder = name.series.sessions_name();
+        let tail = self
+            .segments(scratch)?
+            .write(&mut export, &folder, name.at_ms / 1000, previous_ms.map(|ms| ms / 1000))
+            .await?;
+        if let (Some(gap), Some(leader)) = (super::describe_unreadable(&export), self.raft.metrics().leader) {
+            tracing::error!(backup = %name, "{gap}");
+            if self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
+                let mut notes = NodeNotes::new(leader, self.raft.clone());
+                notes.add(NodeNote::Alert, gap);
+                notes.flush().await;
+            }
+        }
+        Ok(tail)
+    }
+
+    /// Deletes the segments from before `newest` that no backup of its series needs.
+    async fn sweep_sessions(&self, newest: &BackupName) -> Outcome {
+        let backups = self.shelf.list().await?.into_iter().filter_map(|(file, _)| BackupName::parse(&file));
+        let kept =
+            backups.filter(|name| name.series == newest.series).map(|name| name.at_ms / 1000).collect();
+        let scratch = Scratch::create_in(&self.data_dir)?;
+        Ok(self.segments(&scratch)?.sweep(&newest.series.sessions_name(), &kept, newest.at_ms / 1000).await?)
     }
 
     /// A backup still admits the keys that were removed after it, so a restore reads this list too.

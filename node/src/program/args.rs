@@ -161,6 +161,9 @@ pub enum Command {
         /// Only try the backup out: the cluster listens on loopback, takes no host, and changes nothing outside itself
         #[arg(long)]
         trial: bool,
+        /// Go on if parts of the sessions in the backup are damaged or missing
+        #[arg(long)]
+        accept_loss: bool,
     },
     /// List and check backups, without a running cluster
     #[command(after_help = "Example:\n  \
@@ -189,7 +192,7 @@ pub enum BackupCommand {
     #[command(after_help = "Example:\n  \
         stratavored backup list")]
     List,
-    /// Restore a backup in a temporary directory and say what it holds; no node, host or database is contacted
+    /// Restore a backup in a temporary directory and read its sessions back; no node, host or database is contacted
     #[command(after_help = "Examples:\n  \
         stratavored backup verify\n  \
         stratavored backup verify farm.backup")]

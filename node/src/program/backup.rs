@@ -12,6 +12,7 @@ use crate::exit::{Code, Failure};
 use crate::program::args::BackupCommand;
 use crate::program::build_runtime;
 use crate::program::fetch::{self, Fetched, Source};
+use crate::program::read_back::read_back;
 use crate::program::restore::{self, Purpose, Request};
 
 /// A longer file is not a password.
@@ -29,6 +30,8 @@ pub(super) fn run(command: BackupCommand, config: Config) -> Result<String, Fail
                 removed_keys,
                 incarnation_min: 0,
                 purpose: Purpose::Trial,
+                segments: None,
+                accept_loss: false,
             };
             let scratch =
                 create_scratch(&std::env::temp_dir(), "set TMPDIR to a directory that you can write")?;
@@ -86,11 +89,21 @@ async fn verify(request: Request, config: &Config, scratch: &Scratch) -> Result<
         Some(source) => Box::pin(fetch::fetch(source, request, config, scratch)).await?,
         None => Fetched { notes: format!("backup: {}\n", request.file.display()), request },
     };
-    // A restore opens no port. With the default configuration it knows of no Postgres either.
+    // A trial contacts nothing.
     let (data_dir, no_servers) = (scratch.join("node"), Config::default());
     let restored = Box::pin(restore::restore(&data_dir, request, &no_servers)).await?;
+    if let Some(index) = &restored.missing_index {
+        let what = "the backup would bring back the cluster, but not its sessions";
+        return Err(Failure::new(
+            Code::Corrupt,
+            what,
+            format!("{index} is missing"),
+            "copy that folder together with the backup",
+        ));
+    }
+    let sessions = read_back(&data_dir, config, scratch).await?;
     Ok(format!(
-        "{notes}taken: {}, of cluster {}, at Raft index {}\nholds: {}\n\
+        "{notes}taken: {}, of cluster {}, at Raft index {}\nholds: {}\n{sessions}\n\
          the backup is good: it was restored in a temporary directory, which is deleted\n",
         timestamp(restored.taken_at_ms),
         restored.cluster_id,

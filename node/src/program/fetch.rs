@@ -5,6 +5,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use stratavore_store::Shelf;
+use stratavore_store::backup::Segments;
 use stratavore_store::sealed::{self, OpenError};
 
 use crate::backups::name::{BackupName, Series};
@@ -144,6 +145,8 @@ pub(super) async fn fetch(
     std::fs::write(&merged, removed_keys::format_lines(&keys))
         .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
     request.removed_keys = Some(merged);
+    let password = config.backup.password.reveal().to_owned();
+    request.segments = Some(Segments { shelf, password, scratch_file: scratch.join("download") });
     Ok(Fetched { request, notes })
 }
 

@@ -10,9 +10,11 @@ mod fetch;
 pub mod init;
 pub mod join;
 pub(crate) mod lost_quorum_check;
+mod read_back;
 pub mod recover;
 pub mod restore;
 pub mod restored;
+mod restored_sessions;
 pub mod run;
 
 use std::io::Write;
@@ -144,6 +146,7 @@ fn execute(args: Args) -> Result<(), Failure> {
             removed_keys,
             incarnation,
             trial,
+            accept_loss,
         }) => {
             let config = backup::with_password(load_config(&shared)?, password_file.as_deref())?;
             let purpose = if trial { restore::Purpose::Trial } else { restore::Purpose::Replacement };
@@ -154,6 +157,8 @@ fn execute(args: Args) -> Result<(), Failure> {
                 removed_keys,
                 incarnation_min: incarnation,
                 purpose,
+                accept_loss,
+                segments: None,
             };
             print(&backup::restore(&data_dir, request, &config)?)
         }

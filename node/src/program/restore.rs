@@ -5,6 +5,7 @@
 //! A restore raises the incarnation, so that new ids cannot collide with those issued after the backup (rules P1, P30 in
 //! docs/internals/protocol.md).
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use stratavore_model::{
 use stratavore_raft::{BackupError, BackupHeader, ReservedNode, RestoreParams};
 use stratavore_settings::context::{Context, Contexts};
 use stratavore_settings::format_error_chain;
+use stratavore_store::backup::Segments;
 
 use crate::address::{self, Advertise};
 use crate::backups::heartbeat::Heartbeat;
@@ -34,6 +36,8 @@ use crate::identity::issuer::server_names;
 use crate::identity::removed_keys::{self, RemovedKey};
 use crate::program::init::{ADMIN_FILE, generate_credentials, refuse_port_zero};
 use crate::program::restored::Restored;
+use crate::program::restored_sessions::{self, NewStore};
+use crate::sessions::has_stored_work;
 use crate::storage;
 
 /// The lifetime of the join tokens that the restore creates. It can be short, because each token is redeemed by the
@@ -54,6 +58,10 @@ pub enum Purpose {
 pub struct Request {
     pub file: PathBuf,
     pub purpose: Purpose,
+    /// Where the sessions of a scheduled backup are.
+    pub segments: Option<Segments>,
+    /// Whether to go on without the parts of sessions that cannot be read.
+    pub accept_loss: bool,
     /// The address at which others reach the new node. `None` means the address of the node that made the backup.
     pub advertise: Option<Advertise>,
     /// An old node's `removed-keys` file, which lists the public keys that were revoked. With it, keys that were revoked after
@@ -70,10 +78,20 @@ pub struct Request {
 /// [`Code::Conflict`] for a directory in use, [`Code::Corrupt`] for a damaged backup, [`Code::Usage`] for a backup that this
 /// version of `stratavored` cannot use.
 pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Result<Restored, Failure> {
-    let Request { file, advertise, removed_keys: removed_file, incarnation_min, purpose } = request;
+    let Request {
+        file,
+        advertise,
+        removed_keys: removed_file,
+        incarnation_min,
+        purpose,
+        segments,
+        accept_loss,
+    } = request;
     let header = stratavore_raft::read_backup_header(&file).map_err(|error| backup_failure(&error))?;
     let removed = removed_file.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
     let dir = DataDir::create(data_dir).map_err(|failure| add_backup_cluster_id(failure, &header))?;
+    let new_store = NewStore::at(data_dir);
+    let imported = Box::pin(new_store.fill(&file, segments.as_ref(), accept_loss)).await?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
     // The old cluster might have reached a later incarnation than the backup's. If it exported events to Postgres, the highest
     // incarnation is recorded there.
@@ -98,6 +116,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         })
         .await
         .map_err(|error| backup_failure(&error))?;
+    new_store.keep();
     dir.save_credentials(&identities.node)?;
     removed_keys::create(dir.path(), &removed)
         .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
@@ -121,6 +140,8 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     let Location { host: host_name, ports, addresses } = identities.location;
     dir.write_node_file(&NodeFile::new(identities.cluster, identities.node_id, &nonce, host_name, ports))?;
     Ok(Restored {
+        sessions: restored_sessions::describe(&imported, &identities.sessions, config),
+        missing_index: imported.missing_index,
         gate,
         cluster_id: identities.cluster.to_string(),
         data_dir: data_dir.to_owned(),
@@ -166,6 +187,8 @@ struct NewIdentities {
     /// The number of hosts in the backup that are not removed.
     host_count: usize,
     contents: String,
+    /// The names of the sessions that have stored work, by their scope in the store.
+    sessions: BTreeMap<String, String>,
 }
 
 impl RestorePlan {
@@ -247,6 +270,11 @@ impl RestorePlan {
         let host_count = state.hosts().filter(|host| host.state != HostState::Removed).count();
         let contents = describe_contents(state, host_count);
         Ok(NewIdentities {
+            sessions: state
+                .sessions()
+                .filter(|session| has_stored_work(session))
+                .map(|session| (session.id.to_string(), session.name.to_string()))
+                .collect(),
             old_addresses: state
                 .nodes()
                 .filter(|node| !node.removed)
@@ -352,7 +380,7 @@ fn join_commands(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command;
     let token = TokenId::from_random(id::random()?);
     let secret: [u8; 32] = id::random()?;
     let secret_sha256 = Sha256::digest(secret).into();
-    let labels = std::collections::BTreeMap::new();
+    let labels = BTreeMap::new();
     let create =
         CreateToken { id: token, role, ttl_ms: TOKEN_TTL_MS, labels, secret_sha256, roles: None, uses: None };
     let redeem = RedeemToken { token, secret_sha256, spki, joiner };

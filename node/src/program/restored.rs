@@ -30,6 +30,10 @@ pub struct Restored {
     pub admin_file: PathBuf,
     pub addresses: NodeAddresses,
     pub(crate) gate: Shut,
+    /// Lines that say which conversations are back.
+    pub(crate) sessions: Vec<String>,
+    /// The file that should say where the backup's sessions are, if it is missing.
+    pub(crate) missing_index: Option<String>,
 }
 
 impl fmt::Display for Restored {
@@ -41,6 +45,7 @@ impl fmt::Display for Restored {
         )?;
         writeln!(f, "run: {}", stratavore_settings::dirs::start_command("stratavored", &self.data_dir))?;
         writeln!(f, "admin context: {} (user {admin})", self.admin_file.display())?;
+        self.sessions.iter().try_for_each(|line| writeln!(f, "{line}"))?;
         match &self.gate {
             Shut::Trial => {
                 writeln!(f, "gate: {}", self.gate)?;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
-use stratavore_model::NodeId;
+use stratavore_model::{NodeId, State};
 use stratavore_proto::v1::StoreMessage;
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
 use stratavore_raft::Handle;
@@ -45,16 +45,8 @@ impl Cluster for ClusterView {
         !self.raft.read(super::was_store_used)
     }
 
-    /// The keys that encrypt the archive. At present there is one key, derived from the private key of the cluster's first
-    /// certificate authority (CA). Every backup contains that private key, so a restored cluster can read the archive.
     fn archive_keys(&self) -> Vec<[u8; 32]> {
-        let derive_key = |secret: &[u8]| {
-            Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()
-        };
-        self.raft.read(|state| {
-            // `first_ca` returns the certificate and the key.
-            state.cluster().map(|cluster| derive_key(cluster.first_ca().1.reveal())).into_iter().collect()
-        })
+        self.raft.read(archive_keys)
     }
 
     fn may_write_archive(&self) -> bool {
@@ -70,4 +62,14 @@ impl Cluster for ClusterView {
             Ok(answer.into_inner().data)
         })
     }
+}
+
+/// The keys that encrypt the archive. At present there is one key, derived from the private key of the cluster's first
+/// certificate authority (CA). Every backup contains that private key, so a restored cluster can read the archive.
+pub(crate) fn archive_keys(state: &State) -> Vec<[u8; 32]> {
+    let derive_key = |secret: &[u8]| {
+        Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()
+    };
+    // `first_ca` returns the certificate and the key.
+    state.cluster().map(|cluster| derive_key(cluster.first_ca().1.reveal())).into_iter().collect()
 }

@@ -35,7 +35,7 @@ use bytes::Bytes;
 use stratavore_journal::remote::PIECE_BYTES;
 use stratavore_journal::{Remote, RemoteError, names, progress};
 use stratavore_model::command::InitStore;
-use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, State};
+use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use stratavore_raft::Handle;
@@ -49,9 +49,11 @@ use crate::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::propose::propose_until_committed;
 
-pub(crate) use members::MESSAGE_BYTES_MAX;
-pub(crate) use share::check_may_free;
+pub(crate) use members::{MESSAGE_BYTES_MAX, archive_keys};
+pub(crate) use share::{check_may_free, with_live_key};
 
+/// In a node's data directory.
+pub(crate) const STORE_DIR: &str = "store";
 /// The most streams in one page of a listing. A page must fit into one message to a host.
 const PAGE_STREAMS_MAX: usize = 4096;
 /// The part of `sessions.bytes_max` from which a node raises an alarm.
@@ -100,7 +102,7 @@ impl Sessions {
             gate: gate.clone(),
         };
         let options = Config {
-            dir: data_dir.join("store"),
+            dir: data_dir.join(STORE_DIR),
             bytes_max: config.bytes_max,
             archive: config.archive(),
             // This function extracts the searchable text from a journal's records.
@@ -202,6 +204,11 @@ impl Sessions {
     }
 }
 
+/// Whether the store must have a journal of the session.
+pub(crate) const fn has_stored_work(session: &SessionRecord) -> bool {
+    !session.deleted && (session.summary.turns > 0 || !session.summary.checkpoint.is_empty())
+}
+
 fn percent_used(status: &Status) -> u64 {
     status.bytes.saturating_mul(100) / status.bytes_max.max(1)
 }
@@ -232,7 +239,7 @@ pub(crate) fn check_version(state: &State) -> Result<(), Rejected> {
 
 /// Converts the key of a stream from its protobuf form. `scope` names a group of streams, such as those of one session, and
 /// `epoch` says which start of the session wrote the stream.
-fn store_key_from_proto(StoreKey { scope, epoch, file }: StoreKey) -> Key {
+pub(crate) fn store_key_from_proto(StoreKey { scope, epoch, file }: StoreKey) -> Key {
     Key { scope, epoch, file }
 }
 
@@ -251,12 +258,12 @@ impl Remote for Sessions {
         match request.verb {
             Some(Verb::Append(data)) => {
                 let append = |key: Key, data| async move { self.append(&key, offset, data, total).await };
-                response.length = self.with_live_key(key, |key| append(key, data.clone())).await?;
+                response.length = with_live_key(store, key, |key| append(key, data.clone())).await?;
             }
             Some(Verb::Read(limit)) => {
                 let read =
                     |key: Key| async move { store.read(&key, offset, limit.min(PIECE_BYTES) as usize).await };
-                response.data = self.with_live_key(key, read).await?;
+                response.data = with_live_key(store, key, read).await?;
             }
             Some(Verb::Discard(_)) => store.delete_stream(&key).await?,
             Some(Verb::List(_)) => {

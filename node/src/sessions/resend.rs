@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use stratavore_journal::names;
+use stratavore_journal::{conversation, names};
 use stratavore_model::{Actor, HostId, HostRecord, HostState, SessionRecord, State, session};
 use stratavore_proto::v1::{self, stream_header};
 use uuid::Uuid;
@@ -98,9 +98,15 @@ impl Sessions {
         };
         tokio::time::timeout(READER_WAIT, ask).await.ok();
         let names = Vec::from_iter(unconfirmed().iter().map(|host| host.name.to_string()));
-        (!names.is_empty()).then(|| {
+        let later = (!names.is_empty()).then(|| {
             format!("the cluster was restored, and later turns and files may be on hosts that have not sent them yet: {}", names.join(", "))
-        })
+        });
+        let scope = session.id.to_string();
+        let journals = tokio::time::timeout(READER_WAIT, conversation::journal_ends(self, &scope)).await;
+        let is_lost =
+            super::has_stored_work(session) && matches!(journals, Ok(Ok(journals)) if journals.is_empty());
+        let lost = is_lost.then(|| "its conversation and files were not in the restored backup".to_owned());
+        lost.into_iter().chain(later).reduce(|first, second| format!("{first}; {second}"))
     }
 
     async fn ask_to_resend(&self, hosts: Vec<HostRecord>, session: Uuid) -> Vec<UnconfirmedHost> {

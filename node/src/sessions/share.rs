@@ -9,7 +9,7 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use stratavore_journal::{names, remote};
 use stratavore_model::{Code, ProjectName, Rejected, State, VERSION_7};
-use stratavore_store::{Error, Key, StreamInfo};
+use stratavore_store::{Error, Key, Store, StreamInfo};
 
 use super::Sessions;
 use crate::error::ApiError;
@@ -44,26 +44,26 @@ fn announcement(state: &State, project: &ProjectName) -> Option<String> {
     state.project(project).map(|row| format!("{REMOVAL_PREFIX}{}", row.created_at.0))
 }
 
-impl Sessions {
-    /// Runs `operation` with the stream that a client's `key` stands for.
-    pub(super) async fn with_live_key<T, F>(
-        &self,
-        mut key: Key,
-        operation: impl Fn(Key) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        loop {
-            match operation(key.clone()).await {
-                Err(Error::Deleted) if is_shared(&key) && !self.store.is_deleted(&key.scope) => {
-                    key.epoch = key.epoch.checked_add(1).ok_or(Error::Deleted)?;
-                }
-                other => return other,
+/// Runs `operation` with the stream that a client's `key` stands for.
+pub(crate) async fn with_live_key<T, F>(
+    store: &Store,
+    mut key: Key,
+    operation: impl Fn(Key) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    loop {
+        match operation(key.clone()).await {
+            Err(Error::Deleted) if is_shared(&key) && !store.is_deleted(&key.scope) => {
+                key.epoch = key.epoch.checked_add(1).ok_or(Error::Deleted)?;
             }
+            other => return other,
         }
     }
+}
 
+impl Sessions {
     /// Lists a scope with the keys that clients use.
     pub(super) async fn list_for_client(&self, scope: &str) -> Result<Vec<StreamInfo>, ApiError> {
         let Some(project) = project_of(scope) else { return Ok(self.store.list(scope).await?) };

@@ -4,6 +4,7 @@
 
 mod answer;
 mod archive;
+pub mod backup;
 mod disk;
 mod machine;
 mod majority;

@@ -49,6 +49,12 @@ pub fn seal(password: &str, input: impl Read, output: impl Write) -> io::Result<
     seal_with(ITERATIONS, password, input, output)
 }
 
+/// Like [`seal`], but quick, for a secret that is random and too long to guess.
+pub(crate) fn seal_with_secret(secret: &str, input: &[u8]) -> io::Result<Vec<u8>> {
+    let mut output = Vec::new();
+    seal_with(1, secret, input, &mut output).map(|()| output)
+}
+
 fn seal_with(
     iterations: u32,
     password: &str,

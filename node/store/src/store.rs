@@ -62,7 +62,7 @@ impl Store {
         })
     }
 
-    fn node(&self) -> Arc<Node> {
+    pub(crate) fn node(&self) -> Arc<Node> {
         self.node.lock().clone()
     }
 

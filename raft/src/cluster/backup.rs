@@ -239,6 +239,16 @@ impl BackupReader {
     }
 }
 
+/// Opens a backup at the end of its state. What follows there is not this crate's.
+///
+/// # Errors
+/// When the file is not a backup, is damaged, or was written by a newer release of Stratavore.
+pub fn open_backup_tail(file: &Path) -> Result<BufReader<File>, BackupError> {
+    let mut reader = BackupReader::open(file)?;
+    while !matches!(reader.read_next_part()?, Part::Trailer(_)) {}
+    Ok(reader.input)
+}
+
 /// Decodes the header from `body`, the first frame of a backup. `path` is used only in errors.
 pub(crate) fn decode_header(path: &Path, body: &[u8]) -> Result<BackupHeader, BackupError> {
     let damaged =

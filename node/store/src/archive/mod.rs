@@ -286,6 +286,8 @@ fn record_outcome(current_error: &mut Option<String>, outcome: &Result<()>) {
 }
 
 /// The archive's client needs tokio, so the archive is never simulated.
-async fn run_blocking<T: Send + 'static>(job: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    job: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     <dyn Machine>::run_blocking(&ThisMachine, job).await
 }
