@@ -224,6 +224,12 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
+    /// Whether the host has said that it has no git, without which it can neither fetch nor store a session's files.
+    #[must_use]
+    pub fn lacks_git(&self) -> bool {
+        self.features.iter().any(|feature| feature == crate::session::GIT_MISSING_FEATURE)
+    }
+
     /// A host that has joined but not connected yet.
     pub(crate) fn new(id: HostId, name: HostName, spki: SpkiHash, ttl_ms: u64, now: Millis) -> Self {
         Self {

@@ -6,6 +6,7 @@
 
 pub mod assessment;
 pub mod checks;
+pub(crate) mod failed_start;
 pub mod mailbox; // Messages that wait for a chat or task.
 pub mod overlap;
 pub(crate) mod owner;
@@ -36,6 +37,8 @@ use crate::time::Millis;
 pub const SESSIONS_FEATURE: &str = "sessions";
 /// The prefix of the features that name an installed coding agent, such as `program:claude`.
 pub const PROGRAM_FEATURE_PREFIX: &str = "program:";
+/// The feature of a host without git. It names the lack, because the agents of earlier releases say nothing of git.
+pub const GIT_MISSING_FEATURE: &str = "program:no-git";
 /// The size limit for the short texts in a [`Summary`], such as the title.
 const SHORT_TEXT_BYTES_MAX: usize = 200;
 /// The maximum number of file names that [`Summary::left_out`] keeps.

@@ -60,10 +60,12 @@ impl<'v, 'a> Planner<'v, 'a> {
         for host in waiting.filter_map(|runner| runner.hosts_that_failed_to_start().next()) {
             *failures.entry(host).or_default() += 1;
         }
+        let has_sessions = view.state.sessions().next().is_some();
         Self {
             view,
             hosts: Hosts::new(view, |host| {
                 failures.get(&host.id).is_none_or(|runners| *runners < FAILED_STARTS_MIN)
+                    && !(has_sessions && host.lacks_git())
             }),
             shared: view.state.shared_in_use().clone(),
             quotas: QuotaLedger::of(view.state),

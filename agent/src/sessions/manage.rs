@@ -55,7 +55,8 @@ async fn prepare_and_run(
     mut plan: RunPlan,
 ) -> Result<(), Error> {
     let session_dir = &session_dir.for_plan(&plan);
-    if !plan.ready && plan.failed.is_none() {
+    let is_unprepared = !plan.ready && plan.failed.is_none();
+    if is_unprepared {
         let mut gateway = sessions.gateway(&session_dir.session, plan.epoch);
         // While the runner waits for the preparation, it prints the progress messages from this writer.
         gateway.status_writer = Arc::new(StatusWriter::for_epoch(session_dir, plan.epoch));
@@ -74,6 +75,10 @@ async fn prepare_and_run(
             Ok(ready) => plan = ready,
             Err(Error::RunnerEnded) => {}
             Err(error) => plan.failed = Some(error.to_string()),
+        }
+        // The cluster must know that nothing has run before the runner reads the plan and exits. It can then try another host.
+        if !plan.ready {
+            report_no_start(sessions, session_dir, &plan).await;
         }
         session_dir.save(&plan).await?;
     }
@@ -98,22 +103,27 @@ async fn prepare_and_run(
         let SessionSummary { activity, detail, .. } = run.summary();
         plan.last_state = (activity, detail);
     } else {
-        let activity =
-            if plan.failed.is_some() { SessionState::Failed } else { SessionState::Starting }.as_str().into();
-        let summary = SessionSummary {
-            activity,
-            detail: plan.failed.clone().unwrap_or_default(),
-            start: Some(SessionStart { notes: Vec::from_iter(plan.failed.clone()), ..Default::default() }),
-            closed: true,
-            ..Default::default()
-        };
-        sessions.pending_summaries.submit(&session_dir.session, plan.epoch, summary).await;
+        if !is_unprepared {
+            report_no_start(sessions, session_dir, &plan).await;
+        }
         plan.stored = true;
     }
     let is_stored = plan.stored;
     session_dir.save(&RunPlan { ended_ms: now_ms(), ..plan }).await?;
     sessions.has_new_unsaved_work.fetch_or(!is_stored, Ordering::Relaxed);
     Ok(())
+}
+
+async fn report_no_start(sessions: &Sessions, session_dir: &SessionDir, plan: &RunPlan) {
+    let activity = if plan.failed.is_some() { SessionState::Failed } else { SessionState::Starting };
+    let summary = SessionSummary {
+        activity: activity.as_str().into(),
+        detail: plan.failed.clone().unwrap_or_default(),
+        start: Some(SessionStart { notes: Vec::from_iter(plan.failed.clone()), ..Default::default() }),
+        closed: true,
+        ..Default::default()
+    };
+    Box::pin(sessions.pending_summaries.submit(&session_dir.session, plan.epoch, summary)).await;
 }
 
 /// The state of the plan's runner, or `None` if the runner has ended.

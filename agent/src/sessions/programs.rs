@@ -47,6 +47,7 @@ pub(crate) fn basic_features() -> Vec<String> {
         .map(str::to_owned)
         .into_iter()
         .chain(installed.map(|program| format!("program:{program}")))
+        .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
         .collect()
 }
 

@@ -63,6 +63,7 @@ impl RecordSessionSummaries {
                 start.inputs.clone_from(&known.inputs);
             }
         }
+        crate::session::failed_start::defer_failure(tx.state(), &session, &mut reported);
         let summary = if reported.tree.is_empty() {
             // `tree` is the path of the session's files on the host. An empty path means that the run has not
             // loaded the session's saved data. The reported summary then says nothing about the conversation, so take only the

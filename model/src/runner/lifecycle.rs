@@ -55,9 +55,7 @@ pub(crate) struct EpochEnd {
 /// Ends a live runner's epoch and records how it ended. [`end::decide`] decides whether the runner restarts. A runner that
 /// restarts is queued again as soon as it is settled: either here, or later by [`settle`].
 pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: EpochEnd) {
-    // A runner that runs a session is the session's *owner*. If the session was resuming automatically and its coding agent could
-    // not be started, this call changes `ending` to a failed start, which can be retried on another host.
-    owner::detect_failed_start(&runner, &mut ending);
+    crate::session::failed_start::detect(tx.state(), &runner, &mut ending);
     let mut decision = end::decide(tx.state(), &runner, &ending);
     // A session does not resume automatically once too many hosts have died while running it.
     if !owner::record_end_and_may_resume(tx, &runner, &ending) {

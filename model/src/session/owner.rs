@@ -15,7 +15,7 @@ use crate::host::HostRecord;
 use crate::host::fit::{Need, first_misfit_reason};
 use crate::id::ProjectName;
 use crate::runner::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED};
-use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
+use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::mailbox;
 use crate::state::State;
 use crate::state::canonical;
@@ -27,8 +27,7 @@ const HOST_LOSSES_LIMIT: usize = 3;
 const HOST_LOSS_WINDOW_MS: u64 = 60 * 60 * 1000;
 /// The reason that is recorded for a runner's end when its session has reached [`HOST_LOSSES_LIMIT`].
 pub(crate) const LOST_THREE_HOSTS: &str = "lost_three_hosts";
-/// The exit code with which a session's runner reports that it could not start the coding agent.
-const NOT_STARTED_EXIT_CODE: i32 = 125;
+
 const NAME_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
@@ -144,24 +143,6 @@ pub(crate) fn check_fits_on_host(
         message,
         "run `stratavore hosts` to see the hosts, or name another host",
     ))
-}
-
-/// Turns an exit with [`NOT_STARTED_EXIT_CODE`] into a failed start if the session was resuming automatically. In that case
-/// nobody is there to read the error, and a failed start can be retried on another host. `end` describes how the runner's current
-/// epoch has ended.
-pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut EpochEnd) {
-    // A restarted runner resumes its session. The exception is a session whose `agent` is "command": it runs a plain command
-    // instead of a coding agent, and a plain command cannot resume.
-    let is_resuming =
-        runner.restarts > 0 && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
-    if let Some(exit) = end
-        .exit
-        .as_mut()
-        .filter(|exit| is_resuming && exit.code == Some(NOT_STARTED_EXIT_CODE) && exit.reason == "exited")
-    {
-        (end.state, end.reason, exit.reason) =
-            (RunnerState::Failed, "start_failed".into(), "start_failed".into());
-    }
 }
 
 /// If the spec of a newly launched runner asks for a session, makes the runner the owner of that session, and creates or updates

@@ -215,3 +215,39 @@ fn a_move_ends_the_wait_for_a_restart() {
     lab.apply_as_admin(Command::MoveSession(to_b)).unwrap();
     lab.assign(runner, b).unwrap();
 }
+
+#[test]
+fn a_start_goes_to_another_host_only_if_nothing_can_have_run() {
+    use crate::command::{JoinSession, RecordSessionSummaries, SessionNote};
+    // Whether the run was opened, the tree in its report of a failure, and whether the next host is tried.
+    for (is_opened, tree, goes_on) in
+        [(false, None, true), (true, Some(""), true), (true, None, false), (true, Some("/tree"), false)]
+    {
+        let (mut lab, a, b) = two_host_cluster();
+        let (runner, session) = launch(&mut lab, None).unwrap();
+        let mut fail_on = |host| {
+            lab.advance_clock(2000);
+            let epoch = lab.assign(runner, host).unwrap();
+            if is_opened {
+                lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None })).unwrap();
+            }
+            let summary = tree.map(|tree| Summary {
+                activity: "failed".into(),
+                closed: true,
+                tree: tree.into(),
+                ..Summary::default()
+            });
+            let notes = Vec::from_iter(summary.map(|summary| SessionNote { session, epoch, summary }));
+            lab.as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes }))
+                .unwrap();
+            let mut ended = lab.build_observation(runner, epoch, 2, RunnerState::Failed);
+            ended.exit =
+                Some(crate::runner::Exit { code: Some(125), reason: "exited".into(), ..Default::default() });
+            lab.report(host, vec![ended]).unwrap();
+            lab.state.runner(runner).unwrap().is_live()
+        };
+        assert_eq!(fail_on(a), goes_on, "{is_opened} {tree:?}");
+        assert!(!goes_on || !fail_on(b), "the last host's failure is final");
+        assert_eq!(lab.events_of(crate::EventKind::SessionFailed), tree.iter().count());
+    }
+}

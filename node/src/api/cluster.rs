@@ -383,6 +383,7 @@ impl Api {
             let mut state_alarms: Vec<_> = full_hosts.iter().filter_map(name).map(alarm).collect();
             state_alarms.extend(recovery_alarm(state).filter(|_| self.gate.admit_host().is_ok()));
             state_alarms.extend(backlog_alarm(state));
+            state_alarms.extend(git_alarms(state));
             state_alarms.extend(state.forges().filter_map(super::forges::alarm));
             state_alarms.extend(super::pools::alarms(state, self.current_time(state)));
             state_alarms
@@ -436,6 +437,14 @@ fn backlog_alarm(state: &State) -> Option<String> {
          (run `stratavore health` to see why the events wait, or `stratavore history drop` to discard the oldest)",
         backlog.percent()
     ))
+}
+
+/// A farm that runs only plain commands needs no git.
+fn git_alarms(state: &State) -> impl Iterator<Item = String> {
+    let has_sessions = state.sessions().next().is_some();
+    let hosts =
+        state.hosts().filter(move |host| has_sessions && host.state == HostState::Ready && host.lacks_git());
+    hosts.map(|host| format!("host {} has no git, so it cannot fetch or store the files of sessions; install git 2.39 or newer there", host.name))
 }
 
 fn raft_alarms(raft_metrics: &RaftMetrics, has_quorum: bool) -> Vec<String> {
