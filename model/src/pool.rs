@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::VERSION_8;
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostRecord, HostState, Labels};
 use crate::id::{HostId, HostName, NAME_BYTES_MAX, TokenId};
+use crate::session::SessionRecord;
 use crate::session::start::ENVIRONMENT_FEATURE_PREFIX;
 use crate::state::State;
 use crate::state::row::RowKey;
@@ -26,6 +28,12 @@ const RETRY_MS_MAX: u64 = 10 * 60_000;
 /// A session that its host has not stored this long after its last report needs a person.
 const STORING_MS_MAX: u64 = 10 * 60_000;
 
+/// How long a host that holds nothing is given to come back, or to finish its installation, unless the pool's idle time is shorter.
+const GRACE_MS: u64 = 60_000;
+/// After this many unfit machines in a row, a pool believes that its image lacks what they lacked, until [`UNFIT_EXPIRY_MS`] has passed.
+const UNFIT_MAX: u32 = 3;
+const UNFIT_EXPIRY_MS: u64 = 6 * 3_600_000;
+
 /// A pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PoolRecord {
@@ -39,6 +47,9 @@ pub struct PoolRecord {
     pub sample: Option<HostFacts>,
     /// The failed orders since a machine last arrived.
     pub trouble: Trouble,
+    /// The machines in a row that have arrived without the software for waiting work.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unfit: Option<Trouble>,
 }
 
 /// What an admin has chosen for a pool. It has either a command or a webhook.
@@ -139,6 +150,9 @@ pub struct OrderRecord {
     pub has_twin: bool,
     /// The failed attempts to remove the machine.
     pub trouble: Trouble,
+    /// A session that has left the host, or lost its row, before the host had stored all of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsaved_session: Option<String>,
 }
 
 impl OrderRecord {
@@ -154,6 +168,48 @@ impl OrderRecord {
 }
 
 impl PoolRecord {
+    /// How many more machines it may have. A host that has been silent for the join timeout gives up its place. It may still be paid for,
+    /// so at most `max` hosts do.
+    #[must_use]
+    pub fn room(&self, state: &State, now: Millis) -> u32 {
+        let max = self.settings.max as usize;
+        let hosts = state.orders_of(&self.name).filter_map(|order| order.arrived_host(state));
+        let vanished = hosts
+            .filter(|host| is_silent(state, host) && now.since(host.since) >= self.settings.join_timeout_ms);
+        let places = max + vanished.take(max).count();
+        u32::try_from(places.saturating_sub(state.orders_of(&self.name).count())).unwrap_or(u32::MAX)
+    }
+
+    /// See [`GRACE_MS`].
+    #[must_use]
+    pub fn grace_ms(&self) -> u64 {
+        self.settings.idle_ms.min(GRACE_MS)
+    }
+
+    /// Its unfit machines, until that finding expires.
+    #[must_use]
+    pub fn recent_unfit(&self, now: Millis) -> Option<&Trouble> {
+        self.unfit.as_ref().filter(|unfit| unfit.at <= now && now.since(unfit.at) < UNFIT_EXPIRY_MS)
+    }
+
+    /// How long it waits before it tries a machine for work that its last one was unfit for.
+    #[must_use]
+    pub fn unfit_wait_ms(&self, now: Millis) -> u64 {
+        self.recent_unfit(now).map_or(0, |unfit| match unfit.count {
+            ..UNFIT_MAX => unfit.wait_ms(now),
+            _ => unfit.at.plus(UNFIT_EXPIRY_MS).since(now),
+        })
+    }
+
+    /// The host by which the pool is judged, with its order.
+    #[must_use]
+    pub fn newest_host<'a>(&'a self, state: &'a State) -> Option<(&'a OrderRecord, &'a HostRecord)> {
+        let current = state.orders_of(&self.name).filter(|order| order.revision == self.revision);
+        current
+            .filter_map(|order| Some((order, order.arrived_host(state)?)))
+            .max_by_key(|(_, host)| host.joined_at)
+    }
+
     /// The labels that its hosts get.
     #[must_use]
     pub fn host_labels(&self) -> Labels {
@@ -166,9 +222,7 @@ impl PoolRecord {
     /// are unlimited, and it has no features.
     #[must_use]
     pub fn expected_host(&self, state: &State) -> (HostRecord, bool) {
-        let current = state.orders_of(&self.name).filter(|order| order.revision == self.revision);
-        let newest = current.filter_map(|order| order.arrived_host(state)).max_by_key(|host| host.joined_at);
-        let seen = newest.map(facts_of).or_else(|| self.sample.clone());
+        let seen = self.newest_host(state).map(|(_, host)| facts_of(host)).or_else(|| self.sample.clone());
         let is_seen = seen.is_some();
         let unlimited = || HostFacts {
             slots: self.settings.slots,
@@ -217,13 +271,46 @@ pub enum HostUse {
     Stuck(String),
 }
 
+/// After a recovery, nothing is known of a host until it has reported.
+fn is_silent(state: &State, host: &HostRecord) -> bool {
+    state.is_version_at_least(VERSION_8)
+        && host.state == HostState::Unreachable
+        && !host.is_runner_list_missing
+}
+
+fn is_stored(session: &SessionRecord) -> bool {
+    (session.summary.closed && !session.summary.has_unsaved_work())
+        || session.loss_accepted_for == session.resume_point.map(|point| point.epoch)
+}
+
+/// Call this when a session's row stops naming its last host.
+pub(crate) fn record_departure(tx: &mut Tx<'_>, session: &SessionRecord) {
+    let state = tx.state();
+    let Some(point) = session.resume_point else { return };
+    if state.is_version_at_least(VERSION_8) && !session.deleted && !is_stored(session) {
+        let order = state.orders().find(|order| order.host == Some(point.host)).cloned();
+        order.into_iter().for_each(|order| {
+            tx.put(OrderRecord { unsaved_session: Some(session.name.to_string()), ..order }.into())
+        });
+    }
+}
+
 /// The one rule for when a pool may give up a host. It takes several hosts, because it reads all runners and sessions.
 pub fn host_uses<'a>(
     state: &State,
     hosts: impl IntoIterator<Item = &'a HostRecord>,
     now: Millis,
 ) -> BTreeMap<HostId, HostUse> {
+    let unsaved = BTreeMap::from_iter(
+        state.orders().filter_map(|order| order.host.zip(order.unsaved_session.as_ref())),
+    );
     let first_look = |host: &HostRecord| match state.runners_on(host.id).count() {
+        0 if is_silent(state, host) => match unsaved.get(&host.id) {
+            Some(name) => HostUse::Stuck(format!(
+                "it does not answer, and might have work of {name} that is not stored"
+            )),
+            None => HostUse::IdleSince(host.since),
+        },
         _ if host.state != HostState::Ready => {
             HostUse::Stuck("it does not answer, and might have work that is not stored".into())
         }
@@ -248,9 +335,7 @@ pub fn host_uses<'a>(
     for session in state.sessions().filter(|session| !session.deleted) {
         let (point, summary, name) = (session.resume_point, &session.summary, &session.name);
         note(point.map(|point| point.host), &|| {
-            if (summary.closed && !summary.has_unsaved_work())
-                || session.loss_accepted_for == point.map(|point| point.epoch)
-            {
+            if is_stored(session) {
                 HostUse::IdleSince(session.active_at)
             } else if !summary.has_unsaved_work() && now.since(session.active_at) < STORING_MS_MAX {
                 HostUse::Busy(format!("it is storing session {name}"))

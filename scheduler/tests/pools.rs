@@ -205,7 +205,7 @@ fn a_machine_that_cannot_be_removed_keeps_its_place_under_the_maximum() {
 }
 
 #[test]
-fn idle_hosts_go_down_to_the_minimum_and_a_silent_one_stays() {
+fn idle_hosts_go_down_to_the_minimum_for_which_a_silent_one_does_not_count() {
     let mut cloud = Cloud::new(1, 3);
     let runners = cloud.launch(3, |spec| spec.slots = 2);
     let hosts: Vec<_> = cloud.settle().into_iter().map(|order| cloud.arrive(order)).collect();
@@ -214,14 +214,12 @@ fn idle_hosts_go_down_to_the_minimum_and_a_silent_one_stays() {
     assert_eq!(cloud.after(IDLE_MS), 3);
     runners.into_iter().for_each(|runner| cloud.end(runner));
     cloud.0.mark_unreachable(hosts[0]).unwrap();
-    assert_eq!([IDLE_MS - 1, 1, IDLE_MS].map(|ms| cloud.after(ms)), [3, 2, 2]);
+    assert_eq!([IDLE_MS - 1, 1, IDLE_MS].map(|ms| cloud.after(ms)), [3, 1, 1]);
 
     cloud
         .0
         .apply_as_admin(Command::RemovePool(RemovePool { name: "cloud".parse().unwrap(), force: false }))
         .unwrap();
-    assert_eq!(cloud.after(0), 1);
-    cloud.0.remove_host(&hosts[0].to_string()).unwrap();
     assert_eq!((cloud.after(0), cloud.0.state.pools().len()), (0, 0));
 }
 
@@ -251,4 +249,93 @@ fn a_host_stays_until_its_sessions_are_stored() {
             assert_eq!(cloud.0.state.order(order).unwrap().state, OrderState::Serving);
         }
     }
+}
+
+fn session(needs: &str) -> impl FnOnce(&mut RunnerSpec) {
+    let session = SessionSpec { agent: "claude".into(), needs: needs.into(), ..SessionSpec::default() };
+    |spec| {
+        spec.session = Some(Box::new(session));
+        spec.on_disconnect = stratavore_model::OnDisconnect::Stop;
+    }
+}
+
+#[test]
+fn a_silent_host_with_a_runner_is_replaced_but_kept_and_the_pool_at_most_doubles() {
+    let mut cloud = Cloud::new(1, 1);
+    for expected in [2, 2] {
+        cloud.settle();
+        let order = cloud.0.state.orders().find(|order| order.host.is_none()).unwrap().id;
+        let host = cloud.arrive(order);
+        let runner = cloud.launch(1, |_| {})[0];
+        let epoch = cloud.0.assign(runner, host).unwrap();
+        let running = cloud.0.build_observation(runner, epoch, 1, RunnerState::Running);
+        cloud.0.report(host, vec![running]).unwrap();
+        let before = cloud.after(0);
+        cloud.0.mark_unreachable(host).unwrap();
+        assert_eq!([JOIN_MS - 1, 1].map(|ms| cloud.after(ms)), [before, expected]);
+        assert_eq!(cloud.0.state.runner(runner).unwrap().epoch, Some(epoch));
+    }
+    assert_eq!(cloud.after(100 * IDLE_MS), 2);
+}
+
+#[test]
+fn a_host_that_has_shut_down_goes_only_if_it_had_stored_its_session() {
+    for (closed, problem, goes) in [(true, "", true), (false, "", false), (true, "the store is full", false)]
+    {
+        for continues_elsewhere in [false, true] {
+            let mut cloud = Cloud::new(2, 2);
+            let orders = cloud.settle();
+            let [host, other] = [0, 1].map(|at| cloud.arrive(orders[at]));
+            let runner = cloud.launch(1, session("sessions"))[0];
+            let session = cloud.0.state.sessions().next().unwrap().id;
+            let start_on = |lab: &mut Lab, host| {
+                let epoch = lab.assign(runner, host).unwrap();
+                lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None })).unwrap();
+                epoch
+            };
+            let epoch = start_on(&mut cloud.0, host);
+            let mut ended = cloud.0.build_observation(runner, epoch, 2, RunnerState::Terminated);
+            ended.exit =
+                Some(stratavore_model::Exit { reason: "host_shutdown".into(), ..Default::default() });
+            cloud.0.report(host, vec![ended]).unwrap();
+            let summary =
+                Summary { closed, tree: "/tree".into(), problem: problem.into(), ..Summary::default() };
+            let notes = vec![SessionNote { session, epoch, summary }];
+            cloud
+                .0
+                .as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes }))
+                .unwrap();
+            cloud.0.mark_unreachable(host).unwrap();
+            if continues_elsewhere {
+                start_on(&mut cloud.0, other);
+            }
+            assert_eq!(
+                cloud.after(100 * IDLE_MS),
+                if goes { 2 } else { 3 },
+                "{closed} {problem} {continues_elsewhere}"
+            );
+            assert_eq!(cloud.0.state.order(orders[0]).is_none(), goes);
+        }
+    }
+}
+
+#[test]
+fn a_machine_without_the_coding_agent_is_replaced_twice_and_then_every_six_hours() {
+    let mut cloud = Cloud::new(0, 5);
+    let runner = cloud.launch(1, session("program:claude"))[0];
+    cloud.settle();
+    let arrive = |cloud: &mut Cloud| {
+        let order = cloud.0.state.orders().next().unwrap().id;
+        cloud.arrive(order)
+    };
+    for wait_ms in [5000, 10_000, 6 * 3_600_000, 6 * 3_600_000] {
+        arrive(&mut cloud);
+        assert_eq!([IDLE_MS - 1, 1].map(|ms| cloud.after(ms)), [1, 0]);
+        cloud.explains(runner, "lacks the program claude");
+        assert_eq!([wait_ms - 1, 1].map(|ms| cloud.after(ms)), [0, 1]);
+    }
+    let good = arrive(&mut cloud);
+    cloud.0.connect_with_features(good, &["sessions", "program:claude"]);
+    assert_eq!(cloud.after(IDLE_MS), 1);
+    assert_eq!(cloud.0.state.pools().next().unwrap().unfit, None);
 }

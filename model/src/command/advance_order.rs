@@ -32,11 +32,20 @@ pub enum OrderStep {
     NotRemoved,
     /// A machine has presented the order's token, which was used, revoked or too old.
     Stray,
+    /// Like `Retire`, for a host that lacks the software for waiting work. From cluster version 8 on.
+    Unfit,
 }
 
 impl OrderStep {
-    pub const ALL: [Self; 6] =
-        [Self::Arrived, Self::NotCreated, Self::Retire, Self::Removed, Self::NotRemoved, Self::Stray];
+    pub const ALL: [Self; 7] = [
+        Self::Arrived,
+        Self::NotCreated,
+        Self::Retire,
+        Self::Removed,
+        Self::NotRemoved,
+        Self::Stray,
+        Self::Unfit,
+    ];
 
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -47,6 +56,7 @@ impl OrderStep {
             Self::Removed => "removed",
             Self::NotRemoved => "not_removed",
             Self::Stray => "stray",
+            Self::Unfit => "unfit",
         }
     }
 }
@@ -101,7 +111,20 @@ impl AdvanceOrder {
                 if pool.is_closing {
                     cordon(tx, &order);
                 }
-                tx.put(PoolRecord { trouble: Trouble::default(), ..pool }.into());
+                let is_new = |feature: &String| {
+                    pool.sample.as_ref().is_none_or(|sample| !sample.features.contains(feature))
+                };
+                let offers_more = order
+                    .arrived_host(tx.state())
+                    .is_some_and(|host| facts_of(host).features.iter().any(is_new));
+                tx.put(
+                    PoolRecord {
+                        trouble: Trouble::default(),
+                        unfit: pool.unfit.filter(|_| !offers_more),
+                        ..pool
+                    }
+                    .into(),
+                );
                 tx.put(OrderRecord { state: OrderState::Serving, ..order }.into());
             }
             // It might have runners already.
@@ -114,6 +137,12 @@ impl AdvanceOrder {
             }
             (OrderStep::NotCreated, OrderState::Ordered) => self.give_up(tx, pool, order)?,
             (OrderStep::Retire, OrderState::Serving) => retire(tx, pool, order)?,
+            (OrderStep::Unfit, OrderState::Serving) => {
+                let count = pool.unfit.as_ref().map_or(1, |unfit| unfit.count.saturating_add(1));
+                let unfit = Some(self.trouble(tx, count));
+                retire(tx, PoolRecord { unfit, ..pool }, order.clone())?;
+                order.emit(tx, EventKind::PoolFailed, &format!("the order is given up: {}", self.problem));
+            }
             (OrderStep::Removed, OrderState::Removing) => {
                 order.emit(tx, EventKind::PoolReleased, &describe_left_out(tx.state(), &order));
                 tx.remove(RowKey::Order(order.id));
@@ -173,6 +202,7 @@ impl AdvanceOrder {
             ordered_at: tx.now(),
             deadline: tx.now(),
             has_twin: false,
+            unsaved_session: None,
             trouble: Trouble::default(),
         };
         order.emit(

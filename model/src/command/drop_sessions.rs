@@ -61,8 +61,10 @@ impl CommandHandler for DropSessions {
             .iter()
             .filter_map(find_session)
             .filter(|session| Self::is_long_unused(session, state));
-        let to_remove: Vec<Uuid> = deleted.chain(long_unused).map(|session| session.id).collect();
-        to_remove.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
+        for session in Vec::from_iter(deleted.chain(long_unused).cloned()) {
+            crate::pool::record_departure(tx, &session);
+            tx.remove(RowKey::Session(session.id));
+        }
         Ok(Success::done(Reply::Done))
     }
 }

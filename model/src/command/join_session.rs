@@ -25,6 +25,7 @@ impl JoinSession {
     fn leave_previous_host(tx: &mut Tx<'_>, session: &mut SessionRecord, host: HostId) {
         // A problem of the previous host must not keep the session on this one.
         if session.resume_point.is_some_and(|point| point.host != host) {
+            crate::pool::record_departure(tx, session);
             session.leave_unsaved_work(tx.state());
         }
         // An agent of an earlier release sends the launch's message from the spec, and would never confirm it.

@@ -25,7 +25,7 @@ impl CommandHandler for OrderHost {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let pool = require_pool(tx.state(), &self.pool)?.clone();
-        if pool.is_closing || tx.state().orders_of(&pool.name).count() >= pool.settings.max as usize {
+        if pool.is_closing || pool.room(tx.state(), tx.now()) == 0 {
             return Err(Rejected::new(
                 Code::TooMany,
                 format!("pool {} may have no further machine", pool.name),
@@ -45,6 +45,7 @@ impl CommandHandler for OrderHost {
             ordered_at: now,
             deadline: now.plus(ttl_ms),
             has_twin: false,
+            unsaved_session: None,
             trouble: Trouble::default(),
         };
         order.emit(tx, EventKind::PoolOrdered, "");

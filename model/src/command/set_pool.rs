@@ -72,6 +72,7 @@ impl CommandHandler for SetPool {
             revision: former.map_or(0, |pool| pool.revision.wrapping_add(1)),
             is_closing: false,
             sample: None,
+            unfit: None,
             trouble: Trouble::default(),
         };
         self.check(tx.state(), &pool)?;

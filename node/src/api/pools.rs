@@ -25,6 +25,7 @@ pub(super) fn alarms(state: &State, now: Millis) -> Vec<String> {
             )
         })
         .collect();
+    alarms.extend(state.pools().filter_map(|pool| stratavore_scheduler::pools::describe_unfit(pool, now)));
     let uses = host_uses(state, state.orders().filter_map(|order| order.arrived_host(state)), now);
     for order in state.orders() {
         let (pool, id) = (&order.pool, order.id);

@@ -44,7 +44,10 @@ pub(crate) fn to_proto(pool: &PoolRecord, state: &State, now: Millis, is_for_adm
         idle_ms: settings.idle_ms,
         join_timeout_ms: settings.join_timeout_ms,
         closing: pool.is_closing,
-        trouble: trouble_to_proto(&pool.trouble),
+        trouble: trouble_to_proto(&pool.trouble).or_else(|| {
+            let retry_at_unix_ms = id::millis_to_proto(now.plus(pool.unfit_wait_ms(now)));
+            Some(v1::PoolTrouble { retry_at_unix_ms, ..trouble_to_proto(pool.recent_unfit(now)?)? })
+        }),
         orders: orders.into_iter().map(order_to_proto).collect(),
     }
 }

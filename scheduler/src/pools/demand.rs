@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::constraints::{Condition, adjust_amounts, count_runners_that_fit};
 use stratavore_model::pool::{OrderRecord, OrderState, PoolRecord};
-use stratavore_model::{HostId, HostLoad, HostName, HostRecord, HostState, Millis, Misfit, Need, RunnerId};
+use stratavore_model::{
+    HostId, HostLoad, HostName, HostRecord, HostState, Millis, Misfit, Need, RunnerId, RunnerRecord,
+};
 
 use crate::queue::Queue;
 use crate::quota::QuotaLedger;
@@ -35,9 +37,9 @@ impl<'a> Supplier<'a> {
     }
 
     fn of(view: &View<'a>, pool: &'a PoolRecord, now: Millis) -> Self {
-        let (mut awaited, mut open_hosts, mut room) = (Vec::new(), 0, pool.settings.max);
+        let (mut awaited, mut open_hosts) = (Vec::new(), 0);
+        let mut room = pool.room(view.state, now);
         for order in view.state.orders_of(&pool.name) {
-            room = room.saturating_sub(1);
             match order.arrived_host(view.state) {
                 Some(host) => open_hosts += u32::from(host.state == HostState::Ready && !host.cordoned),
                 None if order.state == OrderState::Ordered => awaited.push(order),
@@ -56,6 +58,16 @@ impl<'a> Supplier<'a> {
 
     pub(super) fn would_fit(&self, need: &Need<'_>) -> bool {
         self.bin(Source::New(&self.pool.name)).fits(need)
+    }
+
+    /// Whether its machines fail this need only by what an installation brings, which may go better next time.
+    pub(super) fn lacks_only_software(&self, need: &Need<'_>) -> bool {
+        let bin = self.bin(Source::New(&self.pool.name));
+        !bin.fits(need) && Bin { is_seen: false, ..bin }.fits(need)
+    }
+
+    pub(super) const fn may_try_one(&self) -> bool {
+        self.room > 0 && self.awaited.is_empty()
     }
 
     fn bin<'b>(&'b self, source: Source<'b>) -> Bin<'b> {
@@ -106,6 +118,8 @@ pub(super) struct Demand<'a> {
     hosts_examined: usize,
     sources: BTreeMap<RunnerId, Source<'a>>,
     needed_hosts: BTreeSet<HostId>,
+    /// The runners that lack only a host, and for which none is in sight.
+    pub(super) unserved: Vec<&'a RunnerRecord>,
 }
 
 impl<'a> Demand<'a> {
@@ -130,8 +144,16 @@ impl<'a> Demand<'a> {
             rooms.push(supplier.room - below_min);
         }
         let (first_bins, sources, needed_hosts) = Default::default();
-        let mut demand =
-            Self { suppliers, rooms, bins, first_bins, hosts_examined: 0, sources, needed_hosts };
+        let mut demand = Self {
+            suppliers,
+            rooms,
+            bins,
+            first_bins,
+            hosts_examined: 0,
+            sources,
+            needed_hosts,
+            unserved: Vec::new(),
+        };
         demand.pack_queue(view, now);
         demand
     }
@@ -169,6 +191,7 @@ impl<'a> Demand<'a> {
                 && quotas.check_or_reserve(view, runner, together.len(), now)
                 && count_runners_that_fit(shared, state.shared_resources(), &shared_in_use) >= together.len();
             let found = lacks_only_hosts.then(|| self.pack(&need, together.len()));
+            self.unserved.extend(matches!(found, Some(None)).then_some(runner));
             if matches!(found, Some(None)) && runner.batch().is_none() {
                 queue.record_infeasible(&next);
             }

@@ -3,9 +3,15 @@
 
 mod demand;
 
+use std::collections::BTreeMap;
+
 use stratavore_model::command::{AdvanceOrder, OrderStep};
 use stratavore_model::pool::{HostUse, OrderRecord, OrderState, PoolRecord, host_uses};
-use stratavore_model::{HostName, Millis, Need, RunnerRecord, RunnerState, State, TokenId, TokenState};
+use stratavore_model::session::PROGRAM_FEATURE_PREFIX;
+use stratavore_model::{
+    HostId, HostName, HostRecord, HostState, Millis, Need, RunnerRecord, RunnerState, State, TokenId,
+    TokenState, VERSION_8,
+};
 
 use self::demand::{Demand, Source, Supplier};
 use crate::view::View;
@@ -30,7 +36,11 @@ pub fn decide(view: &View<'_>, now: Millis) -> Vec<Action> {
     actions.extend(state.orders().filter_map(|order| next_step(view, order, now)));
     let serving = || state.orders().filter(|order| order.state == OrderState::Serving);
     let uses = host_uses(state, serving().filter_map(|order| order.arrived_host(state)), now);
-    for Supplier { pool, open_hosts, .. } in &suppliers {
+    for supplier @ Supplier { pool, open_hosts, .. } in &suppliers {
+        if let Some(action) = second_chance(state, supplier, &demand, &uses, now) {
+            actions.push(action);
+            continue;
+        }
         let (min, idle_ms) =
             if pool.is_closing { (0, 0) } else { (pool.settings.min, pool.settings.idle_ms) };
         let mut spare = open_hosts.saturating_sub(min);
@@ -38,16 +48,55 @@ pub fn decide(view: &View<'_>, now: Millis) -> Vec<Action> {
             let Some(host) = order.arrived_host(state).filter(|host| !demand.needs(host.id)) else {
                 continue;
             };
+            let is_silent = host.state != HostState::Ready;
+            let idle_ms = if is_silent { idle_ms.min(pool.grace_ms()) } else { idle_ms };
             let is_idle =
                 matches!(uses.get(&host.id), Some(HostUse::IdleSince(at)) if now.since(*at) >= idle_ms);
-            // A cordoned host does not count towards the minimum.
-            if is_idle && (host.cordoned || spare > 0) {
-                spare -= u32::from(!host.cordoned);
+            let counts_for_minimum = !host.cordoned && !is_silent;
+            if is_idle && (!counts_for_minimum || spare > 0) {
+                spare -= u32::from(counts_for_minimum);
                 actions.push(Action::Advance(AdvanceOrder::new(order.id, OrderStep::Retire)));
             }
         }
     }
     actions
+}
+
+/// One bad installation must not make a pool refuse a kind of work for good. So it replaces that machine, one at a time.
+fn second_chance(
+    state: &State,
+    supplier: &Supplier<'_>,
+    demand: &Demand<'_>,
+    uses: &BTreeMap<HostId, HostUse>,
+    now: Millis,
+) -> Option<Action> {
+    let pool = supplier.pool;
+    if !state.is_version_at_least(VERSION_8) || pool.is_closing || pool.unfit_wait_ms(now) > 0 {
+        return None;
+    }
+    let runner = demand.unserved.iter().find(|runner| supplier.lacks_only_software(&Need::of(runner)))?;
+    if let Some((order, host)) = pool.newest_host(state)
+        && let HostUse::IdleSince(at) = uses.get(&host.id)?
+    {
+        let problem = format!("host {} lacks {}", host.name, describe_lack(host, &Need::of(runner)));
+        let step = AdvanceOrder { problem, ..AdvanceOrder::new(order.id, OrderStep::Unfit) };
+        return (now.since(*at) >= pool.grace_ms() && !demand.needs(host.id))
+            .then_some(Action::Advance(step));
+    }
+    (supplier.may_try_one() && demand.new_orders().all(|name| *name != pool.name))
+        .then(|| Action::Order(pool.name.clone()))
+}
+
+fn describe_lack(host: &HostRecord, need: &Need<'_>) -> String {
+    let program = need
+        .feature
+        .filter(|feature| !host.features.contains(feature))
+        .and_then(|feature| feature.strip_prefix(PROGRAM_FEATURE_PREFIX));
+    match program {
+        Some(program) => format!("the program {program}"),
+        None if !need.isolation.is_offered_by(host) => format!("the isolation {}", need.isolation.as_str()),
+        None => "a program or feature that waiting work requires".into(),
+    }
 }
 
 /// What follows for an order whatever the demand is.
@@ -108,8 +157,11 @@ pub(crate) fn extend_explanation(
         Some(Source::Host(_)) => return (summary, advice),
         None => {
             let fitting = suppliers.iter().filter(|supplier| supplier.would_fit(&Need::of(runner)));
-            let notes: Vec<_> =
-                fitting.map(|supplier| why_no_order(view.state, supplier.pool, now)).collect();
+            let unfit = suppliers.iter().filter(|supplier| supplier.lacks_only_software(&Need::of(runner)));
+            let notes: Vec<_> = fitting
+                .map(|supplier| why_no_order(view.state, supplier.pool, now))
+                .chain(unfit.filter_map(|supplier| describe_unfit(supplier.pool, now)))
+                .collect();
             let none = "the hosts of no pool would do (after a change of its machines, run `stratavore pools set POOL`)";
             return (
                 format!("{summary}; {}", if notes.is_empty() { none.into() } else { notes.join("; ") }),
@@ -118,6 +170,21 @@ pub(crate) fn extend_explanation(
         }
     };
     (format!("{code}: {coming}"), String::new())
+}
+
+/// Says that the pool's last machine lacked software, and what the pool does about it.
+#[must_use]
+pub fn describe_unfit(pool: &PoolRecord, now: Millis) -> Option<String> {
+    let problem = &pool.recent_unfit(now)?.problem;
+    let name = &pool.name;
+    let when = match pool.unfit_wait_ms(now) {
+        0 => String::new(),
+        ms => format!(" in {} min", ms.div_ceil(60_000)),
+    };
+    Some(format!(
+        "pool {name}: {problem}, and was removed; another machine is tried{when} if such work waits. After you have mended the \
+         installation, run `stratavore pools set {name}`"
+    ))
 }
 
 /// For a pool whose hosts would do.
@@ -131,7 +198,7 @@ fn why_no_order(state: &State, pool: &PoolRecord, now: Millis) -> String {
             ms => format!("again in {} s", ms.div_ceil(1000)),
         };
         format!("the last order of pool {name} has failed ({}), and it tries {when}", trouble.problem)
-    } else if state.orders_of(name).count() >= settings.max as usize {
+    } else if pool.room(state, now) == 0 {
         format!("pool {name} has its maximum of {} (`stratavore pools set {name} --max N`)", settings.max)
     } else {
         format!(

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod podman;
+mod spot;
 
 use std::fs;
 use std::path::Path;

@@ -23,6 +23,7 @@ pub(super) fn sample_rows() -> [Row; 2] {
         is_closing: true,
         sample: Some(HostFacts { slots: 11, features: vec!["f".into()], ..HostFacts::default() }),
         trouble: trouble.clone(),
+        unfit: Some(trouble.clone()),
     };
     let order = OrderRecord {
         id: super::token_id(),
@@ -33,6 +34,7 @@ pub(super) fn sample_rows() -> [Row; 2] {
         ordered_at: Millis(13),
         deadline: Millis(14),
         has_twin: true,
+        unsaved_session: Some("s".into()),
         trouble,
     };
     [pool.into(), order.into()]
