@@ -172,8 +172,7 @@ impl Api {
         Ok(GetSessionResponse { session: Some(session) })
     }
 
-    /// Looks up a found session by a unique prefix of its id. If there are at most [`PAGE_FOUND_MAX`] found sessions, `text` can
-    /// also be a session's name. Of several sessions with that name, the most recently active one is returned.
+    /// Looks up a found session by a unique prefix of its id, or by its name.
     async fn lookup_found_session(&self, text: &str) -> Result<Option<SessionRecord>, ApiError> {
         let ids = self.sessions.ids_of_sessions_without_rows().await?;
         let with_prefix: Vec<_> =
@@ -181,15 +180,7 @@ impl Api {
         if let [only] = with_prefix[..] {
             return self.sessions.rebuild_row_from_store(*only).await;
         }
-        let mut named = Vec::new();
-        if ids.len() <= PAGE_FOUND_MAX {
-            for id in ids {
-                named.extend(
-                    self.sessions.rebuild_row_from_store(id).await?.filter(|row| row.name.as_str() == text),
-                );
-            }
-        }
-        Ok(named.into_iter().max_by_key(|row| row.active_at))
+        self.sessions.found_by_name(&ids, text).await
     }
 
     pub(crate) async fn adopt_session(

@@ -7,6 +7,7 @@
 pub(crate) mod calls;
 mod copy;
 mod forge_calls;
+mod found_names;
 mod handover;
 pub(crate) mod mail;
 mod members;
@@ -77,6 +78,7 @@ pub(crate) struct Sessions {
     /// The gRPC connections to the other nodes.
     channels: Channels,
     earlier_runs: Arc<restored::EarlierRuns>,
+    found_names: Arc<found_names::FoundNames>,
     resent: Arc<resend::Resent>,
     repositories: Arc<repositories::Repositories>,
     overlap_problems: Arc<overlaps::Problems>,
@@ -122,6 +124,7 @@ impl Sessions {
             channels,
             earlier_runs: Arc::default(),
             resent: Arc::default(),
+            found_names: Arc::default(),
             repositories: Arc::new(repositories::Repositories::new(data_dir)),
             overlap_problems: Arc::default(),
         })

@@ -58,6 +58,7 @@ impl Sessions {
             () = Box::pin(self.sweep_repositories()) => {}
             () = Box::pin(self.gate.opened().then(|_| self.watch_overlaps())) => {}
             () = Box::pin(self.follow_earlier_runs()) => {}
+            () = Box::pin(self.follow_found_names()) => {}
         }
     }
 
