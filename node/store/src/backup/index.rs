@@ -18,6 +18,9 @@ pub(super) struct Index {
     pub segments: Vec<Segment>,
     #[prost(message, repeated, tag = "3")]
     pub tombstones: Vec<Key>,
+    /// How many backups before this one have built on each other.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,12 +5,14 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::Export;
-use super::index::{Index, Piece, Segment};
+use super::index::{Index, Piece, Segment, unseal};
 use super::record::{End, MAGIC, Record};
 use crate::archive::run_blocking;
 use crate::{Error, Result, Shelf, sealed};
 
 const SEGMENT_BYTES: usize = 16 << 20;
+/// A segment can serve for years, so each backup reads one in this many again.
+const SCRUB_PERIOD: usize = 16;
 const INDEX: &str = ".index";
 const SEGMENT: &str = ".segment";
 
@@ -85,7 +87,7 @@ impl Segments {
     }
 
     async fn reusable_part(&self, export: &Export, shelf: &Shelf, previous: Option<u64>) -> Result<Index> {
-        let files = BTreeMap::from_iter(shelf.list().await?);
+        let mut files = BTreeMap::from_iter(shelf.list().await?);
         let name = previous.map(|number| format!("{number}{INDEX}"));
         let Some(name) = name.filter(|name| files.contains_key(name)) else { return Index::new() };
         let mut index = match self.read_index(shelf, &name).await {
@@ -106,6 +108,19 @@ impl Segments {
             }
             tokio::task::consume_budget().await;
         }
+        for segment in
+            index.segments.iter().skip(index.generation as usize % SCRUB_PERIOD).step_by(SCRUB_PERIOD)
+        {
+            if files.contains_key(&segment.name) {
+                let file = self.get(shelf, &segment.name).await?;
+                let secret = index.secret.clone();
+                if let Err(error) = run_blocking(move || unseal(&file, &secret)).await {
+                    tracing::error!(segment = segment.name, %error, "earlier backups have a damaged file; the new one does without it");
+                    files.remove(&segment.name);
+                }
+            }
+        }
+        index.generation += 1;
         index.reduce(dropped, &files);
         Ok(index)
     }

@@ -37,6 +37,7 @@ macro_rules! assert_unavailable {
 }
 
 mod archive;
+mod backups;
 mod disk;
 mod farm;
 mod random;
