@@ -48,7 +48,13 @@ impl NewStore {
             return Ok(imported);
         }
         let next = "use another copy of this backup, or an older backup; nothing was restored. `restore --accept-loss` takes what can be read";
-        Err(Failure::new(Code::Corrupt, "the backup is damaged", some_of(&imported.damage), next))
+        // An encrypted backup is read from a temporary copy, and its damage names the files.
+        let what = if segments.is_some() {
+            "the backup is damaged".to_owned()
+        } else {
+            format!("{} is damaged", file.display())
+        };
+        Err(Failure::new(Code::Corrupt, what, some_of(&imported.damage), next))
     }
 }
 
