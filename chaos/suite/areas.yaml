@@ -77,8 +77,11 @@ failures:
     - "programs/survive_agent_kill::a_client_on_a_terminal"
     - "programs/survive_restore::p30_an_older_backup"
     - "programs/power_cut::"
+    - "programs/restored::gate::p30_a_trial"
+    - "programs/restored::sessions::a_backup_that_lacks"
   rest:
     - "programs/backups::"
+    - "programs/restored::"
     - "programs/no_quorum::"
     - "programs/node_kill::"
     - "programs/survive_"

@@ -56,6 +56,7 @@ mod releases;
 mod request_id;
 mod rest;
 mod restart_policy;
+mod restored;
 mod roles;
 mod sandbox;
 mod scripts;

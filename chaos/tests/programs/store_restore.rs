@@ -78,9 +78,18 @@ fn p14_a_session_that_was_launched_after_the_backup_gets_back_its_runner_and_its
 
 #[test]
 fn s6_a_session_that_ended_after_the_backup_rests_with_its_turns_and_resume_sends_the_settings_again() {
+    ends_after_the_backup(&["--state-only"]);
+}
+
+#[test]
+fn s6_a_host_completes_the_part_of_a_session_that_the_backup_has() {
+    ends_after_the_backup(&[]);
+}
+
+fn ends_after_the_backup(flags: &[&str]) {
     let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
     let name = farm.asking_script();
-    back_up(&farm);
+    farm.cli(&[&["cluster", "snapshot", "../backup"], flags].concat()).ok();
     work(&farm, &name, "done");
     farm.beside(&name, "mkdir -p ../agent/memory; echo remembered >../agent/memory/notes");
     farm.rest(&name);

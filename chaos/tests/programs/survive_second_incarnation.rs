@@ -150,6 +150,9 @@ fn p30_a_backup_that_is_restored_while_a_quorum_serves_takes_no_host_away() {
         farm.agents.iter().all(|agent| trust(agent)["incarnation"] == 2)
     });
     HOSTS.into_iter().for_each(|host| starts_through(&farm, 0, host));
+    eventually_true("the gate to open", SOON, || {
+        !farm.cli_through(0, &["status"]).ok().stdout.contains("gate:")
+    });
     assert!(pids.iter().all(|pid| is_alive(*pid)), "a runner died");
     assert_eq!(started(), 2, "something was started twice");
 }

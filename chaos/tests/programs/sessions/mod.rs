@@ -3,6 +3,7 @@
 mod access;
 mod agents;
 mod bad_input;
+mod broken_hosts;
 mod checks;
 mod continuing;
 mod deaths;
