@@ -253,16 +253,15 @@ stop_host() {
 
 ask() { stratavore "$@" --output json --timeout 15s; }
 
-# tend ROLE NAME BOX STATE: keeps a usable token in the box while the member is missing, and none once it is up.
+# tend ROLE NAME BOX STATE UNUSED_TOKENS: keeps a usable token in the box while the member is missing, and none once it is up.
 tend() {
-  local role=$1 member=$2 box=$3 state=$4 token unused
+  local role=$1 member=$2 box=$3 state=$4 unused=$5 token
   token=$(box_get "$box" "$member") || return
   case $state in
     up) [[ -z $token ]] || box_drop "$box" "$member" ;;
     # Its join may have been cut off, and can be repeated only with the same token.
     down) ;;
     missing)
-      unused=$(ask token list | jq --raw-output '.items[] | select(.state == "unused") | .id') || return
       local id
       for id in $unused; do [[ $token != *".$id."* ]] || return 0; done
       # Long enough for a kubelet, which takes a minute or two to show a changed Secret.
@@ -275,19 +274,21 @@ tend() {
 
 # Looks at every member once, and succeeds if all are up.
 tend_all() {
-  local listed_nodes listed_hosts member state box awaited=()
+  local listed_nodes listed_hosts member state box unused awaited=()
+  # Tokens first: otherwise a member that joins in between seems missing with a used token, and gets a spare one.
+  unused=$(ask token list | jq --raw-output '.items[] | select(.state == "unused") | .id') || return
   listed_nodes=$(ask cluster status) && listed_hosts=$(ask hosts list) || return
   for member in "${nodes[@]}"; do
     state=$(jq --raw-output --arg address "$(address_of "$member"):$grpc_port" \
       '[.items[] | select(.address == $address)] | if . == [] then "missing" elif any(.reachable) then "up" else "down" end' <<<"$listed_nodes")
-    tend node "$member" nodes "$state" && [[ $state == up ]] || awaited+=("$member ($state)")
+    tend node "$member" nodes "$state" "$unused" && [[ $state == up ]] || awaited+=("$member ($state)")
   done
   for member in "${hosts[@]}"; do
     state=$(jq --raw-output --arg name "$member" \
       '[.items[] | select(.name == $name)] | if . == [] then "missing" elif any(.state == "ready") then "up" else "down" end' <<<"$listed_hosts")
     # Sessions can read their host's volumes, so each host has its own. They cannot read the Secret: only an init container mounts it.
     if [[ $secrets ]]; then box=hosts; else box=$member; fi
-    tend host "$member" "$box" "$state" && [[ $state == up ]] || awaited+=("$member ($state)")
+    tend host "$member" "$box" "$state" "$unused" && [[ $state == up ]] || awaited+=("$member ($state)")
   done
   if ((${#awaited[@]})); then
     say_once "waiting for ${awaited[*]}"
