@@ -135,6 +135,8 @@ need_data() {
 # join_with_token BOX ADVICE COMMAND...: waits for this container's token, and gives it to COMMAND until that succeeds.
 join_with_token() {
   local token refused='' code advise_at=$((SECONDS + 30))
+  # A mounted Secret, which has this link, shows a change only after a minute or two. Advice before that would be a false alarm.
+  [[ ! -e $boxes/$1/..data ]] || advise_at=$((SECONDS + 180))
   say "$name waits for its token"
   while :; do
     token=$(box_get "$1" "$name") || token=
