@@ -24,6 +24,7 @@ Variables:
   FARM_HOSTS    the names of all hosts (admin)
   FARM_NAME     this container's name among them; by default its host name
   FARM_DOMAIN   what follows a node's name in DNS, if anything
+  FARM_IPS      a node's own addresses, separated by commas; it is not ready before DNS gives one of them
   FARM_SLOTS    how many runners a host takes, fixed when it joins
   FARM_SECRETS  keep the boxes in the Kubernetes Secrets FARM_SECRETS-BOX
   FARM_DATA, FARM_BOXES, FARM_ACCOUNT
@@ -332,8 +333,17 @@ run_admin() {
 
 probe() { curl --silent --show-error --fail-with-body --max-time 5 --noproxy '*' "http://127.0.0.1:9091/$1"; }
 
+# A restarted node remembers its leader and calls itself ready, although the leader still dials the old pod's address.
+# One success is enough, so that a later failure of DNS does not take every node out of the service.
+is_in_dns() {
+  [[ ${FARM_IPS:-} && ! -e $scratch/in-dns ]] || return 0
+  # Only DNS, since a pod's /etc/hosts has its own name.
+  getent --service hosts:dns ahosts "$(address_of "$name")" | grep --word-regexp --fixed-strings "${FARM_IPS//,/$'\n'}" >/dev/null &&
+    touch "$scratch/in-dns"
+}
+
 unhealthy() {
-  say "$1; next: read this container's log"
+  say "$1; next: ${2:-read the log of this container}"
   exit 1
 }
 
@@ -351,7 +361,11 @@ case $* in
     ;;
   'join node') join_node ;;
   'join host') join_host ;;
-  'health node') probe readyz || unhealthy "the node is not ready" ;;
+  'health node')
+    is_in_dns || unhealthy "the others cannot reach this node, since DNS does not give its address for $(address_of "$name")" \
+      "wait a minute, then check the cluster's DNS and the chart's clusterDomain"
+    probe readyz || unhealthy "the node is not ready"
+    ;;
   'health host') [[ -e $scratch/agent.pid && -d /proc/$(<"$scratch/agent.pid") ]] || unhealthy "the agent does not run" ;;
   'health admin') [[ -e $scratch/formed ]] || unhealthy "not all nodes and hosts are up" ;;
   alive) probe healthz || unhealthy "the node does not answer" ;;

@@ -9,7 +9,8 @@ spec:
   replicas: {{ .Values.nodes.count }}
   # A node is ready only with a leader, so after a full stop the first cannot become ready alone.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # Another DNS cache can give a replaced pod's old address for 30 s more. Stopping the next node by then would cost the quorum.
+  minReadySeconds: 35
   selector:
     matchLabels: {{- include "stratavore.selector" (list . "node") | nindent 6 }}
   template:
@@ -79,6 +80,7 @@ spec:
 env:
   {{- include "stratavore.env" . | nindent 2 }}
   - {name: FARM_SECRETS, value: {{ include "stratavore.name" . | quote }}}
+  - {name: FARM_IPS, valueFrom: {fieldRef: {fieldPath: status.podIPs}}}
   - {name: STRATAVORE_DAEMON__LISTEN, value: {{ quote .Values.nodes.listen }}}
 {{- with .Values.nodes.envFromSecret }}
 envFrom:
