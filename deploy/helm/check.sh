@@ -90,6 +90,8 @@ refused "no image" "no image is set" helm template farm "$chart"
 refused "two nodes" "nodes/count" helm template farm "$chart" "${image[@]}" --set nodes.count=2
 refused "a misspelt value" "cuont" helm template farm "$chart" "${image[@]}" --set hosts.cuont=2
 refused "a release name with a dot" "host names" helm template my.farm "$chart" "${image[@]}"
+refused "sandboxes on an old Kubernetes" "needs Kubernetes 1.33" \
+  helm template farm "$chart" "${image[@]}" --set hosts.sandboxes.enabled=true --kube-version 1.32.0
 
 kubectl create namespace farm >/dev/null
 kubectl label namespace farm pod-security.kubernetes.io/enforce=restricted >/dev/null

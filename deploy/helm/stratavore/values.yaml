@@ -31,6 +31,11 @@ hosts:
   image: ""
   # How many runners a host takes. It is fixed when the host joins.
   slots: 1000
+  sandboxes:
+    # Lets hosts run sandboxes. Their pods then meet neither the restricted nor the baseline security standard.
+    enabled: false
+    # Where each machine has deploy/container/seccomp.json, below the kubelet's directory `seccomp`. Empty means no filter at all.
+    seccompProfile: ""
   storage: {size: 50Gi, className: ""}
   resources:
     requests: {cpu: "1", memory: 2Gi}

@@ -61,7 +61,7 @@ nodeSelector: {{ toJson (last .).nodeSelector }}
 tolerations: {{ toJson (last .).tolerations }}
 {{- end -}}
 
-{{/* What all containers share. Takes a dict of root, values and, optionally, image and writable. */}}
+{{/* What all containers share. Takes a dict of root, values and, optionally, image, writable and sandboxes. */}}
 {{- define "stratavore.container" -}}
 image: {{ .image | default (include "stratavore.image" .root) | quote }}
 imagePullPolicy: {{ .root.Values.imagePullPolicy }}
@@ -70,6 +70,17 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: {{ not .writable }}
   capabilities: {drop: [ALL]}
+  {{- if (.sandboxes).enabled }}
+  # The kernel gives a sandbox its own /proc only if no part of the container's is covered.
+  procMount: Unmasked
+  # The runtime's default profiles forbid new namespaces and mounts.
+  appArmorProfile: {type: Unconfined}
+  {{- with .sandboxes.seccompProfile }}
+  seccompProfile: {type: Localhost, localhostProfile: {{ quote . }}}
+  {{- else }}
+  seccompProfile: {type: Unconfined}
+  {{- end }}
+  {{- end }}
 {{- end -}}
 
 {{- define "stratavore.claim" -}}

@@ -18,6 +18,13 @@ spec:
       labels: {{- include "stratavore.labels" (list . "host") | nindent 8 }}
     spec:
       {{- include "stratavore.pod" (list . .Values.hosts) | nindent 6 }}
+      {{- if (.Values.hosts.sandboxes).enabled }}
+      {{- if semverCompare "<1.33.0-0" .Capabilities.KubeVersion.Version }}
+      {{- fail "hosts.sandboxes needs Kubernetes 1.33, since older ones ignore a pod's user namespace by default; next: upgrade Kubernetes, or set hosts.sandboxes.enabled=false" }}
+      {{- end }}
+      # Kubernetes unmasks /proc only in a pod with a user namespace.
+      hostUsers: false
+      {{- end }}
       # Sessions run here, and must not reach the Secrets.
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 70
@@ -37,7 +44,7 @@ spec:
       containers:
         - name: host
           args: [host]
-          {{- include "stratavore.container" $container | nindent 10 }}
+          {{- include "stratavore.container" (merge (dict "sandboxes" .Values.hosts.sandboxes) $container) | nindent 10 }}
           env: {{- include "stratavore.env" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
