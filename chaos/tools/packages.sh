@@ -32,13 +32,15 @@ case "${1:-}" in
   # Debian images for rootless podman.
   images) wanted+=(npm openssl mmdebstrap newuidmap iptables ip nft venv curl "${sandboxes[@]}") ;;
   stacks) wanted+=(system-venv go javac mvn bundle) ;;
+  # The checks of Compose and of pods.
+  containers) wanted+=(npm unshare podman runc netavark aardvark-dns cni iptables ip mmdebstrap newuidmap jq socat openssl) ;;
   test)
     wanted+=(npm curl xz git-lfs venv pyyaml man shellcheck chromium tmux vim top "${sandboxes[@]}")
     wanted+=("${history[@]}" pgbouncer openssl)
     # Hosts that boot, and networks between them.
     wanted+=(runuser systemd-analyze systemd-nspawn dbus-daemon pam_systemd ssh sshd sudo rpmbuild ip nft tinyproxy)
     ;;
-  *) say "usage: $0 [--no-sudo] build|npm|demos|history|postgres|chaos|bench|package|rocksdb|images|stacks|test"; exit 2 ;;
+  *) say "usage: $0 [--no-sudo] build|npm|demos|history|postgres|chaos|bench|package|rocksdb|images|stacks|containers|test"; exit 2 ;;
 esac
 
 any_exists() {
@@ -74,6 +76,8 @@ has() {
     initdb) has_program initdb || any_exists "$system"/usr/lib/postgresql/*/bin/initdb ;;
     chromium) has_program chromium || has_program chromium-browser ;;
     pam_systemd) any_exists "$system"/usr/lib*/{,*/}security/pam_systemd.so ;;
+    netavark | aardvark-dns) any_exists "$system"/usr/lib*/podman/"$1" ;;
+    cni) any_exists "$system/usr/lib/cni/bridge" ;;
     lib*.a) [[ $(g++ -print-file-name="$1" 2>/dev/null) == /* ]] ;;
     tzdata) any_exists "${TZDIR:-$system/usr/share/zoneinfo}/Europe/Berlin" ;;
     arm-libc) any_exists "$system/usr/aarch64-linux-gnu/lib/libc.so.6" ;;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the chart into a real Kubernetes API server. There is no kubelet, so no pod runs.
+# Installs the chart into a real Kubernetes API server. There is no kubelet, so no pod runs: check-pods.sh does that.
 #   deploy/helm/check.sh [PROGRAMS_DIR]
 # With PROGRAMS_DIR, it also runs each container's command as a plain process, with the variables and the service account that
 # the chart gives it, and sees them form a cluster through the Secrets. All of it happens in a private network. Needs root.
@@ -7,7 +7,6 @@ set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 chart=$here/stratavore
 tools=$HOME/.cache/stratavore/kubernetes
-pinned=(kubernetes-helm=4.2.0 kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16)
 
 fail() {
   printf 'error: %s\ncause: %s\nnext: %s\n' "$@" >&2
@@ -26,13 +25,7 @@ if [[ ${1:-} != --inside ]]; then
     apt-get -o DPkg::Lock::Timeout=600 update -qq
     DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends "${missing[@]}"
   fi
-  if [[ ! -f $tools/installed || $(<"$tools/installed") != "${pinned[*]}" ]]; then
-    command -v micromamba >/dev/null || fail "cannot install helm, kube-apiserver and etcd" "micromamba is missing" "install it"
-    echo "installing ${pinned[*]} into $tools" >&2
-    rm -rf "$tools"
-    micromamba create -y -q -p "$tools" --override-channels -c conda-forge "${pinned[@]}" >&2
-    echo "${pinned[*]}" >"$tools/installed"
-  fi
+  "$here/../../chaos/tools/kubernetes.sh"
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   # Every process and mount ends with these namespaces, however the check ends.
