@@ -5,103 +5,17 @@
 # podman gets its own storage and namespaces, so the machine's containers and firewall stay as they are.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
-cache=$HOME/.cache/stratavore/containers
-compose_version=5.5.1
+# shellcheck source=deploy/container/check-common.sh
+source "$here/check-common.sh"
 
-fail() {
-  printf 'error: %s\ncause: %s\nnext: %s\n' "$@" >&2
-  exit 1
+build_stand_ins() {
+  local server
+  for server in postgres rabbitmq; do build $server:1 "$here/stand-ins" --build-arg BASE=localhost/base:1 --target $server; done
 }
 
-install_tools() {
-  local package missing=()
-  for package in podman runc netavark aardvark-dns iptables iproute2 mmdebstrap jq; do
-    [[ $(dpkg-query --show --showformat '${db:Status-Status}' $package 2>/dev/null) == installed ]] || missing+=("$package")
-  done
-  if ((${#missing[@]})); then
-    apt-get -o DPkg::Lock::Timeout=600 update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends "${missing[@]}"
-  fi
-  [[ ! -e $cache/compose/installed-$compose_version ]] || return 0
-  command -v micromamba >/dev/null || fail "cannot install docker-compose" "micromamba is missing" "install it"
-  rm -rf "$cache/compose"
-  micromamba create -y -q -p "$cache/compose" --override-channels -c conda-forge "docker-compose=$compose_version" >&2
-  touch "$cache/compose/installed-$compose_version"
-}
-
-make_base() {
-  local file sources=()
-  [[ ! -e $cache/base-bookworm.tar ]] || return 0
-  for file in /etc/apt/sources.list /etc/apt/sources.list.d/debian.sources; do [[ ! -s $file ]] || sources+=("$file"); done
-  ((${#sources[@]})) || fail "cannot make the base image" "this machine has no apt sources for Debian" "run the check on Debian 12"
-  apt-config dump | sed -En '/^Acquire::(Check-|https?::Proxy)/p' >"$work/apt.conf"
-  mmdebstrap --quiet --mode=root --variant=apt --format=tar --aptopt="$work/apt.conf" bookworm "$work/base.tar" "${sources[@]}"
-  mv "$work/base.tar" "$cache/base.$$"
-  mv "$cache/base.$$" "$cache/base-bookworm.tar"
-}
-
-configure_podman() {
-  export CONTAINERS_CONF=$work/containers.conf CONTAINERS_STORAGE_CONF=$work/storage.conf
-  # The limits and runc make it work inside a container, and with cgroups of both versions.
-  cat >"$CONTAINERS_CONF" <<CONF
-[containers]
-default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
-log_driver = "k8s-file"
-[network]
-network_backend = "netavark"
-network_config_dir = "$work/networks"
-[engine]
-runtime = "runc"
-cgroup_manager = "cgroupfs"
-events_logger = "file"
-tmp_dir = "$work/tmp"
-CONF
-  printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$work/storage" "$work/run" >"$CONTAINERS_STORAGE_CONF"
-  # podman keeps locks and namespaces in these, wherever its storage is. The resolver's file may be a link into /run.
-  local resolver
-  resolver=$(readlink -f /etc/resolv.conf)
-  cp "$resolver" "$work/resolv.conf"
-  mount -t tmpfs tmpfs /run
-  mount -t tmpfs tmpfs /dev/shm
-  [[ -e $resolver ]] || install -D -m 0644 "$work/resolv.conf" "$resolver"
-}
-
-build_images() {
-  local server options=(--network host --pull-never --quiet)
-  podman import --quiet "$cache/base-bookworm.tar" localhost/base:1 >/dev/null
-  BASE=localhost/base:1 ENGINE=podman "$here/build.sh" "$programs" localhost/stratavore:latest "${options[@]}"
-  for server in postgres rabbitmq; do
-    podman build "${options[@]}" --build-arg BASE=localhost/base:1 --target $server --tag localhost/$server:1 "$here/stand-ins"
-  done
-}
-
-ok() { echo "ok  $*"; }
-wrong() { fail "the containers' check failed" "$1" "read the logs below"; }
-
-eventually() {
-  local deadline=$((SECONDS + 240))
-  : >"$work/printed"
-  until "${@:2}" >"$work/last" 2>&1; do
-    ((SECONDS < deadline)) || wrong "not within four minutes: $1: $(tail --quiet "$work/last" "$work/printed")"
-    sleep 1
-  done
-  ok "$1"
-}
-
-compose() { "$cache/compose/bin/docker-compose" --progress quiet --env-file /dev/null "$@"; }
 container() { echo "stratavore-$1-1"; }
 inside() { podman exec "$(container "$1")" "${@:2}"; }
-# The command line outside the containers.
-person() { "$programs/stratavore" --timeout 60s "$@"; }
-shows() { person "${@:2}" --output json | jq --exit-status "$1"; }
-cluster_id() { person cluster status --output json | jq --exit-status --raw-output .cluster.id; }
 address() { podman inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}' "$(container "$1")"; }
-
-# prints TEXT COMMAND...: leaves the output in a file, where a failed check finds it.
-prints() {
-  "${@:2}" &>"$work/printed" || true
-  grep --quiet --fixed-strings -- "$1" "$work/printed"
-}
 
 # Without systemd, podman runs health checks only when it is asked to.
 all_healthy() {
@@ -130,9 +44,7 @@ lose_volume() {
 check_forming() {
   compose up --detach
   eventually "the cluster has formed, and every container is healthy" all_healthy
-  compose exec -T admin stratavore token create --role user --as admin 2>/dev/null | sed -n 1p |
-    person login --server 127.0.0.1 --token-file - --name farm --user you
-  export STRATAVORE_CLUSTER=127.0.0.1:50051,127.0.0.1:50061,127.0.0.1:50071
+  log_in_to_compose
   cluster=$(cluster_id)
   eventually "a person outside sees three voters and two ready hosts" is_whole
   person status
@@ -194,6 +106,16 @@ check_lost_volumes() {
   launch fourth host-2
 }
 
+check_sandboxes() {
+  eventually "these hosts offer no sandboxes" hosts_have no-sandbox:proc
+  export COMPOSE_FILE=$COMPOSE_FILE:$here/compose.sandboxes-podman.yaml STRATAVORE_IMAGE=localhost/agents:1
+  compose up --detach
+  eventually "the cluster is back with the file for sandboxes" is_whole
+  serve_model "$(podman network inspect --format '{{(index .Subnets 0).Gateway}}' stratavore_default)"
+  check_sandbox
+  expect_confined inside host-1
+}
+
 check_servers() {
   export COMPOSE_FILE=$COMPOSE_FILE:$here/compose.postgres.yaml:$here/compose.rabbitmq.yaml
   export POSTGRES_IMAGE=localhost/postgres:1 RABBITMQ_IMAGE=localhost/rabbitmq:1
@@ -217,16 +139,15 @@ clean_up() {
 
 case ${1:-} in
   --build)
-    work=$2 programs=$3
-    make_base
-    configure_podman
+    work=$2 programs=$2/programs
     build_images
-    unshare --net "$0" --run "$work" "$programs"
+    build_stand_ins
+    env -i PATH="$cache/docker-compose/bin:$PATH" HOME="$work/home" CONTAINERS_CONF="$CONTAINERS_CONF" \
+      CONTAINERS_STORAGE_CONF="$CONTAINERS_STORAGE_CONF" unshare --net "$0" --run "$work"
     ;;
   --run)
-    work=$2 programs=$3
-    unset "${!STRATAVORE_@}" "${!XDG_@}" "${!COMPOSE_@}" "${!DOCKER_@}"
-    export HOME=$work/home DOCKER_HOST=unix://$work/podman.sock COMPOSE_FILE=$here/compose.yaml
+    work=$2 programs=$2/programs
+    export DOCKER_HOST=unix://$work/podman.sock COMPOSE_FILE=$here/compose.yaml
     mkdir -p "$HOME"
     ip link set lo up
     podman system service --time 0 "$DOCKER_HOST" &>"$work/podman.log" &
@@ -236,22 +157,13 @@ case ${1:-} in
     check_forming
     check_restarts
     check_lost_volumes
+    check_sandboxes
     check_servers
     ;;
   *)
-    (($# == 1)) || fail "cannot check the containers" "no directory of programs is given" "run $0 PROGRAMS_DIR"
-    ((EUID == 0)) || fail "cannot check the containers" "namespaces need root" "run it with sudo"
-    programs=$(readlink -m "$1")
-    for program in stratavore stratavored stratavore-agent; do
-      [[ -x $programs/$program ]] ||
-        fail "cannot check the containers" "there is no $programs/$program" "build the programs, and give their directory"
-    done
-    mkdir -p "$cache"
-    install_tools
-    # Short, because podman's sockets are below it.
-    work=$(mktemp -d /var/tmp/farm.XXXXXX)
-    trap 'rm -rf "$work"' EXIT
+    prepare "$@"
+    "$project/chaos/tools/conda.sh" docker-compose
     # Every process and mount ends with these namespaces, however the check ends.
-    unshare --pid --mount-proc --fork --kill-child "$0" --build "$work" "$programs"
+    unshare --pid --mount-proc --fork --kill-child "$0" --build "$work"
     ;;
 esac

@@ -108,6 +108,13 @@ mod long {
     }
 
     #[test]
+    fn hosts_under_docker_run_sandboxes() {
+        if is_root() {
+            script("deploy/container/check-docker.sh", &[&Binaries::directory()]);
+        }
+    }
+
+    #[test]
     fn an_api_server_accepts_the_helm_chart() {
         if is_root() {
             script("deploy/helm/check.sh", &[&Binaries::directory()]);
