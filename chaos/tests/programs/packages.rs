@@ -120,4 +120,11 @@ mod long {
             script("deploy/helm/check.sh", &[&Binaries::directory()]);
         }
     }
+
+    #[test]
+    fn sessions_on_real_pods_survive_a_deleted_leader_and_a_helm_upgrade() {
+        if is_root() {
+            script("deploy/helm/check-pods.sh", &[&Binaries::directory()]);
+        }
+    }
 }
