@@ -341,6 +341,7 @@ impl Api {
     fn local_status(&self) -> Box<peer_status::LocalStatus> {
         let store = self.sessions.store.status();
         let backup_alarm = Vec::from_iter(self.backups.alarm(self.clock.now()));
+        let web_problem = self.web_problem.as_ref().and_then(|problem| problem.borrow().clone());
         Box::new(peer_status::LocalStatus {
             store_catching_up: !store.is_caught_up,
             store_short_of_room: crate::sessions::is_short_of_room(&store),
@@ -348,6 +349,7 @@ impl Api {
             quarantined: self.quarantine.reason().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
             alarms: [
+                Vec::from_iter(web_problem.map(|problem| format!("node {}: {problem}", self.node))),
                 self.history.alarms(),
                 self.sessions.alarms(&store),
                 self.sessions.overlap_notes(),

@@ -135,6 +135,8 @@ pub(crate) struct Api {
     pub(crate) data_dir: PathBuf,
     /// The configured `web.url`, if any. Browsers that have no client certificate reach the web page at this address.
     pub(crate) web_origin: Option<String>,
+    /// What is wrong with the web port, on a node that is configured to have one.
+    pub(crate) web_problem: Option<tokio::sync::watch::Receiver<Option<String>>>,
 }
 
 impl Api {

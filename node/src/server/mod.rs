@@ -34,7 +34,7 @@ use crate::peer::dial::Dialer;
 use crate::server::hand_over::hand_over_leadership;
 use crate::storage;
 use crate::tasks::{TaskKind, Tasks};
-use crate::web::listener::Listener;
+use crate::web::listener::WebPort;
 
 pub use crate::address::sockets::Addresses;
 
@@ -99,7 +99,7 @@ impl Server {
         let sockets = Sockets::bind(
             &address::resolve_bind_addresses(&options.config, &node_file.advertise, ports).await?,
         )?;
-        let web_listener = Listener::bind(&options.config.web)?;
+        let web_listener = WebPort::open(&options.config.web);
         if options.advertise.is_some() {
             data_dir.write_node_file(&node_file)?;
         }

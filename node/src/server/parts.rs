@@ -55,7 +55,7 @@ use crate::project_file::ProjectFiles;
 use crate::sessions::Sessions;
 use crate::tasks::{TaskKind, Tasks};
 use crate::web::Web;
-use crate::web::listener::Listener;
+use crate::web::listener::WebPort;
 
 /// The groups of tasks, in the order in which they are stopped at shutdown.
 pub(super) struct TaskGroups {
@@ -354,12 +354,13 @@ impl NodeParts {
         groups: &TaskGroups,
         listener: TcpListener,
         data_dir: &Path,
-        (config, web_listener): (&config::Web, Option<Listener>),
+        (config, web_listener): (&config::Web, Option<WebPort>),
     ) {
         let api = Api {
             gate: self.sessions.gate.clone(),
             backups: self.backups.clone(),
             web_origin: config.origin(),
+            web_problem: web_listener.as_ref().map(WebPort::problem),
             environments: self.environment_calls(),
             // The list of sessions and other commands that the web page shows.
             overview: crate::api::page::OverviewCache::default(),

@@ -1,5 +1,5 @@
 //! Listens on the port for browsers, if the configuration's `web` section asks for one. The port uses the operator's own TLS
-//! certificate, or plain HTTP behind a reverse proxy.
+//! certificate, or plain HTTP behind a reverse proxy. A port that cannot be opened is an alarm, and the node runs without it.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -11,6 +11,7 @@ use rustls::ServerConfig;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::Web;
@@ -30,7 +31,75 @@ const PORT: PortLabels = PortLabels { name: "web", flag: "STRATAVORE_WEB__LISTEN
 /// node.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) struct Listener {
+/// How often a port that could not be opened is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(crate) const CERTIFICATE_ADVICE: &str = "use a certificate chain and its key as PEM files that the node can read; \
+    for the system's service, keep them in /etc/stratavore/web with the group stratavore-node and mode 640";
+
+/// The web port, whether it is open or not.
+pub(crate) struct WebPort {
+    config: config::Web,
+    listener: Option<Listener>,
+    problem: watch::Sender<Option<String>>,
+}
+
+impl WebPort {
+    /// Makes the first attempt to open the port. Returns `None` if `web.listen` is not set.
+    pub(crate) fn open(config: &config::Web) -> Option<Self> {
+        config.listen.as_ref()?;
+        let mut port = Self { config: config.clone(), listener: None, problem: watch::Sender::new(None) };
+        port.try_to_bind();
+        Some(port)
+    }
+
+    /// What is wrong with the port, if anything.
+    pub(crate) fn problem(&self) -> watch::Receiver<Option<String>> {
+        self.problem.subscribe()
+    }
+
+    fn try_to_bind(&mut self) {
+        let bound = Listener::bind(&self.config);
+        let describe =
+            |failure: &Failure| format!("the web port is closed: {}; {}", failure.message(), failure.next);
+        set_problem(&self.problem, bound.as_ref().err().map(describe));
+        self.listener = bound.ok().flatten();
+    }
+
+    /// Serves the port as soon as it can be opened. The arguments are those of [`Listener::run`].
+    pub(crate) async fn run(
+        mut self,
+        web: Web,
+        answer_pages: axum::Router,
+        tasks: Tasks,
+    ) -> Result<(), Infallible> {
+        loop {
+            if let Some(listener) = self.listener.take() {
+                return listener.run(web, answer_pages, tasks, &self.problem).await;
+            }
+            if tasks
+                .cancellation_token()
+                .run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL))
+                .await
+                .is_none()
+            {
+                return Ok(());
+            }
+            self.try_to_bind();
+        }
+    }
+}
+
+/// Logs a problem only when it is new.
+fn set_problem(current: &watch::Sender<Option<String>>, problem: Option<String>) {
+    if current.send_replace(problem.clone()) != problem
+        && let Some(problem) = problem
+    {
+        tracing::warn!("{problem}");
+    }
+}
+
+struct Listener {
     socket: TcpListener,
     address: SocketAddr,
     /// The site's URL as browsers write it in the `Origin` header.
@@ -45,7 +114,7 @@ struct Tls {
     last_load_attempt: Instant,
 }
 
-fn load_tls_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
+pub(crate) fn load_tls_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain =
         chain.map_err(|error| format!("cannot read web.cert_file {}: {error}", certificate.display()))?;
@@ -62,13 +131,14 @@ fn load_tls_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, 
 
 impl Tls {
     /// Returns an acceptor with the current certificate. It reloads the files first if that is due.
-    fn acceptor(&mut self) -> TlsAcceptor {
+    fn acceptor(&mut self, problem: &watch::Sender<Option<String>>) -> TlsAcceptor {
         if self.last_load_attempt.elapsed() >= RELOAD_INTERVAL {
             self.last_load_attempt = Instant::now();
-            match load_tls_config(&self.cert_file, &self.key_file) {
-                Ok(config) => self.config = config,
-                Err(error) => tracing::warn!("{error}; the previous certificate stays in use"),
-            }
+            let reloaded =
+                load_tls_config(&self.cert_file, &self.key_file).map(|config| self.config = config);
+            let describe =
+                |error| format!("the web port keeps its previous certificate: {error}; {CERTIFICATE_ADVICE}");
+            set_problem(problem, reloaded.err().map(describe));
         }
         self.config.clone().into()
     }
@@ -79,33 +149,33 @@ impl Listener {
     ///
     /// # Errors
     /// The port is taken, or the certificate cannot be used.
-    pub(crate) fn bind(config: &config::Web) -> Result<Option<Self>, Failure> {
+    fn bind(config: &config::Web) -> Result<Option<Self>, Failure> {
         let (Some(address), Some(origin)) = (config.listen_address(), config.origin()) else {
             return Ok(None);
         };
         let tls = config.cert_file.clone().zip(config.key_file.clone()).map(|(cert_file, key_file)| {
-            let advice =
-                "use PEM files that the node's Unix account can read: a certificate chain and a private key";
             let config = load_tls_config(&cert_file, &key_file)
-                .map_err(|error| Failure::from_message(Code::Usage, error, advice))?;
+                .map_err(|error| Failure::from_message(Code::Usage, error, CERTIFICATE_ADVICE))?;
             Ok::<_, Failure>(Tls { cert_file, key_file, config, last_load_attempt: Instant::now() })
         });
         let tls = tls.transpose()?;
+        let socket = listen::bind_tcp(PORT, address)?;
         if tls.is_none() && !address.ip().is_loopback() {
             tracing::warn!(
                 "web.listen {address} speaks plain HTTP: let only a reverse proxy or a VPN reach it"
             );
         }
-        Ok(Some(Self { socket: listen::bind_tcp(PORT, address)?, address, origin, tls }))
+        Ok(Some(Self { socket, address, origin, tls }))
     }
 
     /// Accepts connections until `tasks` is cancelled. `web` is the HTTP server that handles them. `answer_pages` serves the
     /// pages on which a person answers a coding agent's question, after following the link in a notification.
-    pub(crate) async fn run(
+    async fn run(
         mut self,
         web: Web,
         answer_pages: axum::Router,
         tasks: Tasks,
+        problem: &watch::Sender<Option<String>>,
     ) -> Result<(), Infallible> {
         let web = Web {
             browser_port: Some(Arc::new(BrowserPort {
@@ -129,7 +199,7 @@ impl Listener {
             tcp.set_nodelay(true).ok();
             let slot = preauth.acquire_slot(address.ip());
             // This port asks for no client certificate, so `serve` always gets `None` as the client's identity.
-            match self.tls.as_mut().map(Tls::acceptor) {
+            match self.tls.as_mut().map(|tls| tls.acceptor(problem)) {
                 Some(acceptor) => tasks.spawn_infallible(
                     TaskKind::Handshake,
                     handshake_and_serve(web.clone(), acceptor, tcp, slot),

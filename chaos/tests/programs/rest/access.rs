@@ -213,8 +213,16 @@ fn the_web_port_shows_the_operators_certificate_and_sets_a_secure_cookie() {
     });
 
     farm.kill_node();
-    std::fs::remove_file(files.path().join("key.pem")).unwrap();
-    farm.run_node_to_end(&[]).exits(2).says(&["web.key_file"]);
+    std::fs::rename(files.path().join("key.pem"), files.path().join("away")).unwrap();
+    let other_server = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
+    farm.start_node();
+    let has_alarm = |words: &str| farm.cli(&["status", "-o", "json"]).stdout.contains(words);
+    eventually_true("an alarm about the key", SOON, || has_alarm("web.key_file"));
+    std::fs::rename(files.path().join("away"), files.path().join("key.pem")).unwrap();
+    eventually_true("an alarm about the port", SOON, || has_alarm("taken by another process"));
+    drop(other_server);
+    eventually_true("the port to open", SOON, || phone.request(Method::GET, "status").send().is_ok());
+    assert!(!has_alarm("web port"));
 }
 
 #[test]
