@@ -157,6 +157,7 @@ packages:
     - "programs/deploy::"
     - "programs/packages::"
   rest:
+    - "programs/deploy::env_file::"
     - "programs/deploy::monitoring::"
     - "programs/packages::long::"
     - "programs/ssh_install::"

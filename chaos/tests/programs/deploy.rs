@@ -1,5 +1,6 @@
 //! Tests the files in `deploy/`: systemd units, example configurations, Prometheus rules and scripts.
 
+mod env_file;
 mod monitoring;
 
 use std::fs;
@@ -9,8 +10,8 @@ use std::process::{Command, Output};
 use stratavore_chaos::binaries::Binaries;
 use stratavore_needs as needs;
 
-/// Highest exposure score allowed from `systemd-analyze security`, in tenths. The node needs few privileges (1.2 when written).
-const NODE_EXPOSURE_MAX: u32 = 15;
+/// Highest exposure score allowed from `systemd-analyze security`, in tenths. The node needs few privileges (1.7 with port 443 and JIT compilers).
+const NODE_EXPOSURE_MAX: u32 = 18;
 /// The agent runs people's commands and starts sandboxes, so it stays more open (5.8 when written).
 const AGENT_EXPOSURE_MAX: u32 = 60;
 

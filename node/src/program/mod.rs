@@ -6,6 +6,7 @@
 
 pub mod args;
 mod backup;
+mod env_file;
 mod fetch;
 pub mod init;
 pub mod join;
@@ -16,6 +17,7 @@ pub mod restore;
 pub mod restored;
 mod restored_sessions;
 pub mod run;
+mod web_check;
 
 use std::io::Write;
 use std::path::Path;
@@ -39,10 +41,7 @@ pub fn main() -> ExitCode {
     // These are the arguments of the process, with `~` in paths expanded.
     let args = Args::parse_from(tilde::expanded_arguments());
     let runs_node = matches!(args.command, Some(Command::Run { .. }));
-    if let Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) = &args.command {
-        keep_file_owner(data_dir);
-    }
-    match execute(args) {
+    match prepare_process(&args).and_then(|()| execute(args)) {
         Ok(()) => {
             // Flush the log. The argument is a final message to print, and there is none on success.
             log::finish("");
@@ -59,10 +58,28 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// What has to happen before any thread is started.
+fn prepare_process(args: &Args) -> Result<(), Failure> {
+    env_file::apply(&args.shared.sources())?;
+    match &args.command {
+        Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) => {
+            keep_file_owner(data_dir, "node.json")
+        }
+        // systemd changes no owners in a directory that the service has already, such as one that was emptied.
+        Some(
+            Command::Init { data_dir, .. }
+            | Command::Join { data_dir, .. }
+            | Command::Restore { data_dir, .. },
+        ) => keep_file_owner(data_dir, "."),
+        _ => {}
+    }
+    Ok(())
+}
+
 /// Root may run a command in the data directory of the node's service. The service's Unix user must be able to use the new files.
-fn keep_file_owner(data_dir: &Path) {
-    // Every node has `node.json` in its data directory.
-    if let Err(error) = owner::create_files_as_owner_of(&data_dir.join("node.json")) {
+/// That user is the owner of `entry` in the directory.
+fn keep_file_owner(data_dir: &Path, entry: &str) {
+    if let Err(error) = owner::create_files_as_owner_of(&data_dir.join(entry)) {
         let dir = data_dir.display();
         let warning = format!("new files in {dir} will belong to root ({error}); change them with chown -R");
         writeln!(std::io::stderr(), "warning: {warning}").ok();
@@ -82,6 +99,7 @@ fn execute(args: Args) -> Result<(), Failure> {
         let mut loaded = Config::load(shared.sources())?;
         // The configuration also has sections for the host agent.
         loaded.warnings.extend(check_host_agent_config(shared.sources())?);
+        loaded.warnings.extend(web_check::warnings(&loaded.value.web));
         let config = print_warnings(loaded).value;
         check_thread_limit()?;
         // Also check the configured Postgres and RabbitMQ servers.
