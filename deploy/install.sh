@@ -49,8 +49,14 @@ case "$verb" in
         sed "s|/usr/local/bin/|$prefix/bin/|g" "$unit" >"$units/$(basename "$unit")"
       done
       if [ -n "${ISOLATION:-}" ]; then isolate "$ISOLATION"; fi
-      install -D -m 0644 deploy/systemd/stratavore-agent.sysusers.conf "$users/stratavore-agent.conf"
-      if command -v systemd-sysusers >/dev/null; then systemd-sysusers "$users/stratavore-agent.conf" >&2; fi
+      for account in stratavore-agent stratavore-node; do
+        install -D -m 0644 "deploy/systemd/$account.sysusers.conf" "$users/$account.conf"
+        if command -v systemd-sysusers >/dev/null; then
+          systemd-sysusers "$users/$account.conf" >&2
+        elif ! id "$account" >/dev/null 2>&1; then
+          say "missing: systemd-sysusers; next, before a service starts: useradd --system --user-group $account"
+        fi
+      done
       if [ "$(cat /proc/sys/net/core/rmem_max 2>/dev/null || echo 0)" -lt 8388608 ]; then
         install -D -m 0644 deploy/sysctl.conf "$buffers"
         say "installed: $buffers; it counts from the next boot on, or after: sysctl -p $buffers"
@@ -66,12 +72,12 @@ case "$verb" in
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do
         rm -f "$units/$(basename "$unit")" "$units"/*.wants/"$(basename "$unit")"
       done
-      rm -f "$users/stratavore-agent.conf" "$buffers"
+      rm -f "$users/stratavore-agent.conf" "$users/stratavore-node.conf" "$buffers"
       isolate process
       "$setup" --undo >&2 || true
       reload
     fi
-    say "removed: $* from $prefix/bin; data directories and the user stratavore-agent are left alone"
+    say "removed: $* from $prefix/bin; data directories and the users stratavore-agent and stratavore-node are left alone"
     # Stopping them would end the work of runners, so that is the operator's decision.
     if has_systemd && [ -d /run/systemd/system ]; then
       running=$(systemctl list-units --plain --no-legend --state=active --type=service,socket 'stratavore*' | cut -d ' ' -f 1 | paste -sd ' ')

@@ -47,7 +47,9 @@ lay_out() {
   for unit in deploy/systemd/*.service deploy/systemd/*.socket; do
     sed 's|/usr/local/bin/|/usr/bin/|g' "$unit" | install -D -m 0644 /dev/stdin "$root/usr/lib/systemd/system/$(basename "$unit")"
   done
-  install -D -m 0644 deploy/systemd/stratavore-agent.sysusers.conf "$root/usr/lib/sysusers.d/stratavore-agent.conf"
+  for account in stratavore-agent stratavore-node; do
+    install -D -m 0644 "deploy/systemd/$account.sysusers.conf" "$root/usr/lib/sysusers.d/$account.conf"
+  done
   install -D -m 0644 deploy/sysctl.conf "$root/usr/lib/sysctl.d/30-stratavore.conf"
 }
 
@@ -64,8 +66,8 @@ Release: 1
 Summary: $summary
 License: MIT
 AutoReqProv: no
-Requires: glibc >= 2.28, tzdata
-Recommends: git, bubblewrap, nftables, iproute2
+Requires: glibc >= 2.28, tzdata, ca-certificates
+Recommends: git, bubblewrap, nftables, iproute
 Suggests: podman, shadow-utils
 %global __os_install_post %{nil}
 %global _build_id_links none
@@ -104,8 +106,8 @@ Version: $version
 Architecture: $debian_arch
 Maintainer: ${MAINTAINER:-Stratavore <root@localhost>}
 Installed-Size: $(du -sk --apparent-size "$root/usr" | cut -f 1)
-Depends: libc6 (>= 2.28), tzdata
-Recommends: git, bubblewrap, nftables, iproute
+Depends: libc6 (>= 2.28), tzdata, ca-certificates
+Recommends: git, bubblewrap, nftables, iproute2
 Suggests: podman, uidmap
 Section: devel
 Priority: optional
