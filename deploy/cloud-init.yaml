@@ -1,6 +1,6 @@
 #cloud-config
 # Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/reference/machines.md explains them.
-packages: [bubblewrap, curl, git, nftables]
+packages: [bubblewrap, ca-certificates, curl, git, nftables, npm]
 write_files:
   - path: /run/stratavore-token
     permissions: "0600"
@@ -10,11 +10,15 @@ write_files:
     content: |
       #!/bin/sh
       set -eu
+      export HOME=/root
       release=REPLACE-WITH-THE-ADDRESS-OF-THE-RELEASE
       nodes=REPLACE-WITH-THE-NODES
       work=$(mktemp -d)
       trap 'rm -rf "$work" /run/stratavore-token' EXIT
       cd "$work"
+      # Before the join, so that a machine without its coding agent never becomes a host. Add the others that you use.
+      npm install --global --prefix /usr/local @anthropic-ai/claude-code
+      /usr/local/bin/claude --version
       curl -fsS --retry 5 -LO "$release/install.sh"
       sh install.sh "$release"
       cp /usr/local/share/stratavore/systemd/*.service /usr/local/share/stratavore/systemd/*.socket /etc/systemd/system/
