@@ -175,7 +175,7 @@ fn parse_key_hash(bytes: &[u8]) -> Option<SpkiHash> {
     <[u8; 32]>::try_from(bytes).ok().map(SpkiHash)
 }
 
-fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, MembershipError> {
+pub(super) fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, MembershipError> {
     let name = || path.display().to_string();
     match std::fs::read(path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
@@ -186,7 +186,7 @@ fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, Mem
     }
 }
 
-fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), MembershipError> {
+pub(super) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), MembershipError> {
     let text = serde_json::to_vec_pretty(value)
         .map_err(|source| MembershipError::Malformed { path: path.display().to_string(), source })?;
     Ok(files::write_private(path, &text)?)

@@ -7,6 +7,7 @@ pub(crate) mod ledger;
 pub(crate) mod lock;
 pub(crate) mod membership;
 pub(crate) mod missing_intents;
+pub(crate) mod other_addresses;
 pub(crate) mod sockets;
 pub(crate) mod watermarks;
 

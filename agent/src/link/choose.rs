@@ -11,6 +11,12 @@ pub(super) fn connection_order(nodes: &[Gateway], try_last: Option<u64>) -> Vec<
     ordered
 }
 
+/// Returns `advertised`, followed by those of `others` that have another address.
+pub(super) fn with_others(advertised: &[Gateway], others: &[Gateway]) -> Vec<Gateway> {
+    let others = others.iter().filter(|other| advertised.iter().all(|node| node.quic != other.quic));
+    advertised.iter().chain(others).cloned().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -147,6 +147,7 @@ pub(super) struct Dialer {
     pub(super) credentials: Arc<Credentials>,
     /// Which node keys this host accepts, and which incarnation it follows.
     pub(super) trust: TrustBundle,
+    pub(super) other_addresses: Vec<Gateway>,
     /// Tracks how long the nodes of the followed incarnation have not answered.
     pub(super) followed: FollowedIncarnation,
     /// Whether to use UDP generic segmentation offload.

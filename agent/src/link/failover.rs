@@ -87,8 +87,13 @@ async fn find_node(
     hello_sent: Arc<AtomicBool>,
 ) -> Result<Box<Welcomed>, Revoked> {
     let mut backoff = Backoff::default();
+    // For a host that reaches the advertised addresses, another address might only lead back to the current node.
+    let is_advertised = dialer.trust.nodes.iter().any(|node| node.id == current_node);
+    let others: &[_] =
+        if is_advertised && cause != FailoverCause::Unresponsive { &[] } else { &dialer.other_addresses };
+    let nodes = choose::with_others(&dialer.trust.nodes, others);
     loop {
-        let mut order = choose::connection_order(&dialer.trust.nodes, Some(current_node));
+        let mut order = choose::connection_order(&nodes, Some(current_node));
         // Redial the current node only if it is unresponsive. With the other causes it has no leader or is stopping, and a new
         // connection would not change that.
         order.retain(|node| cause == FailoverCause::Unresponsive || node.id != current_node);

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::data_dir::DataDir;
-use crate::data_dir::membership::TrustBundle;
+use crate::data_dir::membership::{Gateway, TrustBundle};
 use crate::event_loop::Input;
 use crate::sessions::Sessions;
 use crate::supervisor::{FailoverCause, FailoverRequest};
@@ -59,6 +59,8 @@ pub(crate) struct LinkParts {
     pub(crate) credentials: Arc<Credentials>,
     /// The *trust bundle*: the known nodes and their public keys.
     pub(crate) trust: TrustBundle,
+    /// Where nodes may answer if they do not at the addresses in `trust`.
+    pub(crate) other_addresses: Vec<Gateway>,
     /// Whether to use UDP generic segmentation offload.
     pub(crate) gso: bool,
     pub(crate) routes: Routes,
@@ -152,7 +154,8 @@ impl Link {
                         "no known node accepts host agents; join again with a new token and an empty --data-dir"
                     );
                 }
-                let order = choose::connection_order(&self.parts.trust.nodes, self.last_lost_node);
+                let nodes = choose::with_others(&self.parts.trust.nodes, &self.parts.other_addresses);
+                let order = choose::connection_order(&nodes, self.last_lost_node);
                 // Only a failover needs to know whether a hello was sent, so nothing reads this flag.
                 self.dialer().dial_round(order, &AtomicBool::new(false)).await?.map(Box::new)
             }
@@ -171,6 +174,7 @@ impl Link {
         Dialer {
             credentials: Arc::clone(credentials),
             trust: trust.clone(),
+            other_addresses: self.parts.other_addresses.clone(),
             followed: self.followed.clone(),
             gso: *gso,
             routes: routes.clone(),

@@ -13,8 +13,8 @@ use stratavore_join::{Connect, Connecting, JoinError, Kind};
 use stratavore_proto::v1;
 use stratavore_settings::format_error_chain;
 
-use crate::data_dir::DataDir;
 use crate::data_dir::membership::{Gateway, Membership, TrustBundle};
+use crate::data_dir::{DataDir, other_addresses};
 use crate::link::route::Routes;
 use crate::program::args;
 use crate::program::failure::{Code, Failure};
@@ -215,6 +215,10 @@ fn store_response(
     // With `--again`, the stored list of trusted nodes dates from before the cluster's restore, so it is replaced.
     let reset_trust = || if args.again { TrustBundle::initial(&membership).save(dir) } else { Ok(()) };
     let result = result.and_then(|()| reset_trust().map_err(|error| format_error_chain(&error)));
+    let advertised: Vec<String> = membership.nodes.iter().map(|node| node.quic.clone()).collect();
+    let others = stratavore_join::translated_addresses(&args.server, &advertised);
+    let result =
+        result.and_then(|()| other_addresses::save(dir, &others).map_err(|error| format_error_chain(&error)));
     let result = result.and_then(|()| membership.save(dir).map_err(|error| format_error_chain(&error)));
     result.map_err(|cause| {
         let next_step = "free disk space or fix the permissions, then repeat the command with the same token";

@@ -77,11 +77,19 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig, routes: Routes) -> Re
         );
         TrustBundle::initial(&membership)
     });
+    let other_addresses = crate::data_dir::other_addresses::load(&dir).unwrap_or_else(|error| {
+        warn!(
+            error = format_error_chain(&error),
+            "nodes are dialled only at the addresses that they advertise"
+        );
+        Vec::new()
+    });
     let (event_loop, event_loop_inputs, event_loop_receiver) = EventLoop::new(parts);
     let link = Link::new(link::LinkParts {
         dir: dir.clone(),
         credentials: Arc::new(credentials),
         trust,
+        other_addresses,
         // Whether the UDP socket uses generic segmentation offload.
         gso: config.agent.udp_gso,
         routes,

@@ -10,8 +10,8 @@
 
 use stratavore_certs::Credentials;
 
-use crate::data_dir::LockError;
 use crate::data_dir::membership::{Gateway, JOIN_ADVICE, Membership, TrustBundle};
+use crate::data_dir::{LockError, other_addresses};
 use crate::program::args;
 use crate::program::failure::{Code, Failure};
 use crate::program::join::resolve_data_dir;
@@ -48,15 +48,17 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     Credentials::load(&dir.pki(), "host")
         .and_then(|current| current.with_trusted_ca(current.issuer_der())?.save(&dir.pki(), "host"))
         .map_err(|error| credentials_failure(&error))?;
-    let nodes = (0..)
+    let nodes: Vec<Gateway> = (0..)
         .zip(&args.node)
         .map(|(id, address)| Gateway {
             id,
             quic: stratavore_join::with_default_port(address, DEFAULT_QUIC_PORT),
         })
         .collect();
+    let addresses = nodes.iter().map(|node| node.quic.clone()).collect();
     TrustBundle { nodes, ..TrustBundle::default() }
         .save(&dir)
+        .and_then(|()| other_addresses::save(&dir, &addresses))
         .map_err(|error| Failure::from_error(Code::Generic, &error, "check that the disk has room"))?;
     Ok(format!(
         "host {} will connect to any node of cluster {} at {}\nrun: {}",

@@ -2,6 +2,7 @@
 //! and receives a certificate. Repeating the call with the same key is safe, so callers store the key first and retry a call whose answer
 //! may have been lost.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -227,9 +228,45 @@ pub fn with_default_port(server: &str, port: u16) -> String {
     }
 }
 
+/// Where the nodes may be reached behind address translation: each host of `dialled` that no node advertises, with the ports of
+/// `advertised`. Loopback is left out, because a tunnel forwards only the port that was dialled.
+#[must_use]
+pub fn translated_addresses(dialled: &[String], advertised: &[String]) -> BTreeSet<String> {
+    let advertised: Vec<(&str, &str)> =
+        advertised.iter().filter_map(|address| address.rsplit_once(':')).collect();
+    let mut addresses = BTreeSet::new();
+    for server in dialled {
+        let server = with_default_port(server, PORT);
+        let Some((host, _)) = server.rsplit_once(':') else { continue };
+        let is_loopback = host == "localhost"
+            || server.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+        if !is_loopback && advertised.iter().all(|(known, _)| *known != host) {
+            addresses.extend(advertised.iter().map(|(_, port)| format!("{host}:{port}")));
+        }
+    }
+    addresses
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_that_no_node_advertises_gets_the_nodes_port() {
+        let advertised = ["10.0.0.1:7".to_owned(), "[fd00::1]:7".to_owned()];
+        for (dialled, expected) in [
+            ("198.51.100.1", Some("198.51.100.1:7")),
+            ("farm.example:9", Some("farm.example:7")),
+            ("2001:db8::1", Some("[2001:db8::1]:7")),
+            ("10.0.0.1:9", None),
+            ("fd00::1", None),
+            ("localhost", None),
+            ("[::1]:9", None),
+        ] {
+            let found = translated_addresses(&[dialled.to_owned()], &advertised);
+            assert_eq!(found.first().map(String::as_str), expected, "{dialled}");
+        }
+    }
 
     #[test]
     fn only_a_refusal_is_final() {
