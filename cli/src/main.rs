@@ -13,6 +13,7 @@ mod cmd;
 mod command_line;
 mod complete;
 mod context;
+mod endpoints;
 mod errors;
 mod fd_readiness;
 mod keys;

@@ -64,7 +64,7 @@ pub(crate) async fn create_join_token(
         .and_then(|pin| JoinToken::generate(role, credentials.cluster(), pin))
         .map_err(|error| Failure::new(Exit::Generic, "cannot generate a token").cause(error.to_string()))?;
     let ttl_ms = spec.ttl_ms();
-    let response = app
+    let mut response = app
         .client()?
         .mutate("create a token", spec.request_id, async |channel, request_id| {
             let request = CreateTokenRequest {
@@ -82,6 +82,11 @@ pub(crate) async fn create_join_token(
             client::tokens(channel).create_token(request).await
         })
         .await?;
+    // Nodes dial each other only at the advertised addresses, so one that cannot reach those must not join.
+    if spec.holder_kind != HolderKind::Node {
+        response.join_addresses =
+            crate::endpoints::join_servers(&response.join_addresses, &app.target()?.endpoints);
+    }
     if spec.roles.is_some() && response.token.as_ref().is_none_or(|token| token.roles.is_none()) {
         // The node is too old to know `roles`, so it ignored them and registered a token with all rights. Returning an error
         // discards the token's secret, so nobody can use that token.

@@ -78,7 +78,8 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
             return Err(failure);
         }
     };
-    let context = context_from_response(&response, key)?;
+    let mut context = context_from_response(&response, key)?;
+    context.endpoints = crate::endpoints::after_login(&context, &args.server).await;
     let make_current = true;
     let saved = Contexts::edit(&contexts_path, |contexts| contexts.put(&name, context, make_current));
     saved.map_err(|error| {
