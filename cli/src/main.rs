@@ -25,6 +25,7 @@ mod session;
 mod signals;
 mod suggested_commands;
 mod term;
+mod test_session;
 mod token;
 mod view;
 

@@ -5,6 +5,7 @@ mod bundle;
 mod collect;
 mod isolation;
 mod mask;
+mod sessions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -40,6 +41,9 @@ pub(crate) struct DoctorArgs {
     /// conversations. The default name has the time in it.
     #[arg(long, value_name = "FILE")]
     bundle: Option<Option<PathBuf>>,
+    /// Also run a small sandboxed session on each host. It needs no model, and is deleted afterwards.
+    #[arg(long, conflicts_with = "bundle")]
+    sessions: bool,
 }
 
 /// Runs every check and prints the results. The exit code is 1 if a check fails.
@@ -47,7 +51,10 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Result<ExitCode> {
     if let Some(file) = args.bundle {
         return Box::pin(bundle::run(app, file)).await;
     }
-    let checks = Box::pin(run_checks(app)).await;
+    let mut checks = Box::pin(run_checks(app)).await;
+    if args.sessions {
+        checks.extend(Box::pin(sessions::test_all(app)).await);
+    }
     let failed = checks.iter().any(|check| check.verdict == CheckVerdict::Fail);
     match app.output() {
         Output::Json => json::print(&List::new("CheckList", checks))?,
@@ -189,6 +196,7 @@ async fn check_cluster(app: &App) -> Vec<Check> {
         checks.push(Check::warn("hosts", "no host has joined", "run `stratavore token create --role host`"));
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
+    checks.extend(sessions::check_coding_agents(&status.hosts));
     checks.extend(isolation::checks(&status.hosts));
     if status.quorum {
         checks.extend(check_prices(app).await);

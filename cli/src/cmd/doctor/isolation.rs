@@ -271,7 +271,7 @@ fn group<'a, T: Ord>(hosts: &[&'a Host], finding: impl Fn(&'a Host) -> Option<T>
     groups.into_iter().map(|(found, names)| (found, list(&names))).collect()
 }
 
-fn list(names: &[&str]) -> String {
+pub(super) fn list(names: &[&str]) -> String {
     if names.len() <= NAMES_MAX {
         return names.join(", ");
     }

@@ -1,0 +1,57 @@
+//! Checks that the hosts can run sessions.
+
+use futures::{StreamExt, stream};
+use stratavore_proto::v1::{Host, HostState};
+
+use super::isolation::list;
+use crate::app::App;
+use crate::check::Check;
+use crate::cluster_reads;
+use crate::test_session::{self, Verdict, coding_agents};
+
+const TESTS_AT_ONCE: usize = 8;
+
+fn ready(hosts: &[Host]) -> impl Iterator<Item = &Host> {
+    hosts.iter().filter(|host| host.state() == HostState::Ready)
+}
+
+pub(super) fn check_coding_agents(hosts: &[Host]) -> Option<Check> {
+    let names: Vec<&str> =
+        ready(hosts).filter(|host| coding_agents(host).is_empty()).map(|host| host.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        Check::warn(
+            "coding agents",
+            format!("none is on the host agent's PATH on {}", list(&names)),
+            "install one there, or run `stratavore hosts add HOST --install claude`",
+        )
+    })
+}
+
+/// Runs a test session on each ready host.
+pub(super) async fn test_all(app: &App) -> Vec<Check> {
+    let include_removed = false;
+    let stale = false;
+    let hosts = match cluster_reads::fetch_hosts(app, include_removed, stale).await {
+        Ok(answer) => answer.hosts,
+        Err(failure) => return vec![not_tested(&super::cause_of(&failure))],
+    };
+    if ready(&hosts).next().is_none() {
+        return vec![not_tested("no host is ready")];
+    }
+    test_session::remove_abandoned(app).await;
+    stream::iter(ready(&hosts)).map(|host| test(app, host)).buffered(TESTS_AT_ONCE).collect().await
+}
+
+fn not_tested(cause: &str) -> Check {
+    Check::fail("sessions", format!("not tested: {cause}"), "do what the checks above say")
+}
+
+async fn test(app: &App, host: &Host) -> Check {
+    let name = format!("session on {}", host.name);
+    let tested = Box::pin(test_session::run(app, host)).await;
+    match tested.verdict {
+        Verdict::Works => Check::ok(name, tested.detail),
+        Verdict::NoSandbox | Verdict::NotTested => Check::warn(name, &tested.detail, tested.next()),
+        Verdict::Fails => Check::fail(name, &tested.detail, tested.next()),
+    }
+}
