@@ -1,5 +1,8 @@
-//! `cluster create`, `hosts add` and `cluster upgrade` through a real, private sshd. The machines are directories of users without
+//! The commands that work on machines, through a real, private sshd. The machines are directories of users without
 //! root, with a stand-in for systemd. `make demo-install` has the real one.
+
+mod life_cycle;
+mod tools;
 
 use std::fs;
 use std::net::TcpStream;
@@ -41,7 +44,7 @@ impl Machines {
         script(&root.join("login"), include_str!("ssh_install/login.sh"));
         script(&root.join("bin/systemctl"), include_str!("ssh_install/systemctl.sh"));
         script(&root.join("bin/id"), r#"if [ "$1" = -u ]; then echo 1000; else echo tester; fi"#);
-        for absent in ["sudo", "loginctl", "journalctl", "dpkg-query", "rpm"] {
+        for absent in ["sudo", "loginctl", "journalctl", "dpkg-query", "rpm", "npm"] {
             script(&root.join("bin").join(absent), "exit 1");
         }
         script(&root.join("client/ssh"), &format!(r#"exec /usr/bin/ssh -F {at}/ssh_config "$@""#));
@@ -84,6 +87,17 @@ impl Machines {
                 &format!("{note}\n{first}\nexec {} \"$@\"\n{}", program.display(), "#\n".repeat(500_000)),
             );
         }
+        script(&directory.join(format!("stratavore-{version}/bin/stratavore-setup-host")), "");
+        let units = directory.join(format!("stratavore-{version}/share/stratavore/systemd"));
+        fs::create_dir_all(&units).unwrap();
+        for entry in
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd").read_dir().unwrap().flatten()
+        {
+            let text = fs::read_to_string(entry.path())
+                .unwrap()
+                .replace("Description=", &format!("Description={version} "));
+            fs::write(units.join(entry.file_name()), text).unwrap();
+        }
         let archive = format!("stratavore-{version}-{}-linux.tar.gz", std::env::consts::ARCH);
         shell(
             &directory,
@@ -92,9 +106,14 @@ impl Machines {
         directory
     }
 
-    fn run(&self, mut command: Command) -> Ran {
+    fn run(&self, command: Command) -> Ran {
+        run(&mut self.with_ssh(command))
+    }
+
+    fn with_ssh(&self, mut command: Command) -> Command {
         let path = format!("{}:{}", self.root.join("client").display(), std::env::var("PATH").unwrap());
-        run(command.env("PATH", path).env("STRATAVORE_RELEASE", self.root.join("1.0.0")))
+        command.env("PATH", path).env("STRATAVORE_RELEASE", self.root.join("1.0.0"));
+        command
     }
 
     /// As the admin of the farm's own cluster.
@@ -105,6 +124,19 @@ impl Machines {
     /// With the current context.
     fn bare(&self, arguments: &[&str]) -> Ran {
         self.run(self.farm.bare_command(arguments))
+    }
+
+    fn choose_ports(&self, name: &str) {
+        let ports = Ports::free();
+        let ports = [
+            ("GRPC", ports.grpc),
+            ("QUIC", ports.quic),
+            ("RAFT", ports.raft),
+            ("JOIN", ports.join),
+            ("METRICS", ports.metrics),
+        ];
+        let environment = ports.map(|(name, port)| format!("export STRATAVORE_DAEMON__{name}_PORT={port}\n"));
+        fs::write(self.root.join(name).join("environment"), environment.concat()).unwrap();
     }
 
     fn home(&self, name: &str) -> PathBuf {
@@ -212,22 +244,17 @@ fn bad_arguments_and_a_damaged_release_reach_no_machine() {
 #[test]
 fn a_cluster_is_created_repaired_and_upgraded() {
     let machines = Machines::start(LocalFarm::empty(), &["node", "one", "two"]);
-    let ports = Ports::free();
-    let ports = [
-        ("GRPC", ports.grpc),
-        ("QUIC", ports.quic),
-        ("RAFT", ports.raft),
-        ("JOIN", ports.join),
-        ("METRICS", ports.metrics),
-    ];
-    let environment = ports.map(|(name, port)| format!("export STRATAVORE_DAEMON__{name}_PORT={port}\n"));
-    fs::write(machines.root.join("node/environment"), environment.concat()).unwrap();
+    machines.choose_ports("node");
     let create = ["cluster", "create", "node", "--advertise", "node=127.0.0.1", "-o", "json"];
     assert_eq!(
         results(&machines.bare(&create).ok().says(&["logged in", "enable-linger"])),
         ["node installed"]
     );
     assert_eq!(results(&machines.bare(&create).ok()), ["node unchanged"]);
+    machines
+        .bare(&["cluster", "create", "node", "--advertise", "node=127.0.0.2"])
+        .exits(5)
+        .says(&["cannot advertise"]);
     let add = ["hosts", "add", "one", "two", "-o", "json"];
     assert_eq!(results(&machines.bare(&add).ok()), ["one installed", "two installed"]);
     fs::remove_file(machines.home("two").join(AGENT)).unwrap();
@@ -247,6 +274,11 @@ fn a_cluster_is_created_repaired_and_upgraded() {
     let (release, agent) = (machines.release("1.0.2", ""), machines.read("one", "stratavore-agent.pid"));
     let ran = upgrade(&release).ok().says(&["backup: ", "cluster finalize"]);
     assert_eq!(results(&ran), ["node upgraded", "one upgraded", "two upgraded"]);
+    assert!(
+        machines.read("one", "it's home/.config/systemd/user/stratavore-agent.service").contains("=1.0.2 ")
+    );
+    assert_eq!(shell(&machines.root, "find . -name '*.stratavore-old' -o -name '*.unconfirmed'"), "");
+    assert_eq!(machines.farm.path("home/.config/stratavore/backups").read_dir().unwrap().count(), 1);
     assert_ne!(machines.read("one", "stratavore-agent.pid"), agent);
     assert_eq!(results(&upgrade(&release).ok()), ["node unchanged", "one unchanged", "two unchanged"]);
 

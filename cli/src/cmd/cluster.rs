@@ -21,6 +21,8 @@ use crate::client;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::machines::create::{self, CreateArgs};
+use crate::machines::restore::{self, RestoreArgs};
+use crate::machines::uninstall::{self, UninstallArgs};
 use crate::machines::upgrade::{Upgrade, UpgradeArgs};
 use crate::view;
 use crate::view::cluster::ClusterOutcome;
@@ -51,6 +53,12 @@ pub(crate) enum ClusterCommand {
     /// Upgrade all machines over ssh: take a backup, then one node at a time, then the hosts.
     #[command(after_help = "Example:\n  stratavore cluster upgrade --release ./release")]
     Upgrade(UpgradeArgs),
+    /// Restore a backup on a machine over ssh, and log in to it.
+    #[command(after_help = "Example:\n  stratavore cluster restore node-4 --from farm.backup")]
+    Restore(Box<RestoreArgs>),
+    /// Remove the services and programs from machines over ssh.
+    #[command(after_help = "Example:\n  stratavore cluster uninstall big-1 --delete-data")]
+    Uninstall(UninstallArgs),
     /// Remove a node permanently and revoke its credentials; a non-voting node, if any, takes over its vote.
     #[command(after_help = "Example:\n  stratavore cluster remove 3")]
     Remove {
@@ -153,6 +161,8 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
         }
         ClusterCommand::Create(args) => return Box::pin(create::run(app, args)).await,
         ClusterCommand::Upgrade(args) => return Box::pin(upgrade(app, args)).await,
+        ClusterCommand::Restore(args) => return Box::pin(restore::run(app, *args)).await,
+        ClusterCommand::Uninstall(args) => return Box::pin(uninstall::run(app, args)).await,
         ClusterCommand::Status(args) => {
             view::cluster::print_nodes(app.output(), &status::fetch(app, args.stale).await?)?;
             return OK;
@@ -184,9 +194,10 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
 
 async fn upgrade(app: &App, args: UpgradeArgs) -> Result<ExitCode> {
     let mut upgrade = Box::pin(Upgrade::prepare(app, &args)).await?;
-    if let Some(file) = upgrade.backup_file(app, &args)? {
+    if let Some(backup) = upgrade.backup(app, &args)? {
+        let file = backup.file();
         snapshot::save(app, &file, Extent::StateOnly).await?;
-        view::print_message(&format!("backup: {}; it contains the cluster's private CA key", file.display()));
+        backup.finish()?;
     }
     let is_complete = Box::pin(upgrade.carry_out(app)).await;
     let printed = upgrade.print(app);

@@ -11,7 +11,8 @@ use super::machine::{self, Machine};
 use super::plan::{self, Entry};
 use super::release::Release;
 use super::report::{self, Outcome};
-use super::{PARALLEL, ReleaseArg, Role, address};
+use super::tools::InstallArg;
+use super::{PARALLEL, ReleaseArg, Role, address, readiness};
 use crate::app::App;
 use crate::args::value;
 use crate::errors::{Failure, Result};
@@ -23,6 +24,8 @@ pub(crate) struct AddArgs {
     machines: Vec<Destination>,
     #[command(flatten)]
     source: ReleaseArg,
+    #[command(flatten)]
+    tools: InstallArg,
     /// A label for the hosts that join.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value)]
     labels: Vec<(String, String)>,
@@ -42,7 +45,9 @@ pub(crate) async fn run(app: &App, args: AddArgs) -> Result<ExitCode> {
     let release = Release::open(&args.source).await?;
     let (name, labels) = (args.name.as_deref(), &args.labels[..]);
     let joining = Joining { status: &status, release: &release, name, labels };
-    report::print(app.output(), &joining.add_all(app, &destinations).await)
+    let mut outcomes = joining.add_all(app, &destinations).await;
+    Box::pin(readiness::complete(app, &args.tools, &mut outcomes)).await?;
+    report::print(app.output(), &outcomes)
 }
 
 /// What all machines of one command have in common.

@@ -30,6 +30,14 @@ pub(super) fn to_advertise(facts: &Facts, ssh_host: &str, resolved_here: &[IpAdd
     })
 }
 
+/// `ssh_host`, if it is none of the machine's own addresses: something on the way translates it.
+pub(super) fn translated<'a>(facts: &Facts, ssh_host: &'a str, resolved_here: &[IpAddr]) -> Option<&'a str> {
+    let is_foreign = |address: &IpAddr| {
+        is_shared(address) && facts.reached_at != Some(*address) && !facts.addresses.contains(address)
+    };
+    resolved_here.iter().any(is_foreign).then_some(ssh_host)
+}
+
 fn is_shared(address: &IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),

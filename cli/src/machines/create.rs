@@ -8,25 +8,19 @@ use clap::Args;
 use futures::future::join_all;
 use stratavore_cli::destination::{self, Destination};
 use stratavore_proto::v1::GetStatusResponse;
-use stratavore_settings::context::{Context, ContextError, Contexts};
-use stratavore_settings::format_error_chain;
 
 use super::add::Joining;
 use super::known::{FOUNDING, Known, Machines};
+use super::login::{self, load_contexts, log_in, parse_context_name, refuse_taken_name};
 use super::machine::{self, Applied, Machine};
 use super::plan::{self, Entry};
 use super::release::Release;
 use super::report::{self, Outcome};
-use super::{ReleaseArg, Role, ssh};
+use super::tools::InstallArg;
+use super::{ReleaseArg, Role, advertise, readiness};
 use crate::app::App;
-use crate::context::contexts_file;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Failure, Result};
 use crate::view;
-
-const ADMIN: &str = include_str!("scripts/admin.sh");
-
-/// How much of the cluster's id names its context, as after `login`.
-const NAME_CHARS: usize = 8;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CreateArgs {
@@ -38,7 +32,9 @@ pub(crate) struct CreateArgs {
     hosts: Vec<Destination>,
     #[command(flatten)]
     source: ReleaseArg,
-    /// The address at which nodes, hosts and people reach a machine; by default the one at which ssh reaches it.
+    #[command(flatten)]
+    tools: InstallArg,
+    /// The address at which the other nodes reach a machine; by default its own, or its public one if they reach only that.
     #[arg(long, value_name = "HOST=ADDRESS", value_parser = parse_advertise)]
     advertise: Vec<(String, String)>,
     /// Name of the context to write; by default the first 8 digits of the cluster's id.
@@ -46,26 +42,17 @@ pub(crate) struct CreateArgs {
     name: Option<String>,
 }
 
+impl CreateArgs {
+    fn address_of(&self, machine: &Machine) -> Option<&str> {
+        let given = self.advertise.iter().rfind(|(host, _)| is_meant(host, &machine.destination));
+        given.map(|(_, address)| address.as_str())
+    }
+}
+
 fn parse_advertise(text: &str) -> std::result::Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(host, address)| !host.is_empty() && !address.is_empty());
     let (host, address) = parts.ok_or("write HOST=ADDRESS")?;
     Ok((host.to_owned(), address.to_owned()))
-}
-
-/// A name that the contexts would refuse has to be refused before anything is installed.
-fn parse_context_name(text: &str) -> std::result::Result<String, String> {
-    let empty = String::new;
-    let context = Context {
-        cluster_id: empty(),
-        user: empty(),
-        endpoints: Vec::new(),
-        ca: empty(),
-        certificate: empty(),
-        key: empty(),
-    };
-    let make_current = false;
-    Contexts::default().put(text, context, make_current).map_err(|error| error.to_string())?;
-    Ok(text.to_owned())
 }
 
 fn is_meant(host: &str, destination: &Destination) -> bool {
@@ -100,7 +87,11 @@ pub(crate) async fn run(app: &App, args: CreateArgs) -> Result<ExitCode> {
         load_contexts(app)?.contexts.into_values().map(|context| context.cluster_id).collect();
     let existing = existing_cluster(&named, &found, &known.load(), &logins);
     refuse_taken_name(app, args.name.as_deref(), existing.as_deref())?;
-    let creation = Creation { args: &args, release: &release };
+    for machine in machines.iter().filter(|_| existing.is_some()) {
+        args.address_of(machine).map_or(Ok(()), |given| advertise::check_unchanged(machine, given))?;
+    }
+    let nodes = machines.iter().map(|machine| machine.destination.clone()).collect();
+    let creation = Creation { args: &args, release: &release, nodes };
     let hosts = destination::distinct(&args.hosts);
     let not_begun =
         || hosts.iter().map(|host| Outcome::new(host.as_str(), Role::Host, "", "not begun", Vec::new()));
@@ -111,7 +102,7 @@ pub(crate) async fn run(app: &App, args: CreateArgs) -> Result<ExitCode> {
     };
     known.edit(FOUNDING, |founding| founding.created_with.clear());
     known.edit(&cluster, |known| known.created_with = named.iter().map(ToString::to_string).collect());
-    let context = Box::pin(log_in(app, &args, &cluster, first.as_ref().map(|(machine, _)| machine))).await?;
+    let context = Box::pin(log_in(app, args.name.as_ref(), &cluster, first.as_ref())).await?;
     let app = &App::new(app.globals.with_context(&context));
     // The other members of an earlier run may be needed for a quorum, so they are repaired before anything is waited for.
     let (members, others): (Vec<Machine>, Vec<Machine>) = machines.into_iter().partition(|machine| {
@@ -127,9 +118,12 @@ pub(crate) async fn run(app: &App, args: CreateArgs) -> Result<ExitCode> {
     let status = machine::status(app).await;
     outcomes.extend(join_all(others.iter().map(|machine| creation.join(app, machine, &status))).await);
     if let Ok(status) = &status {
-        Box::pin(conclude(app, &context, &cluster)).await?;
+        Box::pin(conclude(app, &context, &cluster, &outcomes)).await?;
+        // The hosts are given the addresses that were just stored.
+        let app = &App::new(app.globals.clone());
         let joining = Joining { status, release: &release, name: None, labels: &[] };
         outcomes.extend(joining.add_all(app, &hosts).await);
+        Box::pin(readiness::complete(app, &args.tools, &mut outcomes)).await?;
         if hosts.is_empty() && status.hosts.is_empty() {
             view::print_message("next: stratavore hosts add HOST");
         }
@@ -174,6 +168,8 @@ fn outcome(machine: &Machine, result: Result<Outcome>) -> Outcome {
 struct Creation<'a> {
     args: &'a CreateArgs,
     release: &'a Release,
+    /// All machines that are, or are to become, nodes.
+    nodes: Vec<Destination>,
 }
 
 impl Creation<'_> {
@@ -222,6 +218,7 @@ impl Creation<'_> {
         // Any cluster that it belongs to is another one.
         plan::check_membership(&machine.facts, Role::Node, "", &[])?;
         let advertise = self.address(machine).await?;
+        advertise::check_reachable(machine, &advertise).await?;
         // If the answer is lost, the next run has to recognise the cluster as the person's own.
         Known::of(app)?.edit(FOUNDING, |founding| founding.created_with = vec![machine.name().to_owned()]);
         machine.install(app, self.release, Role::Node, Entry::Found { advertise }).await
@@ -247,74 +244,12 @@ impl Creation<'_> {
     }
 
     async fn address(&self, machine: &Machine) -> Result<String> {
-        let address = match self.args.advertise.iter().rfind(|(host, _)| is_meant(host, &machine.destination))
-        {
-            Some((_, address)) => address.clone(),
-            None => machine.address_to_advertise().await?,
-        };
-        report::progress(machine.name(), &format!("others will reach it at {address}"));
-        Ok(address)
+        advertise::choose(machine, self.args.address_of(machine), &self.nodes).await
     }
-}
-
-fn context_failure(error: &ContextError) -> Failure {
-    Failure::new(Exit::Generic, "cannot use the contexts file")
-        .cause(format_error_chain(error))
-        .advise("remove the cause, and run this command again")
-}
-
-fn load_contexts(app: &App) -> Result<Contexts> {
-    Contexts::load(&contexts_file(&app.globals)?).map_err(|error| context_failure(&error))
-}
-
-fn refuse_taken_name(app: &App, name: Option<&str>, cluster: Option<&str>) -> Result<()> {
-    let contexts = load_contexts(app)?;
-    match name.and_then(|name| contexts.contexts.get_key_value(name)) {
-        Some((name, context)) if Some(context.cluster_id.as_str()) != cluster => {
-            Err(Failure::new(Exit::Conflict, format!("context {name} already exists"))
-                .cause(format!("it is a login to cluster {}; nothing was installed", context.cluster_id))
-                .advise("give another --name"))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Makes a context of the cluster the current one, and returns its name. If there is none, the admin's is fetched from `node`.
-async fn log_in(app: &App, args: &CreateArgs, cluster: &str, node: Option<&Machine>) -> Result<String> {
-    let saved = load_contexts(app)?;
-    let logins = saved.contexts.iter().filter(|(_, context)| context.cluster_id == cluster);
-    let preferred =
-        |name: &String| (args.name.as_ref() == Some(name), saved.current_context.as_ref() == Some(name));
-    let (name, context) = match (logins.max_by_key(|(name, _)| preferred(name)), node) {
-        (Some((name, context)), _) => (name.clone(), context.clone()),
-        (None, Some(node)) => (cluster.chars().take(NAME_CHARS).collect(), fetch_admin(node).await?),
-        (None, None) => {
-            return Err(Failure::new(Exit::Generic, format!("cannot log in to cluster {cluster}"))
-                .cause("its first node has failed, and there is no context for it")
-                .advise("mend that machine, and run this command again"));
-        }
-    };
-    let (name, make_current) = (args.name.clone().unwrap_or(name), true);
-    Contexts::edit(&contexts_file(&app.globals)?, |contexts| contexts.put(&name, context, make_current))
-        .map_err(|error| context_failure(&error))?;
-    Ok(name)
-}
-
-async fn fetch_admin(node: &Machine) -> Result<Context> {
-    let data = node.facts.data_directory(Role::Node);
-    let script = ssh::assignments(&[("data", data.as_str())]) + ADMIN;
-    let reply = ssh::ask(&node.destination, node.facts.needs_sudo(Role::Node), &script).await?;
-    // The parser's message could quote the private key.
-    let contexts = serde_saphyr::from_str::<Contexts>(&(reply.all("line").join("\n") + "\n")).ok();
-    contexts.and_then(|contexts| contexts.contexts.into_values().next()).ok_or_else(|| {
-        Failure::new(Exit::Generic, "cannot log in to the cluster")
-            .cause(format!("{data}/admin.yaml on {} is damaged", node.name()))
-            .advise("run `stratavore login` with an admin's token")
-    })
 }
 
 /// Waits for the nodes' votes, and stores their addresses in the context.
-async fn conclude(app: &App, context: &str, cluster: &str) -> Result<()> {
+async fn conclude(app: &App, context: &str, cluster: &str, outcomes: &[Outcome]) -> Result<()> {
     let have_votes = |status: &GetStatusResponse| {
         let reachable = status.nodes.iter().filter(|node| node.reachable).count();
         let voters = status.nodes.iter().filter(|node| node.voter).count();
@@ -329,17 +264,8 @@ async fn conclude(app: &App, context: &str, cluster: &str) -> Result<()> {
         view::print_message(&lack);
     }
     let nodes = machine::status(app).await?.nodes;
-    let store = |contexts: &mut Contexts| {
-        if let Some(saved) = contexts.contexts.get_mut(context) {
-            for node in &nodes {
-                if !saved.endpoints.contains(&node.address) {
-                    saved.endpoints.push(node.address.clone());
-                }
-            }
-        }
-        Ok(())
-    };
-    Contexts::edit(&contexts_file(&app.globals)?, store).map_err(|error| context_failure(&error))?;
+    let machines: Vec<_> = outcomes.iter().filter_map(|outcome| outcome.ready(Role::Node)).collect();
+    login::store_endpoints(app, &nodes, &machines).await?;
     if nodes.len().is_multiple_of(2) {
         view::print_message("the number of nodes is even, so one has no vote until another joins");
     }

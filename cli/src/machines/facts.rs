@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
-use super::ssh::Reply;
+use super::ssh::{Reply, assignments};
 use super::{Role, Scope};
 
 /// The name of the command line's program, which every machine gets too: runners call it.
@@ -47,10 +47,19 @@ impl Member {
     }
 }
 
+/// The `HOST:PORT` of the API that a `node.json` advertises.
+pub(super) fn parse_endpoint(json: &str) -> Option<String> {
+    let file: serde_json::Value = serde_json::from_str(json).ok()?;
+    let port = u16::try_from(file["ports"]["grpc"].as_u64()?).ok()?;
+    Some(stratavore_join::with_default_port(file["advertise"].as_str()?, port))
+}
+
 /// What there is of one role in one scope.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Service {
     pub(super) member: Option<Member>,
+    /// What a node advertises.
+    pub(super) endpoint: Option<String>,
     /// It has a data directory that this user may not read.
     pub(super) is_locked: bool,
     /// The version and checksum with which these commands last started it, or an empty text.
@@ -66,9 +75,6 @@ pub(super) struct Installation {
     pub(super) checksums: BTreeMap<&'static str, String>,
     pub(super) node: Service,
     pub(super) host: Service,
-    /// What `git --version` prints for a service.
-    pub(super) git: String,
-    pub(super) has_claude: bool,
 }
 
 impl Installation {
@@ -77,6 +83,7 @@ impl Installation {
         let of = |program: &str, name: &str| key(&format!("{program}.{name}"));
         let service = |role: Role| Service {
             member: Member::parse(reply.get(&of(role.program(), "member"))),
+            endpoint: parse_endpoint(reply.get(&of(role.program(), "member"))),
             is_locked: reply.has(&of(role.program(), "locked")),
             record: reply.get(&of(role.program(), "record")).to_owned(),
         };
@@ -89,8 +96,6 @@ impl Installation {
             checksums: checksums.collect(),
             node: service(Role::Node),
             host: service(Role::Host),
-            git: reply.get(&key("git")).to_owned(),
-            has_claude: reply.has(&key("claude")),
         }
     }
 
@@ -112,7 +117,8 @@ pub(super) struct Facts {
     pub(super) home: String,
     pub(super) rights: Rights,
     pub(super) has_systemd: bool,
-    pub(super) has_tzdata: bool,
+    /// Its settings may give a node another port than the default.
+    pub(super) sets_port: bool,
     pub(super) package: Option<Package>,
     /// The machine's end of the ssh connection.
     pub(super) reached_at: Option<IpAddr>,
@@ -140,7 +146,7 @@ impl Facts {
                 _ => Rights::User,
             },
             has_systemd: reply.has("systemd"),
-            has_tzdata: reply.has("tzdata"),
+            sets_port: reply.has("sets_port"),
             package: match reply.get("package") {
                 "deb" => Some(Package::Deb),
                 "rpm" => Some(Package::Rpm),
@@ -182,6 +188,30 @@ impl Facts {
 
     pub(super) fn needs_sudo(&self, role: Role) -> bool {
         self.scope(role) == Scope::System && self.rights == Rights::Sudo
+    }
+
+    /// The variables that tell a script where a role is installed.
+    pub(super) fn variables(&self, role: Role) -> String {
+        let scope = self.scope(role);
+        let under = |system: &str, user: &str| match scope {
+            Scope::System => system.to_owned(),
+            Scope::User => format!("{}/{user}", self.home),
+        };
+        let package = match self.package_of(role) {
+            Some(Package::Deb) => "deb",
+            Some(Package::Rpm) => "rpm",
+            None => "",
+        };
+        assignments(&[
+            ("scope", scope.word()),
+            ("program", role.program()),
+            ("account", role.account()),
+            ("package", package),
+            ("bin", &self.installation(scope).bin),
+            ("data", &self.data_directory(role)),
+            ("records", &under("/usr/local/share/stratavore", ".local/share/stratavore")),
+            ("settings", &under("/etc/stratavore", ".config/stratavore")),
+        ])
     }
 
     pub(super) fn data_directory(&self, role: Role) -> String {

@@ -1,4 +1,4 @@
-//! The steps that the three commands take with one machine: ask for its facts, carry out a plan, and wait for the cluster to see it.
+//! The steps that the commands take with one machine: ask for its facts, carry out a plan, and wait for the cluster to see it.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,12 +8,12 @@ use stratavore_cli::destination::Destination;
 use stratavore_proto::v1::{GetStatusResponse, HostState};
 use tokio::time::Instant;
 
-use super::facts::{Facts, Member};
+use super::facts::{Facts, Member, parse_endpoint};
 use super::known::Known;
 use super::plan::{self, Entry, Plan};
 use super::release::Release;
 use super::report::{self, Outcome};
-use super::{Role, address, ssh};
+use super::{Role, Scope, address, ssh};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::token::{HolderKind, TokenSpec, create_join_token};
@@ -38,6 +38,8 @@ pub(super) struct Machine {
 #[derive(Debug)]
 pub(super) struct Applied {
     pub(super) member: Member,
+    /// What a node advertises.
+    pub(super) endpoint: Option<String>,
     /// What the installed program calls itself. A release may be numbered differently.
     version: String,
     result: &'static str,
@@ -58,10 +60,32 @@ impl Machine {
         self.destination.as_str()
     }
 
-    pub(super) async fn address_to_advertise(&self) -> Result<String> {
+    async fn resolve_here(&self) -> Vec<IpAddr> {
         let found = tokio::net::lookup_host((self.ssh_host.as_str(), 0)).await;
-        let resolved: Vec<IpAddr> = found.into_iter().flatten().map(|address| address.ip()).collect();
-        address::to_advertise(&self.facts, &self.ssh_host, &resolved)
+        found.into_iter().flatten().map(|address| address.ip()).collect()
+    }
+
+    pub(super) async fn own_address(&self) -> Result<String> {
+        address::to_advertise(&self.facts, &self.ssh_host, &self.resolve_here().await)
+    }
+
+    /// The address that ssh dials, if that is translated on the way.
+    pub(super) async fn public_address(&self) -> Option<&str> {
+        address::translated(&self.facts, &self.ssh_host, &self.resolve_here().await)
+    }
+
+    /// Where the person might reach this machine's node, beginning with the `HOST:PORT` that it advertises.
+    pub(super) async fn endpoints(&self, advertised: &str) -> Vec<String> {
+        let mut endpoints = vec![advertised.to_owned()];
+        let public = Vec::from_iter(self.public_address().await.map(str::to_owned));
+        endpoints.extend(stratavore_join::translated_addresses(&public, &endpoints));
+        endpoints
+    }
+
+    /// Runs a script that needs no input, with the rights and the variables of a role.
+    pub(super) async fn ask(&self, role: Role, script: &str) -> Result<ssh::Reply> {
+        let script = self.facts.variables(role) + script;
+        Box::pin(ssh::ask(&self.destination, self.facts.needs_sudo(role), &script)).await
     }
 
     /// Installs or repairs a role. `app` is asked for a token if `entry` needs one.
@@ -86,7 +110,8 @@ impl Machine {
             let megabytes = plan.bytes().div_ceil(1_000_000);
             report::progress(self.name(), &format!("copying the programs ({megabytes} MB)"));
         }
-        let files: Vec<PathBuf> = plan.files.iter().map(|file| file.path.clone()).collect();
+        let files: Vec<PathBuf> =
+            plan.files.iter().chain(plan.entry.inputs()).map(|file| file.path.clone()).collect();
         let (script, with_sudo) = (plan.script(&self.facts), self.facts.needs_sudo(role));
         let last_lines = Box::pin(self.servers_and_token(app, plan));
         let reply = Box::pin(ssh::run(&self.destination, with_sudo, &script, &files, last_lines)).await?;
@@ -96,7 +121,10 @@ impl Machine {
                 .advise(format!("run there: {}", self.facts.scope(role).journal(role)))
         })?;
         known.remember(role, &member, &self.destination);
-        let mut notes = plan::notes(&self.facts, role);
+        let mut notes = Vec::new();
+        if self.facts.scope(role) == Scope::User {
+            notes.push(format!("it runs as a service of the user {}", self.facts.login));
+        }
         notes.extend(reply.all("note").into_iter().map(str::to_owned));
         if reply.has("no_linger") {
             let login = &self.facts.login;
@@ -108,10 +136,11 @@ impl Machine {
             Entry::Stay if plan.restarts => "upgraded",
             Entry::Stay if reply.has("changed") => "repaired",
             Entry::Stay => "unchanged",
+            Entry::Restore { .. } => "restored",
             Entry::Found { .. } | Entry::Node { .. } | Entry::Host { .. } => "installed",
         };
         let version = reply.get("version").split(' ').nth(1).unwrap_or_default().to_owned();
-        Ok(Applied { member, version, result, notes })
+        Ok(Applied { member, endpoint: parse_endpoint(reply.get("member")), version, result, notes })
     }
 
     /// The last lines of the script's input.
@@ -119,7 +148,7 @@ impl Machine {
         let (holder_kind, labels) = match &plan.entry {
             Entry::Node { .. } => (HolderKind::Node, Vec::new()),
             Entry::Host { labels, .. } => (HolderKind::Host, labels.clone()),
-            Entry::Found { .. } | Entry::Stay => return Ok(String::new()),
+            Entry::Found { .. } | Entry::Restore { .. } | Entry::Stay => return Ok(String::new()),
         };
         let spec = TokenSpec { holder_kind, roles: None, ttl: None, uses: None, labels, request_id: None };
         let (token, answer) = create_join_token(app, spec).await?;
@@ -129,7 +158,7 @@ impl Machine {
 
     /// Waits until the cluster sees the member at work.
     pub(super) async fn await_ready(&self, app: &App, role: Role, applied: Applied) -> Result<Outcome> {
-        let Applied { member, version, result, notes } = applied;
+        let Applied { member, version, result, notes, .. } = applied;
         // Only a restart makes sure that the program on the disk is the one that runs.
         let version = (result == "upgraded").then_some(version.as_str());
         let mut reached_index = None;
@@ -143,7 +172,7 @@ impl Machine {
         match await_status(app, is_ready).await {
             Ok(name) => {
                 report::progress(self.name(), &format!("{} {name} is ready", role.word()));
-                Ok(Outcome::new(self.name(), role, &name, result, notes))
+                Ok(Outcome::new(self.name(), role, &name, result, notes).on(self))
             }
             Err(cause) => {
                 notes.iter().for_each(|note| report::progress(self.name(), note));

@@ -1,24 +1,31 @@
-//! Installs and upgrades machines over the person's own `ssh`: `cluster create`, `hosts add` and `cluster upgrade`.
+//! Works on machines over the person's own `ssh`: `hosts add`, and `cluster create`, `upgrade`, `restore` and `uninstall`.
 //!
 //! Each machine is first asked for its [`facts`]. From these, [`plan`] decides without any I/O what is to be done. One more
 //! connection then carries the plan out with `scripts/install.sh`, which either finishes or rolls back.
 
 pub(crate) mod add;
 mod address;
+mod advertise;
 pub(crate) mod create;
 mod facts;
 mod known;
+mod login;
 mod machine;
 mod plan;
+mod readiness;
 mod release;
 mod report;
+pub(crate) mod restore;
 mod ssh;
 #[cfg(test)]
 mod tests;
+mod tools;
+pub(crate) mod uninstall;
 mod units;
 pub(crate) mod upgrade;
+pub(crate) mod upgrade_backup;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::args::value;
 
@@ -33,7 +40,7 @@ pub(crate) struct ReleaseArg {
 }
 
 /// What a machine is to the cluster. One machine can be both.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Role {
     Node,
     Host,
@@ -44,6 +51,14 @@ impl Role {
         match self {
             Self::Node => "node",
             Self::Host => "host",
+        }
+    }
+
+    /// The user of the system's service.
+    fn account(self) -> &'static str {
+        match self {
+            Self::Node => "stratavore-node",
+            Self::Host => "stratavore-agent",
         }
     }
 

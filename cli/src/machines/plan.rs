@@ -3,22 +3,28 @@
 use std::path::PathBuf;
 
 use stratavore_adapter::shell::quote;
+use stratavore_cli::destination::without_port;
+use stratavore_join::with_default_port;
 
-use super::facts::{CLI, Facts, Package, Rights};
+use super::facts::{CLI, Facts, Rights};
 use super::ssh::assignments;
-use super::{Role, Scope, units};
+use super::units::{self, Units};
+use super::{Role, Scope};
 use crate::errors::{Exit, Failure, Result};
 
-const INSTALL: &str = include_str!("scripts/install.sh");
-const ISOLATION: &str = include_str!("scripts/isolation.sh");
+const INSTALL: &str = concat!(
+    include_str!("scripts/packages.sh"),
+    include_str!("scripts/isolation.sh"),
+    include_str!("scripts/undo.sh"),
+    include_str!("scripts/node.sh"),
+    include_str!("scripts/install.sh")
+);
 
 /// Room that has to remain beside the programs.
 const SPARE_KIB: u64 = 16 * 1024;
 
 /// How many times its own size a package takes, together with what is unpacked from it.
 const PACKAGE_GROWTH: u64 = 5;
-
-const GIT_MIN: [u32; 2] = [2, 39];
 
 /// A file on this machine that can be sent to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,13 +43,16 @@ pub(super) struct Offer {
     pub(super) main: Payload,
     /// The command line, unless it is in the package.
     pub(super) cli: Option<Payload>,
+    /// `None` if they are in the package.
+    pub(super) units: Option<Units>,
     /// The person has named the release, and so may mean an older one.
     pub(super) is_named: bool,
 }
 
 impl Offer {
-    fn record(&self) -> String {
-        format!("{} {}", self.version, self.main.checksum)
+    fn record(&self, role: Role) -> String {
+        let units = self.units.as_ref().map(|units| format!(" {}", units.checksum(role)));
+        format!("{} {}{}", self.version, self.main.checksum, units.unwrap_or_default())
     }
 }
 
@@ -60,14 +69,50 @@ pub(super) enum Entry {
         name: String,
         labels: Vec<(String, String)>,
     },
+    Restore {
+        advertise: String,
+        /// Of `stratavored restore`, which runs in the directory that has `inputs`.
+        options: Vec<String>,
+        inputs: Vec<Payload>,
+    },
     /// It is a member already.
     Stay,
+}
+
+impl Entry {
+    /// The files that are sent after the programs.
+    pub(super) fn inputs(&self) -> &[Payload] {
+        if let Self::Restore { inputs, .. } = self { inputs } else { &[] }
+    }
+
+    fn advertised_host(&self) -> Option<String> {
+        match self {
+            Self::Found { advertise } | Self::Node { advertise } | Self::Restore { advertise, .. } => {
+                Some(without_port(&with_default_port(advertise, 0)).to_owned())
+            }
+            Self::Host { .. } | Self::Stay => None,
+        }
+    }
+
+    /// The program's command, and its options.
+    fn command(&self) -> (&'static str, Vec<String>) {
+        match self {
+            Self::Found { advertise } => ("init", vec![format!("--advertise={advertise}")]),
+            Self::Node { advertise } => ("join", vec![format!("--advertise={advertise}")]),
+            Self::Host { name, .. } => ("join", vec![format!("--name={name}")]),
+            Self::Restore { advertise, options, .. } => {
+                ("restore", options.iter().cloned().chain([format!("--advertise={advertise}")]).collect())
+            }
+            Self::Stay => ("", Vec::new()),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) role: Role,
     pub(super) files: Vec<Payload>,
+    units: Units,
     pub(super) entry: Entry,
     /// Restart the service even if it runs.
     pub(super) restarts: bool,
@@ -108,9 +153,8 @@ fn needs_root(facts: &Facts, why: &str) -> Failure {
 pub(super) fn check_membership(facts: &Facts, role: Role, cluster: &str, members: &[String]) -> Result<()> {
     let start_anew = |role: Role| {
         format!(
-            "to give that up, stop {} there, delete {}, and run this command again",
-            role.program(),
-            facts.data_directory(role)
+            "to give that up, run `stratavore cluster uninstall MACHINE --role {} --delete-data`, and then this command again",
+            role.word()
         )
     };
     for held in [Role::Node, Role::Host] {
@@ -153,7 +197,8 @@ pub(super) fn check_replaceable(facts: &Facts, role: Role) -> Result<()> {
 
 /// Plans a first installation, or the repair of one.
 pub(super) fn install(facts: &Facts, role: Role, entry: Entry, offer: Option<&Offer>) -> Plan {
-    let mut plan = Plan { role, files: Vec::new(), entry, restarts: false, record: String::new() };
+    let units = offer.and_then(|offer| offer.units.clone()).unwrap_or_else(Units::built_in);
+    let mut plan = Plan { role, files: Vec::new(), units, entry, restarts: false, record: String::new() };
     let Some(offer) = offer else { return plan };
     let present = &facts.installation(facts.scope(role)).checksums;
     let is_new = facts.member(role).is_none();
@@ -166,7 +211,7 @@ pub(super) fn install(facts: &Facts, role: Role, entry: Entry, offer: Option<&Of
     }
     // A member's service may still run an earlier program, which the next upgrade has to notice.
     if is_new {
-        plan.record = offer.record();
+        plan.record = offer.record(role);
     }
     plan.files.extend(offer.cli.iter().filter(|cli| is_wanted(cli, is_unused)).cloned());
     plan
@@ -175,7 +220,7 @@ pub(super) fn install(facts: &Facts, role: Role, entry: Entry, offer: Option<&Of
 /// Plans an upgrade. `None` means that the service runs this release already.
 pub(super) fn upgrade(facts: &Facts, role: Role, offer: &Offer) -> Result<Option<Plan>> {
     let installation = facts.installation(facts.scope(role));
-    let (recorded, record) = (&installation.service(role).record, offer.record());
+    let (recorded, record) = (&installation.service(role).record, offer.record(role));
     let version = recorded.split(' ').next().unwrap_or_default();
     if !offer.is_named && numbers(version) > numbers(&offer.version) {
         return Err(Failure::new(Exit::Conflict, format!("it has the newer release {version}"))
@@ -192,40 +237,12 @@ pub(super) fn upgrade(facts: &Facts, role: Role, offer: &Offer) -> Result<Option
         std::iter::once(&offer.main).chain(&offer.cli).filter(differs).cloned().collect()
     };
     let is_current = files.is_empty() && *recorded == record;
-    Ok((!is_current).then_some(Plan { role, files, entry: Entry::Stay, restarts: true, record }))
+    let units = offer.units.clone().unwrap_or_else(Units::built_in);
+    Ok((!is_current).then_some(Plan { role, files, units, entry: Entry::Stay, restarts: true, record }))
 }
 
-fn numbers(version: &str) -> Vec<u32> {
+pub(super) fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|part| part.parse().ok()).collect()
-}
-
-/// What the person should know about a machine that has its role.
-pub(super) fn notes(facts: &Facts, role: Role) -> Vec<String> {
-    let scope = facts.scope(role);
-    let installation = facts.installation(scope);
-    let git = installation.git.split(' ').nth(2).unwrap_or_default();
-    let mut notes = Vec::new();
-    if scope == Scope::User {
-        notes.push(format!("it runs as a service of the user {}", facts.login));
-    }
-    match role {
-        Role::Node if git.is_empty() => {
-            notes.push("git is missing; the web page needs it for diffs".to_owned())
-        }
-        Role::Host if git.is_empty() => notes.push("git is missing; sessions need it".to_owned()),
-        Role::Host if numbers(git).as_slice() < GIT_MIN.as_slice() => {
-            notes.push(format!("git {git} is too old; sessions need {}.{}", GIT_MIN[0], GIT_MIN[1]));
-        }
-        Role::Node | Role::Host => {}
-    }
-    if role == Role::Node && !facts.has_tzdata {
-        notes.push("tzdata is missing; schedules need it for time zones".to_owned());
-    }
-    if role == Role::Host && !installation.has_claude {
-        let place = if scope == Scope::User { "~/.local/bin" } else { "/usr/local/bin" };
-        notes.push(format!("Claude Code is missing; to use it, install claude in {place}"));
-    }
-    notes
 }
 
 impl Plan {
@@ -237,51 +254,43 @@ impl Plan {
     pub(super) fn script(&self, facts: &Facts) -> String {
         let (role, scope) = (self.role, facts.scope(self.role));
         let bin = facts.installation(scope).bin.as_str();
-        let (package, staging, growth) = match facts.package_of(role) {
-            Some(Package::Deb) => ("deb", "/var/tmp", PACKAGE_GROWTH),
-            Some(Package::Rpm) => ("rpm", "/var/tmp", PACKAGE_GROWTH),
-            None => ("", bin, 1),
-        };
-        let (entry, option) = match &self.entry {
-            Entry::Found { advertise } => ("init", format!("--advertise={advertise}")),
-            Entry::Node { advertise } => ("join", format!("--advertise={advertise}")),
-            Entry::Host { name, .. } => ("join", format!("--name={name}")),
-            Entry::Stay => ("", String::new()),
-        };
-        let records = match scope {
-            Scope::System => "/usr/local/share/stratavore".to_owned(),
-            Scope::User => format!("{}/.local/share/stratavore", facts.home),
-        };
-        let files: Vec<String> = self
-            .files
-            .iter()
-            .map(|file| format!("{} {} {}\n", file.name, file.bytes, file.checksum))
-            .collect();
+        let is_packaged = facts.package_of(role).is_some();
+        let growth = if is_packaged { PACKAGE_GROWTH } else { 1 };
+        let (entry, options) = self.entry.command();
         let flag = |is_set: bool| if is_set { "yes" } else { "" };
         let variables = assignments(&[
-            ("scope", scope.word()),
-            ("program", role.program()),
-            ("bin", bin),
-            ("data", &facts.data_directory(role)),
             ("member_file", if role == Role::Node { "node.json" } else { "agent.json" }),
-            ("records", &records),
             ("record", &self.record),
-            ("package", package),
-            ("staging", staging),
-            ("files", &files.concat()),
+            ("staging", if is_packaged { "/var/tmp" } else { bin }),
+            ("files", &listing(&self.files)),
+            ("inputs", &listing(self.entry.inputs())),
             ("needed_kib", &(self.bytes() / 1024 * growth + SPARE_KIB).to_string()),
             ("entry", entry),
-            ("option", &option),
-            ("restarts", flag(self.restarts)),
+            ("advertised", &self.entry.advertised_host().unwrap_or_default()),
+            ("is_upgrade", flag(self.restarts)),
             ("replaces_units", flag(self.restarts || self.entry != Entry::Stay)),
             ("journal", &scope.journal(role)),
             ("setup", &units::setup_path(facts)),
         ]);
-        let units: Vec<String> = units::files(facts, role)
+        let units: Vec<String> = self
+            .units
+            .files(facts, role)
             .into_iter()
-            .chain(units::setup_file(facts, role))
             .map(|(path, text)| format!("put_unit {} {}\n", quote(&path), quote(&text)))
             .collect();
-        format!("{variables}write_units() {{\n:\n{}}}\n{ISOLATION}{INSTALL}", units.concat())
+        let options: Vec<String> = options.iter().map(|option| format!(" {}", quote(option))).collect();
+        format!(
+            "{}{variables}write_units() {{\n:\n{}}}\nwith_options() {{ \"$@\"{}; }}\n{INSTALL}",
+            facts.variables(role),
+            units.concat(),
+            options.concat()
+        )
     }
+}
+
+/// The lines by which the script receives files.
+fn listing(files: &[Payload]) -> String {
+    let lines: Vec<String> =
+        files.iter().map(|file| format!("{} {} {}\n", file.name, file.bytes, file.checksum)).collect();
+    lines.concat()
 }

@@ -12,8 +12,10 @@ use tokio::sync::Mutex;
 
 use super::facts::{CLI, Facts, Package};
 use super::plan::{Offer, Payload};
+use super::units::Units;
 use super::{ReleaseArg, Role};
 use crate::errors::{Exit, Failure, Result};
+use crate::view;
 
 const SUMS: &str = "SHA256SUMS";
 
@@ -66,11 +68,21 @@ impl Release {
         let package = facts.package_of(role).map(|package| package_name(package, &version, architecture));
         if let Some(name) = package {
             let main = self.listed(&mut prepared, &name).await?;
-            return Ok(Offer { version, main, cli: None, is_named });
+            return Ok(Offer { version, main, cli: None, units: None, is_named });
         }
         let main = self.program(&mut prepared, architecture, role.program()).await?;
         let cli = Some(self.program(&mut prepared, architecture, CLI).await?);
-        Ok(Offer { version, main, cli, is_named })
+        Ok(Offer { version, main, cli, units: Some(self.units(architecture)?), is_named })
+    }
+
+    /// The archive has to be unpacked already.
+    fn units(&self, architecture: &str) -> Result<Units> {
+        let root = self.scratch.path().join(architecture).join(format!("stratavore-{}", self.version));
+        let units = Units::read(&root).map_err(|error| unreadable(&root, &error))?;
+        if units.is_none() && self.listing.is_some() {
+            view::print_message("the release has no units, so those of this command line are used");
+        }
+        Ok(units.unwrap_or_else(Units::built_in))
     }
 
     /// A file that `SHA256SUMS` names.
@@ -125,8 +137,7 @@ impl Release {
 
     /// Returns the directory of the archive's programs.
     async fn unpack(&self, archive: &Payload, architecture: &str) -> Result<PathBuf> {
-        let (root, inside) =
-            (self.scratch.path().join(architecture), format!("stratavore-{}/bin", self.version));
+        let (root, inside) = (self.scratch.path().join(architecture), format!("stratavore-{}", self.version));
         if !root.exists() {
             std::fs::create_dir(&root).map_err(|error| unreadable(&root, &error))?;
             let mut tar = Command::new("tar");
@@ -141,7 +152,7 @@ impl Release {
                     .advise("check that tar is installed here, and that TMPDIR has room"));
             }
         }
-        Ok(root.join(inside))
+        Ok(root.join(inside).join("bin"))
     }
 }
 
@@ -243,7 +254,7 @@ async fn run_tool(mut command: Command) -> std::result::Result<(), String> {
     }
 }
 
-async fn measure(name: &str, path: PathBuf) -> Result<Payload> {
+pub(super) async fn measure(name: &str, path: PathBuf) -> Result<Payload> {
     let source = path.clone();
     let hash = move || -> io::Result<(u64, String)> {
         let mut hasher = Sha256::new();

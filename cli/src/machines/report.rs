@@ -6,8 +6,10 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::Role;
+use super::machine::Machine;
 use crate::args::Output;
 use crate::errors::{Exit, Failure, Result};
+use crate::test_session::Verdict;
 use crate::view::table::{Cell, Table};
 use crate::{filter, view};
 
@@ -25,6 +27,11 @@ pub(super) struct Outcome {
     result: &'static str,
     notes: Vec<String>,
     error: Option<String>,
+    /// How a host's test session went.
+    pub(super) session: Option<Verdict>,
+    /// The machine, if its member is at work.
+    #[serde(skip)]
+    working: Option<Box<Machine>>,
     #[serde(skip)]
     pub(super) exit: Exit,
 }
@@ -41,7 +48,45 @@ impl Outcome {
             progress(machine, note);
         }
         let (machine, name) = (machine.to_owned(), view::json::non_empty(name));
-        Self { machine, role: role.word(), name, result, notes, error: None, exit: Exit::Ok }
+        Self {
+            machine,
+            role: role.word(),
+            name,
+            result,
+            notes,
+            error: None,
+            session: None,
+            working: None,
+            exit: Exit::Ok,
+        }
+    }
+
+    /// Records that the member is at work on `machine`.
+    pub(super) fn on(self, machine: &Machine) -> Self {
+        Self { working: Some(Box::new(machine.clone())), ..self }
+    }
+
+    /// The name and the machine of a member that is at work in this role.
+    pub(super) fn ready(&self, role: Role) -> Option<(&str, &Machine)> {
+        self.name.as_deref().zip(self.working.as_deref()).filter(|_| self.role == role.word())
+    }
+
+    pub(super) fn note(&mut self, note: String) {
+        progress(&self.machine, &note);
+        self.notes.push(note);
+    }
+
+    pub(super) fn mark_changed(&mut self) {
+        if self.result == "unchanged" {
+            self.result = "repaired";
+        }
+    }
+
+    /// Records a failure that leaves the member installed.
+    pub(super) fn add_failure(&mut self, role: Role, failure: &Failure) {
+        let failed = Self::failed(&self.machine, role, failure);
+        self.error = self.error.take().or(failed.error);
+        self.exit = failed.exit;
     }
 
     /// Prints the failure at once, since the other machines may take long.
@@ -66,15 +111,22 @@ pub(super) fn exit_of(outcomes: &[Outcome]) -> Exit {
 
 pub(super) fn print(output: Output, outcomes: &[Outcome]) -> Result<ExitCode> {
     let table = || {
-        let mut table = Table::new(&["MACHINE", "ROLE", "NAME", "RESULT"]);
+        let has_sessions = outcomes.iter().any(|outcome| outcome.session.is_some());
+        let headings: &[&str] = if has_sessions {
+            &["MACHINE", "ROLE", "NAME", "RESULT", "SESSION"]
+        } else {
+            &["MACHINE", "ROLE", "NAME", "RESULT"]
+        };
+        let mut table = Table::new(headings);
         for outcome in outcomes {
             let cells = [
                 outcome.machine.as_str(),
                 outcome.role,
                 outcome.name.as_deref().unwrap_or("-"),
                 outcome.result,
+                outcome.session.map_or("-", Verdict::words),
             ];
-            table.add_row(cells.into_iter().map(Cell::from).collect());
+            table.add_row(cells.into_iter().take(headings.len()).map(Cell::from).collect());
         }
         table
     };

@@ -147,6 +147,8 @@ fn conclude(destination: &Destination, output: &Output) -> Result<Reply> {
     // The exit code tells an upgrade that a service was stopped, and is not known to have come back.
     let exit = if reply.has("restarted") { Exit::Timeout } else { Exit::Generic };
     if reply.has("error") {
+        // What was done before the failure may remain, such as a restore.
+        reply.all("note").into_iter().for_each(|note| super::report::progress(destination.as_str(), note));
         return Err(Failure::new(exit, reply.get("error"))
             .cause(reply.get("cause"))
             .advise(reply.get("next")));

@@ -7,7 +7,8 @@ use super::facts::Facts;
 use super::known::{FOUNDING, Machines};
 use super::plan::{self, Entry, Offer, Payload, Plan};
 use super::ssh::{self, Reply};
-use super::{Role, Scope, address, release, units};
+use super::units::Units;
+use super::{Role, Scope, address, release, tools};
 
 const FRESH: &str = "system=Linux;architecture=x86_64;hostname=Box.lan;user=me;home=/home/me;systemd=;rights=root;\
     system.bin=/usr/local/bin;user.bin=/home/me/.local/bin";
@@ -29,7 +30,7 @@ fn offer(version: &str, checksum: &str) -> Offer {
         checksum: checksum.to_owned(),
     };
     let (main, cli) = (file("stratavore-agent", checksum), Some(file("stratavore", "cli")));
-    Offer { version: version.to_owned(), main, cli, is_named: true }
+    Offer { version: version.to_owned(), main, cli, units: None, is_named: true }
 }
 
 fn names(plan: &Plan) -> Vec<&str> {
@@ -82,7 +83,10 @@ fn a_member_gets_only_what_it_lacks_and_a_package_no_second_copy() {
     assert_eq!(names(&install(&facts(&format!("system.stratavore.sum=;{HOST}")))), ["stratavore"]);
     let packaged =
         facts("package=deb;system.bin=/usr/bin;system.stratavore.sum=a;system.stratavore-agent.sum=b");
-    assert!(!plan::needs_programs(&packaged, Role::Host) && units::files(&packaged, Role::Host).is_empty());
+    assert!(
+        !plan::needs_programs(&packaged, Role::Host)
+            && Units::built_in().files(&packaged, Role::Host).is_empty()
+    );
 }
 
 #[test]
@@ -92,6 +96,7 @@ fn another_version_or_checksum_is_an_upgrade() {
     let renumbered = upgrade(&offer("1.0.1", "main")).unwrap().unwrap();
     assert!(renumbered.restarts && renumbered.files.is_empty());
     assert_eq!(names(&upgrade(&offer("1.0.0", "other")).unwrap().unwrap()), ["stratavore-agent"]);
+    assert!(upgrade(&Offer { units: Some(Units::built_in()), ..offer("1.0.0", "main") }).unwrap().is_some());
     assert!(upgrade(&offer("0.9.0", "old")).is_ok());
     assert!(upgrade(&Offer { is_named: false, ..offer("0.9.0", "old") }).is_err());
 }
@@ -101,7 +106,8 @@ fn a_users_units_need_nothing_of_root() {
     let facts = facts("rights=user");
     assert_eq!(facts.scope(Role::Host), Scope::User);
     for role in [Role::Node, Role::Host] {
-        let files = units::files(&facts, role);
+        let mut files = Units::built_in().files(&facts, role);
+        files.retain(|(path, _)| !path.ends_with("setup-host"));
         let start = format!(
             "ExecStart=%h/.local/bin/{} run --data-dir %h/.local/state/stratavore/{}\n",
             role.program(),
@@ -120,7 +126,13 @@ fn a_users_units_need_nothing_of_root() {
 
 #[test]
 fn a_host_gets_the_setup_script_unless_its_package_has_it() {
-    let path = |said: &str, role| units::setup_file(&facts(said), role).map(|(path, _)| path);
+    let path = |said: &str, role| {
+        Units::built_in()
+            .files(&facts(said), role)
+            .into_iter()
+            .map(|(path, _)| path)
+            .find(|path| path.ends_with("setup-host"))
+    };
     assert_eq!(path("", Role::Host).unwrap(), "/usr/local/bin/stratavore-setup-host");
     assert_eq!(path("rights=user", Role::Host).unwrap(), "/home/me/.local/bin/stratavore-setup-host");
     assert_eq!(path("package=deb;system.bin=/usr/bin", Role::Host), None);
@@ -172,4 +184,29 @@ fn a_release_has_one_version() {
     assert_eq!(version(one).unwrap(), "1.2.3");
     assert_eq!(version(&format!("{one}dd  stratavore-1.2.4-x86_64-linux.tar.gz")), None);
     assert_eq!(version("aa  stratavore-../../x-x86_64-linux.tar.gz"), None);
+}
+
+#[test]
+fn only_an_address_that_the_machine_lacks_is_translated() {
+    let facts = facts("connection=10.0.0.9 5 10.0.0.1 22;addresses=10.0.0.1 fd00::1");
+    for (dialled, expected) in
+        [("198.51.100.1", Some("m")), ("10.0.0.1", None), ("fd00::1", None), ("127.0.0.1", None)]
+    {
+        assert_eq!(address::translated(&facts, "m", &[dialled.parse().unwrap()]), expected, "{dialled}");
+    }
+}
+
+#[test]
+fn each_lacking_tool_has_one_note() {
+    for (role, said, start) in [
+        (Role::Node, "git=git version 2.34.1", "git 2.34.1 is too old; pull requests"),
+        (Role::Node, "missing=tzdata", "tzdata is missing"),
+        (Role::Host, "missing=git;agent=codex", "git is missing; sessions"),
+        (Role::Host, "git=git version 2.39.0", "it has no coding agent"),
+        (Role::Host, "unusable=claude /my home/claude", "the service cannot run /my home/claude"),
+    ] {
+        let reply = Reply::parse(&format!(";{said}").replace(';', "\n@stratavore "));
+        let notes = tools::notes(&Ok(tools::Tools::parse(&reply, role)));
+        assert!(notes.len() == 1 && notes[0].starts_with(start), "{said}: {notes:?}");
+    }
 }

@@ -15,11 +15,14 @@ use super::machine::{self, Machine};
 use super::plan::{self, Plan};
 use super::release::Release;
 use super::report::{self, Outcome};
-use super::{PARALLEL, ReleaseArg, Role};
+use super::upgrade_backup::Backup;
+use super::{PARALLEL, ReleaseArg, Role, tools};
 use crate::app::App;
-use crate::context::contexts_file;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
+
+const CONFIRM: &str = concat!(include_str!("scripts/undo.sh"), include_str!("scripts/confirm.sh"));
+const GO_BACK: &str = concat!(include_str!("scripts/undo.sh"), include_str!("scripts/go-back.sh"));
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpgradeArgs {
@@ -28,7 +31,7 @@ pub(crate) struct UpgradeArgs {
     machines: Vec<Destination>,
     #[command(flatten)]
     source: ReleaseArg,
-    /// Write the backup to this file; by default into the directory `backups` beside the contexts.
+    /// Write the backup to this file; by default it replaces the last upgrade's, in `backups` beside the contexts.
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
     /// Finalize once every machine is upgraded. There is no way back after that.
@@ -128,22 +131,12 @@ impl Upgrade {
         Ok(())
     }
 
-    /// The file for the backup, in a directory that exists; or `None` if nothing is going to change.
-    pub(crate) fn backup_file(&self, app: &App, args: &UpgradeArgs) -> Result<Option<PathBuf>> {
+    /// The backup to take first, or `None` if nothing is going to change.
+    pub(crate) fn backup(&self, app: &App, args: &UpgradeArgs) -> Result<Option<Backup>> {
         if self.is_stopped || (self.nodes.is_empty() && self.hosts.is_empty()) {
             return Ok(None);
         }
-        if args.backup.is_some() {
-            return Ok(args.backup.clone());
-        }
-        let directory = contexts_file(&app.globals)?.with_file_name("backups");
-        std::fs::create_dir_all(&directory).map_err(|error| {
-            Failure::new(Exit::Generic, format!("cannot make {}", directory.display()))
-                .cause(error.to_string())
-                .advise("give --backup FILE")
-        })?;
-        let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
-        Ok(Some(directory.join(format!("{}-{time}.backup", self.cluster))))
+        Backup::prepare(app, &self.cluster, args.backup.as_deref()).map(Some)
     }
 
     /// Takes the steps, and returns whether every member runs the release now.
@@ -195,9 +188,34 @@ impl Step {
                 &format!("upgrading {} {} to {version}", role.word(), self.name),
             );
             let applied = machine.apply(app, &self.plan).await?;
-            machine.await_ready(app, role, applied).await
+            match machine.await_ready(app, role, applied).await {
+                Ok(outcome) => Ok(self.confirm(outcome).await),
+                Err(failure) => Ok(self.go_back(&failure).await),
+            }
         };
-        Box::pin(take).await.unwrap_or_else(|failure| Outcome::failed(machine.name(), role, &failure))
+        Box::pin(take)
+            .await
+            .unwrap_or_else(|failure: Failure| Outcome::failed(machine.name(), role, &failure))
+    }
+
+    async fn confirm(&self, mut outcome: Outcome) -> Outcome {
+        let role = self.plan.role;
+        if let Err(failure) = self.machine.ask(role, CONFIRM).await {
+            outcome.note(format!("the earlier programs stay on its disk: {}", failure.render_one_line()));
+        }
+        tools::notes(&tools::survey(&self.machine, role, &[]).await)
+            .into_iter()
+            .for_each(|note| outcome.note(note));
+        outcome
+    }
+
+    async fn go_back(&self, failure: &Failure) -> Outcome {
+        let mut outcome = Outcome::failed(self.machine.name(), self.plan.role, failure);
+        outcome.note(match self.machine.ask(self.plan.role, GO_BACK).await {
+            Ok(reply) => reply.get("result").to_owned(),
+            Err(failure) => format!("cannot go back to the earlier release: {}", failure.render_one_line()),
+        });
+        outcome
     }
 
     /// A node that works is restarted only while all others do.

@@ -21,8 +21,13 @@ use super::{output, read};
 const SKIPPED: [&str; 2] = ["make ", "export PATH="];
 
 /// Prefixes of lines that are skipped because they need other machines. `ssh_install` tests these commands.
-const OVER_SSH: [&str; 3] =
-    ["stratavore cluster create ", "stratavore hosts add ", "stratavore cluster upgrade"];
+const OVER_SSH: [&str; 5] = [
+    "stratavore cluster create ",
+    "stratavore hosts add ",
+    "stratavore cluster upgrade",
+    "stratavore cluster restore ",
+    "stratavore cluster uninstall ",
+];
 
 /// A line that still contains one of these would reach outside the farm.
 const FOREIGN: [&str; 7] = ["/var/", "/etc/", ".example", ":5005", "https://", "sudo ", "systemctl "];

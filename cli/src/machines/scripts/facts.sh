@@ -9,7 +9,6 @@ say connection "${SSH_CONNECTION-}"
 say addresses "$(hostname -I 2>/dev/null || :)"
 say resolved "$(getent ahosts "$ssh_host" 2>/dev/null | cut -d ' ' -f 1)"
 if [ -d /run/systemd/system ] || systemctl --user show-environment >/dev/null 2>&1; then say systemd; fi
-if [ -d /usr/share/zoneinfo ]; then say tzdata; fi
 
 rights=user
 if [ "$(id -u)" = 0 ]; then
@@ -19,6 +18,13 @@ elif sudo -n sh -c : >/dev/null 2>&1; then
 fi
 say rights "$rights"
 
+settings() {
+  env
+  cat /etc/stratavore/* "$HOME"/.config/stratavore/stratavore* || :
+  [ "$rights" != sudo ] || sudo -n cat /etc/stratavore/stratavored.env
+} 2>/dev/null
+if settings | grep -qi grpc_port; then say sets_port; fi
+
 package=
 if dpkg-query -W -f '${Status}' stratavore 2>/dev/null | grep -Eq ' (installed|unpacked|half-[a-z]*)$'; then
   package=deb
@@ -27,7 +33,7 @@ elif rpm -q stratavore >/dev/null 2>&1; then
 fi
 say package "$package"
 
-# report SCOPE BIN NODE-DATA HOST-DATA RECORDS SERVICE-PATH
+# report SCOPE BIN NODE-DATA HOST-DATA RECORDS
 report() {
   say "$1.bin" "$2"
   for program in stratavore stratavored stratavore-agent; do
@@ -37,8 +43,6 @@ report() {
   done
   member "$1" stratavored "$3" node.json
   member "$1" stratavore-agent "$4" agent.json
-  say "$1.git" "$(env PATH="$6" git --version 2>/dev/null || :)"
-  if (PATH=$6 && has claude); then say "$1.claude"; fi
 }
 
 # member SCOPE PROGRAM DATA FILE
@@ -58,11 +62,10 @@ bin=$(sed -n 's|^ExecStart=\(/.*\)/stratavore[-a-z]* run .*|\1|p' /etc/systemd/s
 if [ -z "$bin" ]; then
   if [ -n "$package" ]; then bin=/usr/bin; else bin=/usr/local/bin; fi
 fi
-search=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-report system "$bin" /var/lib/stratavore /var/lib/stratavore-agent /usr/local/share/stratavore "$search"
+report system "$bin" /var/lib/stratavore /var/lib/stratavore-agent /usr/local/share/stratavore
 
 bin=$HOME/.local/bin
 if [ -n "$package" ] && [ ! -e "$bin/stratavored" ] && [ ! -e "$bin/stratavore-agent" ]; then bin=/usr/bin; fi
 state=$HOME/.local/state/stratavore
-report user "$bin" "$state/node" "$state/host" "$HOME/.local/share/stratavore" "$HOME/.local/bin:$search"
+report user "$bin" "$state/node" "$state/host" "$HOME/.local/share/stratavore"
 say finished

@@ -1,35 +1,17 @@
 # shellcheck shell=sh disable=SC2154,SC2016
 # Installs, repairs or upgrades one service. Until `commit`, any failure puts back what was there.
 #
-# Given: the variables of `Plan::script`, and the functions write_units and prepare_isolation.
-# Standard input: the contents of $files one after the other; then, for a join, a line of servers and a line with the token.
+# Given: the variables of `Plan::script`, its functions write_units and with_options, and the scripts before this one.
+# Standard input: the contents of $files and $inputs one after the other; then, for a join, a line of servers and a line with the token.
 
-stage='' placed='' made='' new_data='' restarted=''
-newline='
-'
+restarts=$is_upgrade stage='' input_stage='' placed='' made='' new_data='' restarted=''
 
-control() { if [ "$scope" = user ]; then systemctl --user "$@"; else systemctl "$@"; fi; }
-
-# each LINES COMMAND: runs COMMAND for every line, and keeps standard input for it.
-each() {
-  rest=$1
-  while [ -n "$rest" ]; do
-    "$2" "${rest%%"$newline"*}"
-    rest=${rest#*"$newline"}
-  done
-}
-
-restore() {
-  rm -f "$1.stratavore-new"
-  if [ -e "$1.stratavore-old" ]; then mv -f "$1.stratavore-old" "$1"; else rm -f "$1"; fi
-  forget "$1"
-}
-forget() { rm -f "$1.stratavore-old"; }
 remove_if_empty() { rmdir "$1" 2>/dev/null || :; }
 
 clean_up() {
   set +e
   [ -z "$stage" ] || rm -rf "$stage"
+  [ -z "$input_stage" ] || rm -rf "$input_stage"
   [ -z "$new_data" ] || rm -rf "$data"
   if [ -n "$placed" ]; then
     each "$placed" restore
@@ -47,16 +29,6 @@ commit() {
   each "$kept" forget
 }
 
-# must WHAT COMMAND...: one of our programs gives its own cause and advice.
-must() {
-  what=$1
-  shift
-  if printed=$("$@" 2>&1); then return; fi
-  why=$(printf '%s\n' "$printed" | sed -n 's/^error: //p; s/^cause: /- /p')
-  next=$(printf '%s\n' "$printed" | sed -n 's/^next: //p')
-  fail "$what" "${why:-$(printf '%s\n' "$printed" | tail -n 5)}" "${next:-remove the cause, and run this command again}"
-}
-
 make_directory() {
   [ ! -d "$1" ] || return 0
   make_directory "$(dirname "$1")"
@@ -64,11 +36,31 @@ make_directory() {
   made=$1$newline$made
 }
 
+keep_earlier() {
+  case $newline$placed in *"$newline$1$newline"*) return ;; esac
+  forget "$1"
+  [ ! -e "$1" ] || must "cannot keep the earlier $1" ln "$1" "$1.stratavore-old"
+  placed=$1$newline$placed
+}
+
+# A package manager keeps no earlier version.
+keep_packaged_files() {
+  for file in "$bin/stratavore" "$bin/stratavored" "$bin/stratavore-agent" /usr/lib/systemd/system/stratavore*.service \
+    /usr/lib/systemd/system/stratavore*.socket; do
+    [ ! -e "$file" ] || keep_earlier "$file"
+  done
+  # The machine's other role may have brought the new package already.
+  running=/proc/$(main_process)/exe
+  case $(readlink "$running" || :) in
+    "$bin/$program"*" (deleted)")
+      must "cannot keep the earlier $program" cp "$running" "$bin/$program.stratavore-new"
+      mv -f "$bin/$program.stratavore-new" "$bin/$program.stratavore-old" ;;
+  esac
+}
+
 # place NEW TARGET: a rename, so that TARGET is whole at every moment and a running program is not disturbed.
 place() {
-  forget "$2"
-  [ ! -e "$2" ] || must "cannot keep the earlier $2" ln "$2" "$2.stratavore-old"
-  placed=$2$newline$placed
+  keep_earlier "$2"
   must "cannot install $2" mv -f "$1" "$2"
   say changed
 }
@@ -83,7 +75,12 @@ put_text() {
   place "$1.stratavore-new" "$1"
 }
 
-put_unit() { if [ -n "$replaces_units" ] || [ ! -s "$1" ]; then put_text "$1" "$2"; fi; }
+# A node of release 0.3.0 needs no account.
+is_missing() {
+  [ ! -s "$1" ] && ! { [ "${1##*/}" = stratavore-node.conf ] && grep -qs ^DynamicUser /etc/systemd/system/stratavored.service; }
+}
+
+put_unit() { if [ -n "$replaces_units" ] || is_missing "$1"; then put_text "$1" "$2"; fi; }
 
 prepare_user_services() {
   if [ "$(loginctl show-user "$(id -u)" --property=Linger 2>/dev/null)" != Linger=yes ]; then
@@ -97,14 +94,20 @@ prepare_user_services() {
     "connect as root, allow sudo, or have root run there: loginctl enable-linger $(id -un)"
 }
 
-# receive "NAME BYTES CHECKSUM"
+# receive "NAME BYTES CHECKSUM" DIRECTORY
 receive() {
-  file=$stage/${1%% *} bytes=${1#* }
+  file=$2/${1%% *} bytes=${1#* }
   bytes=${bytes%% *}
   # Unlike head, dd never reads beyond the end of this file.
-  must "cannot store the programs in $staging" dd of="$file" bs=1048576 count="$bytes" iflag=fullblock,count_bytes conv=fsync
+  must "cannot store ${1%% *} in ${2%/*}" dd of="$file" bs=1048576 count="$bytes" iflag=fullblock,count_bytes conv=fsync
   [ "$(checksum "$file")" = "${1##* }" ] ||
     fail "the copy of ${1%% *} is damaged" "its checksum differs from the original's; nothing was installed" "run this command again"
+}
+
+receive_input() { receive "$1" "$input_stage"; }
+
+receive_program() {
+  receive "$1" "$stage"
   [ -z "$package" ] || return 0
   chmod 755 "$file"
   printed=$("$file" --version 2>&1) ||
@@ -122,7 +125,7 @@ receive_all() {
   find "$staging" -maxdepth 1 -name '.stratavore-stage.*' -mmin +1440 -exec rm -rf {} + 2>/dev/null || :
   must "cannot write to $staging" mktemp -d "$staging/.stratavore-stage.XXXXXX"
   stage=$printed
-  each "$files" receive
+  each "$files" receive_program
 }
 
 install_file() {
@@ -136,33 +139,37 @@ install_file() {
 }
 
 make_account() {
-  if id stratavore-agent >/dev/null 2>&1; then return; fi
+  if id "$account" >/dev/null 2>&1; then return; fi
+  # The node of release 0.3.0 has no fixed account.
+  [ -e "/etc/sysusers.d/$account.conf" ] || [ -e "/usr/lib/sysusers.d/$account.conf" ] || return 0
+  if [ "$program" = stratavored ]; then shell=/sbin/nologin; else shell=/bin/bash; fi
   if has systemd-sysusers; then
-    must "cannot make the user stratavore-agent" systemd-sysusers stratavore-agent.conf
+    must "cannot make the user $account" systemd-sysusers "$account.conf"
   else
-    must "cannot make the user stratavore-agent" useradd --system --home-dir "$data" --shell /bin/bash stratavore-agent
+    must "cannot make the user $account" useradd --system --user-group --home-dir "$data" --shell "$shell" "$account"
   fi
 }
 
 # printf is part of the shell, so the token is in no process's arguments.
 join_with_token() {
-  printf '%s\n' "$token" | "$bin/$program" join --data-dir "$data" --server="$servers" --token-file - "$option"
+  printf '%s\n' "$token" | with_options "$bin/$program" join --data-dir "$data" --server="$servers" --token-file -
 }
 
 enter_cluster() {
   make_directory "$(dirname "$data")"
   if [ ! -e "$data" ] && [ ! -L "$data" ]; then new_data=yes; fi
-  if [ "$entry" = init ]; then
-    must "cannot create the cluster" "$bin/$program" init --data-dir "$data" "$option"
-  else
-    must "cannot join the cluster" join_with_token
-  fi
+  [ "$program" != stratavored ] || prepare_node
+  case $entry in
+    init) must "cannot create the cluster" with_options "$bin/$program" init --data-dir "$data" ;;
+    join) must "cannot join the cluster" join_with_token ;;
+    restore)
+      must "cannot restore the backup" run_restore
+      each "$printed$newline" pass_on ;;
+  esac
   # The cluster counts on this member now. If its service does not start, the next run repairs that.
   commit
   say changed
 }
-
-main_process() { control show --property=MainPID "$program"; }
 
 start() {
   if ! control is-enabled --quiet "$program" 2>/dev/null; then
@@ -182,12 +189,17 @@ start() {
   # shellcheck disable=SC2086
   why=$($journal --lines 20 --output cat --no-pager 2>/dev/null | grep -E '^(error|cause): ' | tail -n 2 || :)
   why=${why:-${refusal:-it ended at once}}
-  if [ -n "$restarted" ] && [ -n "$placed" ]; then why="$why; the earlier programs were put back"; fi
+  if [ -n "$restarted" ] && [ -n "$placed" ]; then why="$why; $went_back"; fi
   fail "$program does not keep running" "$why" "run there: $journal"
 }
 
 [ "$scope" = system ] || prepare_user_services
 [ -z "$files" ] || receive_all
+if [ -n "$inputs" ]; then
+  must "cannot write to /var/tmp" mktemp -d /var/tmp/.stratavore-stage.XXXXXX
+  input_stage=$printed
+  each "$inputs" receive_input
+fi
 if [ "$entry" = join ]; then
   { read -r servers && read -r token; } || fail "no token arrived" "the connection ended early" "run this command again"
 fi
@@ -196,15 +208,22 @@ if has flock && [ -d "$bin" ]; then
   exec 9<"$bin"
   flock -w 300 9 || fail "another installation is at work" "it has locked $bin for five minutes" "run this command again later"
 fi
+end_upgrade forget
+if [ -n "$is_upgrade" ] && [ -n "$package" ]; then keep_packaged_files; fi
 each "$files" install_file
 write_units
 must "systemd does not read the units" control daemon-reload
 [ -z "$entry" ] || enter_cluster
-if [ "$scope.$program" = system.stratavore-agent ]; then make_account; fi
+if [ "$scope" = system ]; then make_account; fi
 if [ "$program" = stratavore-agent ]; then prepare_isolation; fi
 start
+[ "$program" != stratavored ] || note_node
 # Written last, so that an upgrade that broke off before the restart is taken up again.
 [ -z "$record" ] || put_text "$records/$program.release" "$record$newline"
+if [ -n "$is_upgrade" ]; then
+  must "cannot write $unconfirmed" write_text "$unconfirmed" "$placed"
+  placed=
+fi
 commit
 if [ -n "$files" ] && [ -z "$package" ]; then
   "$bin/stratavore" help --manual "$(dirname "$bin")/share/man/man1" >/dev/null 2>&1 || :

@@ -1,31 +1,6 @@
 # shellcheck shell=sh disable=SC2154
 # The part of install.sh that prepares a host for sandboxes and containers. A host works without them, so a failure is only a note.
 
-# A mirror that does not answer must not hold up the installation.
-briefly() { timeout -k 10 90 "$@"; }
-
-# Only the download has a time limit, since an interrupted dpkg needs repair. needrestart would restart other services.
-install_with_apt() {
-  set -- env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y --no-install-recommends --no-remove \
-    -o DPkg::Lock::Timeout=60 "$1"
-  # A new machine may have no lists of packages, or stale ones.
-  { briefly "$@" --download-only || { briefly apt-get update && briefly "$@" --download-only; }; } && "$@"
-}
-
-install_package() {
-  if has apt-get; then
-    install_with_apt "$1"
-  elif has dnf; then
-    briefly dnf install -y "$1"
-  elif has zypper; then
-    briefly zypper --non-interactive install "$1"
-  elif has pacman; then
-    briefly pacman -S --noconfirm "$1"
-  else
-    false
-  fi
-} </dev/null >/dev/null 2>&1 9<&-
-
 # The host agent probes only when it starts.
 isolation_changed() {
   say note "$1"
