@@ -226,13 +226,15 @@ fn ready_host(status: &GetStatusResponse, id: &str, version: Option<&str>) -> Se
 fn ready_node(status: &GetStatusResponse, id: &str, version: Option<&str>, index: u64) -> Seen<String> {
     let node =
         status.nodes.iter().find(|node| node.id.to_string() == id).ok_or("the cluster does not list it")?;
+    // The store of a node without a vote never counts as caught up.
+    let awaits_store = version.is_some() && node.voter && node.store_catching_up;
     if !node.reachable {
         Err(format!("it does not answer at {}", node.address))
     } else if !node.quarantined.is_empty() {
         Err(node.quarantined.clone())
     } else if version.is_some_and(|version| version != node.version) {
         Err(format!("it still has version {}", node.version))
-    } else if !status.quorum || node.last_applied < index || (version.is_some() && node.store_catching_up) {
+    } else if !status.quorum || node.last_applied < index || awaits_store {
         Err("it has not caught up with the other nodes".to_owned())
     } else {
         Ok(id.to_owned())
