@@ -128,7 +128,7 @@ check-forge: packages cargo ## try the forge client on the scratch repository RE
 	@$(UP_BUILD) --quiet $(CHAOS)
 	@"$(UP_DIR)/stratavore-chaos" check-forge "$(REPO)"
 
-demo-install: cargo ## five empty systems get a cluster over ssh, and are upgraded under a working session; needs root
+demo-install: cargo ## the README's commands make a farm of five bare systems, which is upgraded, lost and restored; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
 	@chaos/tools/packages.sh test && chaos/tools/agents.sh claude
 	@cargo build --quiet -p stratavore-stub --bin stratavore-stub

@@ -19,6 +19,7 @@ cli='stratavore --context /var/lib/stratavore/admin.yaml'
 pid() { inside box "$cli describe kept -o json | grep '\"pid\"'"; }
 
 inside box 'dpkg -i /var/1.0.0/*.deb; id stratavore-agent; stratavore-setup-host | grep ^unchanged; test -s /usr/share/man/man1/stratavore.1.gz'
+inside box "$(declare -f use_dynamic_user); use_dynamic_user /usr/lib/systemd/system/stratavored.service; userdel stratavore-node"
 inside box 'stratavored init --data-dir /var/lib/stratavore --advertise 10.77.0.1; systemctl enable --now stratavored'
 until_so "the node answers" inside box "$cli status"
 inside box "$cli token create --role host | head -n 1 |
@@ -27,10 +28,11 @@ inside box "$cli token create --role host | head -n 1 |
   $cli new demo --path /; $cli launch demo --name kept -- sleep 100000; $cli wait kept --for running --timeout 3m"
 before=$(pid)
 
-inside box 'dpkg -i /var/1.0.1/*.deb' | grep 'stratavored still runs the earlier program'
+inside box 'test -L /var/lib/stratavore; dpkg -i /var/1.0.1/*.deb' | grep 'stratavored still runs the earlier program'
 inside box 'systemctl restart stratavored stratavore-agent'
 until_so "the runner is taken over" inside box "$cli send kept still-here && $cli logs kept | grep still-here"
 [ "$(pid)" = "$before" ] || fail "the runner did not outlive the upgrade"
+has_fixed_account box || fail "the node has not moved to its fixed account"
 
 inside box 'dpkg --purge stratavore'
 left=$(inside box 'find /usr /etc -name "*stratavore*"; grep -s stratavore /etc/subuid /etc/subgid || true; pgrep -a ^stratavore || pgrep -ax sleep || true')
