@@ -35,6 +35,9 @@ pub(crate) struct RestoreArgs {
     /// Try the backup out: the restored cluster changes nothing outside itself.
     #[arg(long)]
     trial: bool,
+    /// Go on if parts of its sessions are damaged or missing.
+    #[arg(long)]
+    accept_loss: bool,
     /// Install this file there as stratavore.yaml.
     #[arg(long, value_name = "FILE")]
     node_config: Option<PathBuf>,
@@ -125,6 +128,7 @@ fn check_free(machine: &Machine) -> Result<()> {
 /// The options of `stratavored restore`, and the files to send.
 async fn options_and_inputs(args: &RestoreArgs) -> Result<(Vec<String>, Vec<Payload>)> {
     let mut options = Vec::from_iter(args.trial.then(|| "--trial".to_owned()));
+    options.extend(args.accept_loss.then(|| "--accept-loss".to_owned()));
     options.extend(args.incarnation.map(|number| format!("--incarnation={number}")));
     let backup = local_backup(&args.from)?;
     if backup.is_none() {
