@@ -36,7 +36,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// How often the log repeats an alarm that stays.
 const REMINDER_PERIOD: Duration = Duration::from_secs(3600);
 const NO_PASSWORD: &str = "backup.password is not set; set STRATAVORE_BACKUP__PASSWORD in \
-    /etc/stratavore/stratavored.env on every node, and restart them";
+    /etc/stratavore/stratavored.env (without root, in ~/.config/stratavore) on every node, and restart them";
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
