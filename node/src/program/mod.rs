@@ -96,15 +96,7 @@ fn execute(args: Args) -> Result<(), Failure> {
     // `shared` holds the options that every command takes, such as the sources of the configuration.
     let Args { command, config_check, shared } = args;
     if config_check {
-        let mut loaded = Config::load(shared.sources())?;
-        // The configuration also has sections for the host agent.
-        loaded.warnings.extend(check_host_agent_config(shared.sources())?);
-        loaded.warnings.extend(web_check::warnings(&loaded.value.web));
-        let config = print_warnings(loaded).value;
-        check_thread_limit()?;
-        // Also check the configured Postgres and RabbitMQ servers.
-        let servers_report = build_runtime()?.block_on(check::check_servers(&config))?;
-        return print(&format!("the configuration is valid\n{servers_report}"));
+        return check_config(&shared);
     }
     match command {
         None => Err(Failure::from_message(
@@ -182,6 +174,18 @@ fn execute(args: Args) -> Result<(), Failure> {
         }
         Some(Command::Backup { command }) => print(&backup::run(command, load_config(&shared)?)?),
     }
+}
+
+fn check_config(shared: &CommonOptions) -> Result<(), Failure> {
+    let mut loaded = Config::load(shared.sources())?;
+    // The configuration also has sections for the host agent.
+    loaded.warnings.extend(check_host_agent_config(shared.sources())?);
+    loaded.warnings.extend(web_check::warnings(&loaded.value.web));
+    let config = print_warnings(loaded).value;
+    check_thread_limit()?;
+    // Also check the configured Postgres and RabbitMQ servers.
+    let servers_report = build_runtime()?.block_on(check::check_servers(&config))?;
+    print(&format!("the configuration is valid\n{servers_report}"))
 }
 
 /// Loads the configuration and sets up logging from it.
