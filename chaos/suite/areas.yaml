@@ -233,6 +233,8 @@ sessions:
     - "programs/sessions::messages::a_task_takes_messages"
     - "programs/sessions::laptop::a_large_repository"
   rest:
+    - "store/backups::every_"
+    - "store/backups::what_"
     - "checkpoint/states::a_database_that_is_being_written"
     - "checkpoint/states::every_kind_of_repository"
     - "checkpoint/publish::g2_many_checkpoints"

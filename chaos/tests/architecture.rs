@@ -432,9 +432,15 @@ fn p30_every_client_of_another_system_needs_a_permit_of_the_gate() {
         has_permit = (has_permit && !names_word(&line.code, "fn"))
             || line.code.contains(": Permit")
             || line.code.contains(".permit()");
-        // These reach only nodes of this cluster.
-        let is_peer = line.file == "node/src/peer/dial.rs" || line.code.contains("ServiceClient::new");
-        if !is_test && !is_peer && CLIENTS.split_whitespace().any(|client| line.code.contains(client)) {
+        // These only listen, reach nodes of this cluster, or prepare a command of `stratavored`.
+        let exempt = [
+            "node/src/listen/mod.rs",
+            "node/src/peer/dial.rs",
+            "node/src/program/env_file.rs",
+            "node/src/program/web_check.rs",
+        ];
+        let is_exempt = exempt.contains(&line.file.as_str()) || line.code.contains("ServiceClient::new");
+        if !is_test && !is_exempt && CLIENTS.split_whitespace().any(|client| line.code.contains(client)) {
             clients.push((format!("{}:{}", line.file, line.number), has_permit));
         }
     }

@@ -7,7 +7,8 @@ use std::path::Path;
 use stratavore_model::command::{Finalize, RemoveHost, SetNodeAddress};
 use stratavore_model::{Actor, Command, Entry, HostState, Millis, NEWEST_CLUSTER_VERSION, NodeId, Reply};
 use stratavore_node::exit::{Code, Failure};
-use stratavore_node::program::restore::{self, Request, Restored};
+use stratavore_node::program::restore::{self, Purpose, Request};
+use stratavore_node::program::restored::Restored;
 use stratavore_node::server::Server;
 
 use crate::client::Client;
@@ -30,6 +31,9 @@ async fn restored(node: &Node, file: &Path, dir: &Path, removed: Option<&Path>) 
         advertise: None,
         removed_keys: removed.map(Path::to_owned),
         incarnation_min: 0,
+        purpose: Purpose::Replacement,
+        segments: None,
+        accept_loss: false,
     };
     restore::restore(dir, request, &node.config).await
 }
