@@ -278,6 +278,18 @@ fn is_silent(state: &State, host: &HostRecord) -> bool {
         && !host.is_runner_list_missing
 }
 
+pub(crate) fn is_replaced_by_pool(state: &State, host: HostId) -> bool {
+    state.is_version_at_least(VERSION_8) && state.orders().any(|order| order.host == Some(host))
+}
+
+/// How long a runner waits after its pool's machine has shut down under it. That host counts as ready until its lease is over, and would get
+/// the runner again for lack of another. One that cannot be fenced would then keep it for good.
+pub(crate) fn shutdown_delay_ms(state: &State, host: HostId) -> Option<u64> {
+    let host = state.host(host).filter(|host| is_replaced_by_pool(state, host.id))?;
+    let has_others = state.hosts().any(|other| other.id != host.id && other.state == HostState::Ready);
+    (!has_others || !host.kill_mechanism.is_strong()).then_some(host.lease.ttl_ms.saturating_mul(3) / 2)
+}
+
 fn is_stored(session: &SessionRecord) -> bool {
     (session.summary.closed && !session.summary.has_unsaved_work())
         || session.loss_accepted_for == session.resume_point.map(|point| point.epoch)

@@ -271,6 +271,7 @@ fn a_silent_host_with_a_runner_is_replaced_but_kept_and_the_pool_at_most_doubles
         let running = cloud.0.build_observation(runner, epoch, 1, RunnerState::Running);
         cloud.0.report(host, vec![running]).unwrap();
         let before = cloud.after(0);
+        assert_eq!(cloud.0.state.host(host).unwrap().lease.bound.as_str(), "bounded");
         cloud.0.mark_unreachable(host).unwrap();
         assert_eq!([JOIN_MS - 1, 1].map(|ms| cloud.after(ms)), [before, expected]);
         assert_eq!(cloud.0.state.runner(runner).unwrap().epoch, Some(epoch));

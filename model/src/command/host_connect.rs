@@ -265,7 +265,7 @@ fn begin_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord
     let cluster = tx.state().cluster();
     let is_fresh_boot = rebooted || host.boot_id.is_empty();
     let bound = match () {
-        () if tx.state().registered_host_count() == 1 => LeaseBound::Unbounded,
+        () if crate::host::lease::is_irreplaceable(tx.state(), host.id) => LeaseBound::Unbounded,
         () if host.is_runner_list_missing => LeaseBound::Bounding,
         () if is_fresh_boot => LeaseBound::Bounded,
         () => host.lease.bound,

@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 
 use crate::apply::tx::Tx;
-use crate::command::{VERSION_6, VERSION_7, VERSION_8};
+use crate::command::{VERSION_6, VERSION_7};
 use crate::host::{HostLease, HostRecord, HostState, KillMechanism, LeaseBound};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
@@ -267,6 +267,11 @@ pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
     })
 }
 
+/// Whether the host's runners could start nowhere else. A pool can order another host, and its machines may vanish for good.
+pub(crate) fn is_irreplaceable(state: &State, host: HostId) -> bool {
+    state.registered_host_count() == 1 && !crate::pool::is_replaced_by_pool(state, host)
+}
+
 /// Updates the leases after the number of hosts has changed. If a cluster has only one host, that host needs no deadlines,
 /// because its runners cannot be started anywhere else. The host needs deadlines again when a second host joins (rule P13).
 pub(crate) fn update_sole_host_lease(tx: &mut Tx<'_>) {
@@ -277,11 +282,8 @@ pub(crate) fn update_sole_host_lease(tx: &mut Tx<'_>) {
     }
     let hosts: Vec<_> = tx.state().hosts().filter(|host| host.state != HostState::Removed).cloned().collect();
     for host in hosts {
-        let is_pooled = tx.state().is_version_at_least(VERSION_8)
-            && tx.state().orders().any(|order| order.host == Some(host.id));
         let bound = match (host_count, host.lease.bound) {
-            // Its pool can order another, and its machine may vanish for good.
-            (1, bound) if is_pooled => bound,
+            (1, bound) if !is_irreplaceable(tx.state(), host.id) => bound,
             // The only host needs no deadlines, unless it is fenced. A fence covers only the runners whose holds have already run
             // out. The host's other `stop` runners are covered by later fences, which rely on those deadlines.
             (1, _) if host.ended_host_epoch.is_none() => LeaseBound::Unbounded,

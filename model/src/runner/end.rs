@@ -221,7 +221,10 @@ pub(crate) fn decide(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> En
                     .map(|steps| steps.min(HOST_FAILURE_BACKOFF_STEPS_MAX)),
                 _ => counters.involuntary_restarts.checked_sub(1),
             };
-            let delay_ms = backoff_steps.map_or(0, backoff_ms);
+            let shut_down = runner.host.filter(|_| end.reason == "host_shutdown");
+            let least_ms =
+                shut_down.and_then(|host| crate::pool::shutdown_delay_ms(state, host)).unwrap_or(0);
+            let delay_ms = backoff_steps.map_or(0, backoff_ms).max(least_ms);
             let why = match delay_ms {
                 0 => end.reason.clone(),
                 _ => format!("{}; again in {} s", end.reason, delay_ms / 1000),
