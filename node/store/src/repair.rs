@@ -83,6 +83,8 @@ impl Node {
             }
             if !self.disk.is_caught_up() && self.has_all_acknowledged_data(&voter_sets, &fetched_from) {
                 match self.run_disk_job(|node| node.disk.mark_caught_up()).await {
+                    // `backup verify` opens such a store, and its output is for a person.
+                    Ok(()) if self.peers().is_empty() => {}
                     Ok(()) => tracing::info!("the store has caught up and counts toward majorities"),
                     Err(error) => tracing::warn!(%error, "the store has caught up but cannot record that"),
                 }
