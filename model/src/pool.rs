@@ -271,11 +271,15 @@ pub enum HostUse {
     Stuck(String),
 }
 
-/// After a recovery, nothing is known of a host until it has reported.
+/// After a recovery, nothing is known of a host until it has reported, even when the cluster has stopped waiting for that.
 fn is_silent(state: &State, host: &HostRecord) -> bool {
     state.is_version_at_least(VERSION_8)
         && host.state == HostState::Unreachable
         && !host.is_runner_list_missing
+        && host
+            .host_epoch
+            .or(host.ended_host_epoch)
+            .is_some_and(|epoch| epoch.incarnation == state.incarnation())
 }
 
 pub(crate) fn is_replaced_by_pool(state: &State, host: HostId) -> bool {

@@ -340,3 +340,21 @@ fn a_machine_without_the_coding_agent_is_replaced_twice_and_then_every_six_hours
     assert_eq!(cloud.after(IDLE_MS), 1);
     assert_eq!(cloud.0.state.pools().next().unwrap().unfit, None);
 }
+
+#[test]
+fn a_host_that_has_not_reported_since_a_restore_keeps_its_machine() {
+    use stratavore_model::command::{RaiseIncarnation, StopWaitingForHost};
+    let mut cloud = Cloud::new(1, 1);
+    let order = cloud.settle()[0];
+    let host = cloud.arrive(order);
+    cloud.settle();
+    let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
+    cloud.0.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
+    cloud
+        .0
+        .apply_as_system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms: 100 * IDLE_MS }))
+        .unwrap();
+    assert!(!cloud.0.state.host(host).unwrap().is_runner_list_missing);
+    cloud.after(100 * IDLE_MS);
+    assert_eq!(cloud.0.state.order(order).unwrap().state, OrderState::Serving);
+}
