@@ -176,8 +176,8 @@ ifeq ($(AREA)$(ONLY)$(filter-out 1,$(PART)),)
 	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents)' -- $(TESTS)
 endif
 
-chaos: build ## twenty sessions under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS
-	@chaos/tools/packages.sh chaos
+chaos: build ## sessions, workflows, a pool and pull requests under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS
+	@chaos/tools/packages.sh chaos && chaos/tools/conda.sh gitea
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-scripted
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" trial $(CHAOS_FLAGS)
 

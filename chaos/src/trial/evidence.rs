@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::conversation::Entry;
+use super::judge::{Excuse, Promise};
 use super::schedule::Kind;
 
 #[derive(Clone, Debug, Default)]
@@ -16,6 +17,13 @@ pub(super) struct Evidence {
     pub(super) exits: Vec<(Duration, String)>,
     /// Panics, and steps of the manual that never succeeded.
     pub(super) mishaps: Vec<String>,
+    /// What workflows, the pool and pull requests have found. Each judges its own work when that ends.
+    pub(super) breaches: Vec<(Promise, String)>,
+    pub(super) excused: Vec<Excuse>,
+    /// How many have come to their end.
+    pub(super) workflows: u32,
+    pub(super) pull_requests: u32,
+    pub(super) pooled_machines: u32,
 }
 
 #[derive(Clone, Debug)]

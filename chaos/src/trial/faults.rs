@@ -236,9 +236,11 @@ impl<'a> Scene<'a> {
         // Only a host that has been connected since the backup finds the restored node by itself.
         sleep(LEASE_AND_MORE);
         self.world.await_hosts()?;
+        let _restoring = super::world::lock(&self.world.restoring);
         (0..SLOTS).for_each(|slot| self.world.machines().destroy_node(slot));
         self.world.evidence().disaster = Some(self.world.now());
         self.world.note("all nodes are destroyed");
+        self.world.destroy_pooled_machines();
         self.world.restore()?;
         self.world.await_conversations();
         Some(())

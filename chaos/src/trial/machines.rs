@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use stratavore_stub::Stub;
+use stratavore_test_forge::TestForge;
 
 use super::schedule::SLOTS;
 use super::witness::Witness;
@@ -38,11 +39,12 @@ pub(super) struct Machine {
 pub(super) struct Machines {
     // Declared first, so that its processes end before their disks go.
     pub(super) farm: LocalFarm,
-    /// By slot.
+    /// By slot. The pool's hosts come after the others.
     pub(super) nodes: Vec<Machine>,
     pub(super) hosts: Vec<Machine>,
     pub(super) witness: Witness,
-    stub: Stub,
+    pub(super) stub: Stub,
+    pub(super) forge: TestForge,
     /// For what lies outside the farm's directory, and so is the same on every host.
     directory: PathBuf,
 }
@@ -61,26 +63,52 @@ impl Machines {
         let plan =
             Plan::default().agents(0).networked().lease(LEASE).programs(programs).configured(&settings);
         let farm = plan.node_data(&first.disk.path().join("data")).start();
-        let mut machines =
-            Self { farm, nodes: vec![first], hosts: Vec::new(), witness, stub, directory: directory.into() };
+        let mut machines = Self {
+            farm,
+            nodes: vec![first],
+            hosts: Vec::new(),
+            witness,
+            stub,
+            forge: TestForge::start(stratavore_test_forge::Kind::Gitea),
+            directory: directory.into(),
+        };
         // It was started without its own clock.
         machines.kill_node(0);
         machines.start_node(0);
-        machines.log_in();
+        machines.farm.await_voters(1);
+        machines.log_in(&[]);
+        machines.reach_forge("n0");
         machines
     }
 
-    fn log_in(&self) {
+    pub(super) fn log_in(&self, flags: &[&str]) {
         let tmp = ("CLAUDE_CODE_TMPDIR".into(), self.farm.path("tmp").to_string_lossy().into());
         let for_claude = self.stub.environment().into_iter().filter(|(name, _)| !name.starts_with("OPEN"));
-        self.farm.await_voters(1);
+
         for (name, value) in for_claude.chain([("ANTHROPIC_API_KEY".into(), KEY.into()), tmp]) {
-            let file = self.farm.path("secret");
-            fs::write(&file, value).expect("write a secret");
-            let mut set = self.cli(&["secrets", "set", &name]);
-            let status = set.stdin(fs::File::open(&file).expect("read it")).stdout(Stdio::null()).status();
-            assert!(status.is_ok_and(|status| status.success()), "secrets set {name}");
+            self.cli_with_input(&[&["secrets", "set", &name], flags].concat(), &value);
         }
+    }
+
+    pub(super) fn cli_with_input(&self, arguments: &[&str], input: &str) {
+        let file = self.farm.path("secret");
+        fs::write(&file, input).expect("write a secret");
+        let output = self
+            .cli(arguments)
+            .stdin(fs::File::open(&file).expect("read it"))
+            .output()
+            .expect("run the command line");
+        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    /// A machine that is cut off from the cluster still reaches the forge.
+    fn reach_forge(&self, machine: &str) {
+        let address = self.forge.url().replace("http://", "");
+        super::pull_requests::forward(
+            self.network()
+                .within(machine, || std::net::TcpListener::bind(&address))
+                .expect("listen in a machine's network"),
+        );
     }
 
     /// The command line, with the present nodes as its endpoints.
@@ -111,6 +139,7 @@ impl Machines {
         let at = self.farm.prepare_node();
         let machine = Machine::new(&self.directory, format!("n{at}"), at);
         self.farm.nodes[at].data = machine.disk.path().join("data");
+        self.reach_forge(&machine.name);
         put(&mut self.nodes, slot, machine);
     }
 
@@ -180,7 +209,15 @@ impl Machines {
         network.within(&machine.name, || self.stub.listen_here()).expect("serve in a host's network");
         let data = machine.disk.path().join(&machine.name);
         self.farm.agents.push(Agent { name: machine.name.clone(), data, process: None });
+        self.reach_forge(&machine.name);
         put(&mut self.hosts, slot, machine);
+    }
+
+    /// Returns its slot.
+    pub(super) fn new_pooled_host(&mut self) -> usize {
+        let slot = self.hosts.len();
+        self.new_host(slot);
+        slot
     }
 
     pub(super) fn host_join(&self, slot: usize, token: &Path) -> Command {
@@ -196,7 +233,9 @@ impl Machines {
         let mut command = self.farm.command_at(Some(name), Path::new("sh"));
         command.args(["-c", MACHINE, "machine"]).arg(disk.path()).arg(self.farm.root());
         command.arg(self.farm.binaries().agent()).args(["run", "--data-dir"]).arg(self.farm.path(name));
-        command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", self.witness.directory.display()));
+        // The pool's machines have no coding agent, so the people's sessions stay where the faults are.
+        let programs = if slot < SLOTS { self.witness.directory.as_path() } else { disk.path() };
+        command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", programs.display()));
         command.env("STRATAVORE_AGENT__SANDBOX_PATHS", self.witness.sandbox_paths());
         command.env("STRATAVORE_AGENT__PROGRAMS", "git").envs(clock.environment());
         let log = self.farm.path(&format!("logs/{name}.log"));

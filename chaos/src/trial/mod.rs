@@ -11,8 +11,11 @@ mod machines;
 mod operator;
 mod page;
 mod person;
+mod pool;
+mod pull_requests;
 mod schedule;
 mod witness;
+mod workflows;
 mod world;
 
 use std::ops::RangeInclusive;
@@ -185,6 +188,7 @@ fn watched(world: &World, work: impl FnOnce() -> Option<()>) -> Option<()> {
     scope(|scope| {
         scope.spawn(|| repeat(&|| world.look_at_sessions()));
         scope.spawn(|| repeat(&look_at_model_and_nodes));
+        scope.spawn(|| repeat(&|| world.serve_pool()));
         let outcome = guarded(world, work);
         is_over.store(true, Ordering::Relaxed);
         outcome.flatten()
@@ -203,20 +207,26 @@ fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
     let mut laptop = world.machines().farm.command(Path::new("sh"));
     run(laptop.args(["-ec", REPOSITORY])).ok();
     world.cli(&["new", PROJECT, "--path", ".", "--max-runners", "200"]).ok();
+    world.cli(&["new", workflows::PROJECT, "--path", ".", "--max-runners", "200"]).ok();
+    world.add_pool();
+    let repo = pull_requests::connect(world);
     // The first task is kept for the backup.
     let early = &people[usize::from(kinds.contains(&Kind::Restore))..];
     early.iter().for_each(|person| person.launch(world));
     early.iter().try_for_each(|person| person.await_first_turn(world))?;
 
-    let (is_calm, mut seeds) = (AtomicBool::new(false), Random(!options.seed));
+    let mut seeds = Random(!options.seed);
     scope(|scope| {
         for person in people {
-            let (is_calm, random) = (&is_calm, Random(seeds.next()));
-            scope.spawn(move || guarded(world, || talk(world, person, random, is_calm)));
+            let random = Random(seeds.next());
+            scope.spawn(move || guarded(world, || talk(world, person, random)));
         }
+        scope.spawn(|| guarded(world, || workflows::run_until_calm(world)));
+        scope.spawn(|| guarded(world, || pull_requests::run_until_calm(world, &repo)));
         guarded(world, || play_faults(world, people, &faults, length));
-        is_calm.store(true, Ordering::Relaxed);
+        world.calm.store(true, Ordering::Relaxed);
     });
+    world.judge_pool();
     Some(())
 }
 
@@ -242,9 +252,9 @@ fn play_faults(world: &World, people: &[Person], faults: &[Fault], length: Durat
 }
 
 /// What a person does, from the first fault to the end.
-fn talk(world: &World, person: &Person, mut random: Random, is_calm: &AtomicBool) {
+fn talk(world: &World, person: &Person, mut random: Random) {
     let mut next = Instant::now() + random.seconds(0..=*PAUSE.end() / 2);
-    while !is_calm.load(Ordering::Relaxed) {
+    while !world.is_calm() {
         if Instant::now() >= next && person.has_launched(world) {
             if random.below(10) == 0 {
                 person.say_much(world);

@@ -1,5 +1,5 @@
 //! What an operator does to build and repair the cluster, by the steps of the manual. Each is repeated while faults are in its
-//! way, and none accepts a loss.
+//! way, and none accepts a loss, except of the pool's machines at a restore.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -65,7 +65,7 @@ impl World {
         self.await_voters()
     }
 
-    fn remove(&self, command: &[&str]) -> Option<()> {
+    pub(super) fn remove(&self, command: &[&str]) -> Option<()> {
         let mut request = Uuid::new_v4();
         self.insist(&format!("`{}`", command.join(" ")), || {
             let ran = self.cli(&[command, &["--request-id", &request.to_string()]].concat());
@@ -146,6 +146,10 @@ impl World {
             succeeded(self.run("stratavored restore", restore))
         })?;
         self.machines().start_node(0);
+        self.remove_destroyed_hosts()?;
+        // The workflow of the backup has ended since, or has lost its machine.
+        self.remove(&["kill", "--project", super::workflows::PROJECT, "--yes"])?;
+
         self.uncordon_all()?;
         self.grow()?;
         // A host that died before it had reported would hold up all older runners, until a person declared it dead.

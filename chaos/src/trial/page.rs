@@ -11,7 +11,7 @@ use super::schedule::{Kind, SLOTS};
 /// How many breaches of each promise the page shows. The log has all.
 const EXAMPLES: usize = 3;
 
-const PROMISES: [(Promise, &str); 8] = [
+const PROMISES: [(Promise, &str); 11] = [
     (Promise::Arrives, "every accepted message reached the model"),
     (Promise::OnceInOrder, "the conversations have each message once, and in order"),
     (Promise::Remembers, "the model kept its earlier conversation"),
@@ -19,14 +19,19 @@ const PROMISES: [(Promise, &str); 8] = [
     (Promise::KeepsFiles, "the files are those of the conversation"),
     (Promise::StaysInside, "every session that began in a sandbox stayed in one"),
     (Promise::Recovers, "every session answered at the end, after one more move"),
+    (Promise::Workflows, "every workflow ended with the work of all its tasks"),
+    (Promise::Pools, "the pool made each machine once, and left none behind"),
+    (Promise::PullRequests, "every issue became one merged pull request, with no comment twice"),
     (Promise::Stands, "no program crashed, and every repair worked"),
 ];
 
-const EXCUSES: [(Excuse, &str); 4] = [
+const EXCUSES: [(Excuse, &str); 6] = [
     (Excuse::RepeatedTurn, "turns repeated after harm to a host"),
     (Excuse::LostFiles, "losses of files that person and model were told of"),
     (Excuse::LostLines, "messages dropped on a full disk, which the model was told of"),
     (Excuse::LostWithAllNodes, "waiting messages lost with all nodes"),
+    (Excuse::LostWorkflow, "workflows given up at the restore"),
+    (Excuse::AskedAgain, "tasks and wishes that ended without their file, and were asked for again"),
 ];
 
 pub(super) fn page(options: &Options, evidence: &Evidence, verdict: &Verdict) -> String {
@@ -44,6 +49,10 @@ pub(super) fn page(options: &Options, evidence: &Evidence, verdict: &Verdict) ->
         format!(
             "{} of the sessions worked in sandboxes.",
             evidence.sessions.iter().filter(|story| story.is_sandboxed).count()
+        ),
+        format!(
+            "{} workflows ended, {} pull requests were merged, and the pool made {} machines.",
+            evidence.workflows, evidence.pull_requests, evidence.pooled_machines
         ),
         String::new(),
     ];

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
-/// Each launch sets this to its session's name.
+/// Each launch sets this to its session's name. It is `none` in workflows and pull requests.
 pub(super) const VARIABLE: &str = "TRIAL_SESSION";
 
 /// A session's program and its children hold a lock that all hosts share.
 const SCRIPT: &str = r#"#!/bin/sh
-if [ "$1" != --version ]; then
+if [ "$1" != --version ] && [ "${TRIAL_SESSION-}" != none ]; then
   exec 9<"$0.locks/${TRIAL_SESSION:?}"
   flock -n 9 || : <"$0.marks/$TRIAL_SESSION.twice"
   [ ! -w "$0.locks" ] || : <"$0.marks/$TRIAL_SESSION.outside"

@@ -46,6 +46,11 @@ pub(super) struct World {
     began: SystemTime,
     /// Set when a thread has panicked, so that the others give up.
     pub(super) abandoned: AtomicBool,
+    /// Set when the faults are over.
+    pub(super) calm: AtomicBool,
+    /// Held from the loss of all nodes until the operator has tidied up.
+    pub(super) restoring: Mutex<()>,
+    pub(super) rented: Mutex<super::pool::Rented>,
     pub(super) directory: PathBuf,
 }
 
@@ -66,6 +71,9 @@ impl World {
             requests: (BufReader::new(requests), Vec::new()).into(),
             log: create("trial.log"),
             abandoned: false.into(),
+            calm: false.into(),
+            restoring: Mutex::default(),
+            rented: Mutex::default(),
             directory: directory.into(),
         }
     }
@@ -90,6 +98,19 @@ impl World {
     pub(super) fn mishap(&self, what: String) {
         self.note(&what);
         self.evidence().mishaps.push(what);
+    }
+
+    pub(super) fn breach(&self, promise: super::judge::Promise, how: String) {
+        self.note(&how);
+        self.evidence().breaches.push((promise, how));
+    }
+
+    pub(super) fn is_calm(&self) -> bool {
+        self.calm.load(Ordering::Relaxed) || self.abandoned.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn await_restore(&self) {
+        drop(lock(&self.restoring));
     }
 
     /// Runs a program, and logs `what` it is with its exit code and its complaints.
@@ -129,6 +150,17 @@ impl World {
             }
             std::thread::sleep(TICK);
         }
+    }
+
+    /// Like [`Self::persist`], for work of many steps. Patience counts from the end of the faults.
+    pub(super) fn outlast_faults<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+        while !self.is_calm() {
+            if let Some(outcome) = attempt() {
+                return Some(outcome);
+            }
+            std::thread::sleep(TICK * 2);
+        }
+        self.persist(attempt)
     }
 
     /// Like [`Self::persist`], for a step that the manual promises.

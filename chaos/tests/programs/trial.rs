@@ -13,12 +13,16 @@ fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
     if !Network::is_possible() {
         return eprintln!("not tested: cutting networks needs root");
     }
-    needs::require_programs(&["bwrap"]);
+    needs::require_programs(&["bwrap", "gitea"]);
     let mut trial = Command::new(env!("CARGO_BIN_EXE_stratavore-chaos"));
     let output = trial.args(["trial", "--seed", SEED, "--minutes", "2", "--sessions", "6"]).output().unwrap();
     let [page, complaints] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{page}{complaints}");
     assert!(page.contains("\n2 of the sessions worked in sandboxes."), "{page}");
+    assert!(
+        !["\n0 workflows", " 0 pull requests", " 0 machines"].iter().any(|none| page.contains(none)),
+        "{page}"
+    );
     for fault in ["fill-store", "fill-host", "cut-host", "replace-node", "replace-host", "drain", "restore"] {
         assert!(page.contains(&format!("\n{fault} ")), "no {fault} was played: {page}");
     }

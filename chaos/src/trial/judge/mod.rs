@@ -25,6 +25,9 @@ pub(super) enum Promise {
     KeepsFiles,
     StaysInside,
     Recovers,
+    Workflows,
+    Pools,
+    PullRequests,
     Stands,
 }
 
@@ -35,6 +38,8 @@ pub(super) enum Excuse {
     LostFiles,
     LostLines,
     LostWithAllNodes,
+    LostWorkflow,
+    AskedAgain,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -44,7 +49,7 @@ pub(super) struct Verdict {
 }
 
 pub(super) fn judge(evidence: &Evidence) -> Verdict {
-    let mut verdict = Verdict::default();
+    let mut verdict = Verdict { broken: evidence.breaches.clone(), excused: evidence.excused.clone() };
     for story in &evidence.sessions {
         let mut case = Case { evidence, story, arrivals: story.arrivals(), verdict: &mut verdict };
         case.runs();
