@@ -48,6 +48,21 @@ impl Mount {
     }
 }
 
+/// AppArmor's profile for bubblewrap denies its children every capability, so they could not change their user. Root needs no profile
+/// to make namespaces, and leaves it.
+pub(super) fn bare_command() -> Command {
+    let has_profile = || {
+        let loaded = std::fs::read_to_string("/sys/kernel/security/apparmor/profiles").unwrap_or_default();
+        loaded.lines().any(|line| line.starts_with("bwrap "))
+    };
+    if !(rustix::process::geteuid().is_root() && has_profile()) {
+        return Command::new(PROGRAM);
+    }
+    let mut command = Command::new("aa-exec");
+    command.args(["--profile=unconfined", "--", PROGRAM]);
+    command
+}
+
 impl BubblewrapSettings {
     pub(super) fn uid_inside(&self) -> u32 {
         self.uid.unwrap_or(MAPPED_UID)
@@ -73,7 +88,7 @@ impl BubblewrapSettings {
     /// bubblewrap with new namespaces, these paths of the `system` and `mounts`. Without `--die-with-parent`: the signal that asks a
     /// runner to stop reaches bubblewrap too, and would kill the program at once.
     pub(super) fn command_showing(&self, system: &[&str], mounts: &[Mount]) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = bare_command();
         command.env_clear().env("PATH", search_path()).current_dir("/").process_group(0);
         command.args([
             "--unshare-pid",

@@ -26,7 +26,7 @@ pub(super) fn is_needed(file: &DevContainer) -> bool {
 pub(super) fn network_holder(context: &SandboxContext, images: &Images) -> Command {
     let mut command = match images.runtime.is_rootless() {
         true => images.runtime.command(&["unshare", bubblewrap::PROGRAM]),
-        false => Command::new(bubblewrap::PROGRAM),
+        false => bubblewrap::bare_command(),
     };
     remove_given(&mut command);
     command.args(["--dev-bind", "/", "/", "--unshare-net", "--chdir"]).arg(context.run.shown());
