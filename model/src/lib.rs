@@ -52,7 +52,7 @@ pub use event::audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
 pub use event::history::{Backlog, ExportRecord, Held, RelayCursor};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};
 pub use host::fit::{Misfit, Need, all_misfit_reasons, first_misfit_reason, fits_nowhere};
-pub use host::lease::has_silence_outlasted;
+pub use host::lease::{has_silence_outlasted, might_run_on_clone};
 pub use host::load::HostLoad;
 pub use host::{HostFacts, HostLease, HostRecord, HostState, KillMechanism, Labels, LeaseBound, Reboot};
 pub use id::{

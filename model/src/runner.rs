@@ -341,6 +341,10 @@ pub struct EarlierBoot {
     /// maintenance (rule P13).
     #[serde(rename = "widened_ms")]
     pub max_extension_ms: u64,
+    /// Whether the runner might have had no deadline in that boot, whatever its own policy, as on a cluster's only host. It is
+    /// recorded from cluster version 8 on.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub might_lack_deadline: bool,
 }
 
 impl RunnerRecord {

@@ -518,6 +518,24 @@ fn p30_a_host_cannot_claim_a_runner_that_another_host_reports_as_running() {
 }
 
 #[test]
+fn p30_a_start_that_has_ended_does_not_end_again_after_a_restart() {
+    for (boot, rev, state) in [
+        ("boot-a", 9, RunnerState::Terminated),
+        ("boot-copy", 9, RunnerState::Failed),
+        ("boot-copy", 0, RunnerState::Starting),
+    ] {
+        let (mut lab, a, _) = two_hosts();
+        let (runner, epoch) = lab.place_runner(a, Stop, true);
+        lab.report(a, vec![ended(&lab, runner, epoch, exit(0))]).unwrap();
+        restore(&mut lab);
+        lab.restart(runner).unwrap();
+        lab.connect(a, boot, 2, vec![lab.build_observation(runner, epoch, rev, state)]);
+        let record = lab.state.runner(runner).unwrap();
+        assert_eq!((record.state, record.epoch), (RunnerState::Pending, None), "{boot} {state:?}");
+    }
+}
+
+#[test]
 fn p30_a_queued_runner_does_not_go_back_to_a_start_before_its_last() {
     let (mut lab, a, b) = two_hosts();
     let (runner, first) = lab.place_runner(a, Stop, true);

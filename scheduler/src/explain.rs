@@ -6,8 +6,8 @@
 use stratavore_model::constraints::{EACH_HOST, shortages};
 use stratavore_model::runner::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
 use stratavore_model::{
-    HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
-    all_misfit_reasons, first_misfit_reason, fits_nowhere, quota,
+    HostId, HostLoad, HostRecord, LostReason, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState,
+    State, all_misfit_reasons, first_misfit_reason, fits_nowhere, might_run_on_clone, quota,
 };
 
 use crate::advice::advice;
@@ -200,6 +200,19 @@ fn summary(
     match runner.shown_state() {
         ShownState::Pending => pending_summary(view, runner, hosts, reservations, now),
         ShownState::Terminated | ShownState::Failed => ended_summary(runner),
+        ShownState::Lost
+            if runner.lost == Some(LostReason::HostRebooted)
+                && runner
+                    .host
+                    .and_then(|id| view.state.host(id))
+                    .is_some_and(|host| might_run_on_clone(host, runner)) =>
+        {
+            let host = host_name(view, runner);
+            format!(
+                "two machines share the identity of host {host}, and it might still run on the other one. Switch one of them off, \
+                 and then run `stratavore hosts uncordon {host}`"
+            )
+        }
         ShownState::Lost => format!("its host {} does not report on it", host_name(view, runner)),
         ShownState::Stopping => format!("it is being stopped on host {}", host_name(view, runner)),
         ShownState::Starting | ShownState::Running | ShownState::Paused => {

@@ -92,7 +92,7 @@ impl ConfirmReboot {
                 && earlier_boot_epoch(state, runner) == Some(self.host_epoch)
         });
         let runner = runner.ok_or("not_current")?;
-        // If two machines have connected as this host, a `keep` runner might still run on the other one.
+        // If two machines have connected as this host, a runner without a deadline might still run on the other one.
         if might_run_on_clone(host, runner) {
             return Err("host_cloned");
         }
@@ -255,8 +255,36 @@ mod tests {
     }
 
     #[test]
-    fn p8_the_only_host_starts_an_unreported_runner_in_its_new_boot() {
-        let mut lab = Lab::new();
+    fn p8_a_runner_without_a_deadline_waits_for_a_person_only_once_a_copy_is_noticed() {
+        // Whether the runner was reported, whether a second host has just joined, and whether the original speaks up.
+        for case in 0..8 {
+            let [is_reported, has_second_host, is_noticed] = [1, 2, 4].map(|bit| case & bit != 0);
+            let mut lab = Lab::new();
+            lab.create_project("web", 9).unwrap();
+            let host = lab.add_connected_host("a", 4);
+            let (runner, _) = lab.place_runner(host, Stop, is_reported);
+            if has_second_host {
+                lab.add_connected_host("b", 4);
+            }
+            lab.connect_seen(host, "boot-copy", 2, None, vec![]);
+            assert_eq!(
+                query::host_and_desired_entry(&lab.state, runner).unwrap().1.want,
+                RequiredHostAction::Gone
+            );
+            if is_noticed {
+                let original = Command::HostConnect(lab.connect_command(host, "boot-a", 3, None, vec![]));
+                assert_eq!(lab.as_host(host, original).unwrap_err().code, Code::DuplicateHost);
+                assert_eq!(lab.confirm_reboot(host, u64::MAX).unwrap(), [], "case {case}");
+                lab.cordon("a", false).unwrap();
+            }
+            assert_eq!(lab.confirm_reboot(host, HOLD_EXPIRED_MS).unwrap(), [runner], "case {case}");
+            assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Pending);
+        }
+    }
+
+    #[test]
+    fn p8_in_version_7_the_only_host_starts_an_unreported_runner_in_its_new_boot() {
+        let mut lab = crate::lab::lab_at_cluster_version(crate::VERSION_7);
         lab.create_project("web", 9).unwrap();
         let host = lab.add_connected_host("a", 4);
         let (runner, _) = lab.place_runner(host, Stop, false);

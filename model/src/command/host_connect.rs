@@ -112,10 +112,12 @@ impl HostConnect {
     fn is_stale(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
         let is_version = |version| tx.state().is_version_at_least(version);
         let is_previous_boot = is_version(VERSION_6) && host.previous_boot_id == self.boot_id;
-        // Taking it for a reboot would start again what the connected boot is starting (rule P8). A silent host is left out,
-        // because an agent of the first release raises its number only by one with each attempt.
+        // Taking it for a reboot would start again what the connected boot is starting (rule P8).
         let is_connected = is_version(crate::command::VERSION_7) && host.state == HostState::Ready;
-        let is_comparable = host.boot_id == self.boot_id || is_previous_boot || is_connected;
+        // A silent boot might be starting something too. But an agent of the first release raises its number only by one with each
+        // attempt, so a restored disk would keep it out for hours.
+        let can_catch_up = is_version(crate::command::VERSION_8) && self.agent_version != FIRST_AGENT_VERSION;
+        let is_comparable = host.boot_id == self.boot_id || is_previous_boot || is_connected || can_catch_up;
         !host.boot_id.is_empty() && is_comparable && self.connection < host.connection
     }
 
@@ -248,6 +250,9 @@ pub const LISTED_MAX: usize = 65_536;
 /// for all runners that the lost log entries could have started on the host. Further orphans keep running, but are not shown.
 const UNKNOWN_RUNNERS_MAX: u32 = 8192;
 
+/// The version that the agents of the first two releases report.
+const FIRST_AGENT_VERSION: &str = "0.1.0";
+
 /// Maximum features per host.
 const FEATURES_MAX: usize = 64;
 
@@ -333,7 +338,12 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     // A runner that waits for its next start has no epoch, so its last start says how far it had come.
     let is_superseded = state.is_version_at_least(crate::command::VERSION_7)
         && runner.earlier.last().is_some_and(|start| start.epoch > observation.epoch);
-    let is_newer = Some(observation.epoch) > runner.epoch && !is_superseded;
+    // The end of that last start is known. An old disk may report it again, and differently.
+    let has_process = observation.rev > 0 && !observation.state.is_ended();
+    let is_known_end = state.is_version_at_least(crate::command::VERSION_8)
+        && !has_process
+        && runner.earlier.last().is_some_and(|start| start.epoch == observation.epoch);
+    let is_newer = Some(observation.epoch) > runner.epoch && !is_superseded && !is_known_end;
     // If the runner has ended both in the state and on the host, there is nothing to adopt. If it has ended only in the
     // state, then the lost log entries restarted it, and the new epoch is adopted.
     let ended_on_both = !runner.is_live() && observation.state.is_ended();

@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 
 use crate::apply::tx::Tx;
-use crate::command::{VERSION_6, VERSION_7};
+use crate::command::{VERSION_6, VERSION_7, VERSION_8};
 use crate::host::{HostLease, HostRecord, HostState, KillMechanism, LeaseBound};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
@@ -57,18 +57,20 @@ pub(crate) fn hold_at_placement(state: &State, spec: &RunnerSpec) -> u64 {
 #[must_use]
 pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
     let host = runner.host.and_then(|id| state.host(id));
-    let host_can_be_fenced = host.is_some_and(|host| {
-        host.lease.bound == LeaseBound::Bounded
-            && host.kill_mechanism.is_strong()
-            && !host.is_runner_list_missing
-    });
-    // The host also reports the kill mechanism of each runner, which can be weaker than the host's general mechanism.
-    let can_be_fenced = host_can_be_fenced && runner.kill_mechanism != KillMechanism::Weak;
-    match (can_be_fenced, runner.state) {
+    match (host.is_some_and(|host| enforces_deadline(host, runner)), runner.state) {
         (false, _) => OnDisconnect::Keep,
         (true, RunnerState::Starting) => OnDisconnect::Stop,
         (true, _) => runner.on_disconnect,
     }
+}
+
+/// Whether the host is sure to end the runner at the deadline that its policy calls for.
+pub(crate) fn enforces_deadline(host: &HostRecord, runner: &RunnerRecord) -> bool {
+    host.lease.bound == LeaseBound::Bounded
+        && host.kill_mechanism.is_strong()
+        && !host.is_runner_list_missing
+        // A runner's kill mechanism can be weaker than its host's.
+        && runner.kill_mechanism != KillMechanism::Weak
 }
 
 /// How long the runner is allowed to keep running after its host has lost contact with the leader. That is the length of one
@@ -133,10 +135,12 @@ pub fn runners_of_boot(state: &State, host: HostId, boot_epoch: Epoch) -> Vec<Co
 }
 
 /// Whether the runner might still be running on a clone of its host. `host.cloned` means that two machines have connected under
-/// this host's identity. Only one of them has the lease. On the other machine the `stop` runners have therefore stopped, but the
-/// `keep` runners have not (rule P8).
-pub(crate) fn might_run_on_clone(host: &HostRecord, runner: &RunnerRecord) -> bool {
-    host.cloned && runner.on_disconnect == OnDisconnect::Keep
+/// this host's identity. Only one of them has the lease. On the other machine the runners with a deadline have therefore stopped,
+/// but the others have not (rule P8).
+#[must_use]
+pub fn might_run_on_clone(host: &HostRecord, runner: &RunnerRecord) -> bool {
+    let might_lack_deadline = runner.run_details.boot.is_some_and(|boot| boot.might_lack_deadline);
+    host.cloned && (runner.on_disconnect == OnDisconnect::Keep || might_lack_deadline)
 }
 
 /// The host epochs of the earlier boots that have runners which do not count as ended yet. The list has no duplicates.
@@ -204,9 +208,11 @@ pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option
 
 /// Whether a new boot of the host may start a runner that was ordered before it and has not been reported. The new boot might be a
 /// copy of the machine, while the original has the order too. So from cluster version 7 on, the runner waits until the original's
-/// deadline has passed (rule P8). A host that sets no deadlines does not wait, since that would prove nothing.
+/// deadline has passed (rule P8). From version 8 on it also waits on a host that sets no deadlines, which gives the
+/// original the time to reveal the copy.
 pub(crate) fn can_start_in_new_boot(state: &State, runner: &RunnerRecord) -> bool {
     runner.state == RunnerState::Starting
+        && !state.is_version_at_least(VERSION_8)
         && !(state.is_version_at_least(VERSION_7) && effective_policy(state, runner) == OnDisconnect::Stop)
 }
 

@@ -199,7 +199,10 @@ pub(crate) fn decide(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> En
     // The cluster detects a reboot by a new boot id. But a clone of the machine also reports a new boot id, under the same host
     // id. If `keep` is in force, the runner might then still run on the original machine. The first arm below is therefore an
     // exception to the table: if a runner requested `stop` but got `keep`, only a person may restart it after a reboot.
-    let might_still_run = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
+    // One that was never reported is queued again, as on any other host.
+    let is_unreported = state.is_version_at_least(crate::VERSION_8) && runner.state == RunnerState::Starting;
+    let might_still_run =
+        end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep && !is_unreported;
     match action_for(cause, Requested::from_runner(runner)) {
         Action::Elsewhere if might_still_run && runner.spec.on_disconnect == OnDisconnect::Stop => {
             EndDecision::StaysEnded

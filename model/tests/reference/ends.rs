@@ -138,7 +138,8 @@ impl Reference {
         let not_started = report.is_some_and(|seen| seen.rev == 0 && !ended(seen.state));
         let order_unseen = report.is_none() && epoch > upto;
         let has_deadlines = self.hosts[host].bound == LeaseBound::Bounded && !self.hosts[host].weak;
-        let starting = runner.state == RunnerState::Starting && !(self.since_v7 && has_deadlines);
+        let starting =
+            runner.state == RunnerState::Starting && !self.since_v8 && !(self.since_v7 && has_deadlines);
         let lost_otherwise = runner.lost.is_some_and(|lost| lost != LostReason::HostUnreachable);
         let killed = runner.stop.is_some() && !runner.again;
         let (boot, host_epoch) = (runner.boot, self.hosts[host].epoch);

@@ -185,11 +185,13 @@ impl Reference {
                 Some((_, widened)) => self.runners[at].hold + widened,
                 None => self.hold(at).max(self.runners[at].hold),
             };
-            let may_still_run = self.hosts[host].cloned && self.runners[at].keep;
+            let may_still_run =
+                self.hosts[host].cloned && (self.runners[at].keep || self.runners[at].was_unbounded);
             if !may_still_run && u128::from(waited) * 100 >= u128::from(hold) * 101 {
                 let again = !self.runners[at].keep;
                 let on_weak_host = self.since_v6 && self.runners[at].keep && self.runners[at].restartable;
-                if on_weak_host && !self.is_asked_again(at) {
+                let is_unreported = self.since_v8 && self.runners[at].state == RunnerState::Starting;
+                if on_weak_host && !is_unreported && !self.is_asked_again(at) {
                     self.end_unsure(at);
                 } else {
                     self.close(at, again, now);

@@ -1,7 +1,9 @@
 //! The part of the naive reference model for hosts that connect or become unresponsive. A host that connects
 //! lists its runners, and says up to which log index (`upto`) it has seen start orders.
 
-use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState, VERSION_6, VERSION_7};
+use stratavore_model::{
+    Code, HostState, LeaseBound, LostReason, RunnerState, VERSION_6, VERSION_7, VERSION_8,
+};
 
 use super::{Reference, Reported, ended, placed};
 
@@ -25,7 +27,8 @@ impl Reference {
         let (current, previous) = (record.boots.last().copied(), record.boots.iter().rev().nth(1).copied());
         let previous_is_back = previous == Some(boot) && current != Some(boot);
         let is_known = current == Some(boot) || (self.since_v6 && previous_is_back);
-        let is_held = self.since_v7 && current.is_some() && record.state == HostState::Ready;
+        let is_held =
+            self.since_v7 && current.is_some() && (self.since_v8 || record.state == HostState::Ready);
         if (is_known || is_held) && connection < record.connection {
             return Err(Code::StaleConnection);
         }
@@ -42,6 +45,7 @@ impl Reference {
         let rebooted = current.is_some_and(|current| current != boot);
         let new_boot = current != Some(boot);
         let old = record.epoch.or(record.fenced);
+        let was_unbounded = self.since_v8 && (record.bound != LeaseBound::Bounded || record.weak);
         let earlier = (old.unwrap_or(index), record.widened);
         if rebooted {
             record.rebooted = old.map(|old| (old, index)).or(record.rebooted);
@@ -73,7 +77,10 @@ impl Reference {
         (record.state, record.connection, record.weak) = (HostState::Ready, connection, weak);
         if self.since_v6 && rebooted {
             for at in self.on(host) {
-                self.runners[at].boot = self.runners[at].boot.or(Some(earlier));
+                if self.runners[at].boot.is_none() {
+                    self.runners[at].boot = Some(earlier);
+                    self.runners[at].was_unbounded = was_unbounded;
+                }
             }
         }
         for seen in list {
@@ -103,6 +110,7 @@ impl Reference {
             }
         }
         (self.since_v6, self.since_v7) = (version >= VERSION_6, version >= VERSION_7);
+        self.since_v8 = version >= VERSION_8;
     }
 
     fn reconcile_v5(&mut self, host: usize, at: usize, upto: u64, list: &[Reported], rebooted: bool) {

@@ -12,7 +12,7 @@ mod room;
 use ends::Cause;
 use stratavore_model::{
     Code, HostId, HostState, LeaseBound, LostReason, RestartPolicy, RunnerId, RunnerState, VERSION_6,
-    VERSION_7,
+    VERSION_7, VERSION_8,
 };
 
 #[derive(Debug, Clone)]
@@ -62,6 +62,8 @@ pub(crate) struct Runner {
     /// If its host has rebooted: the host's epoch in which the runner ran, and by how much maintenance had
     /// lengthened holds.
     pub(crate) boot: Option<(u64, u64)>,
+    /// Whether its host set no deadlines in that boot.
+    pub(crate) was_unbounded: bool,
     /// Host and epoch of its last start, while nobody has reported how that ended.
     pub(crate) assumed_lost: Option<(usize, u64)>,
 }
@@ -103,6 +105,7 @@ pub(crate) struct Reference {
     /// Whether the cluster version is 6 or later.
     pub(crate) since_v6: bool,
     since_v7: bool,
+    since_v8: bool,
     pub(crate) projects: Vec<Project>,
     pub(crate) runners: Vec<Runner>,
     pub(crate) hosts: Vec<Host>,
@@ -122,7 +125,12 @@ fn placed(runner: &Runner) -> bool {
 impl Reference {
     /// An empty model for a cluster of this version.
     pub(crate) fn of(version: u32) -> Self {
-        Self { since_v6: version >= VERSION_6, since_v7: version >= VERSION_7, ..Self::default() }
+        Self {
+            since_v6: version >= VERSION_6,
+            since_v7: version >= VERSION_7,
+            since_v8: version >= VERSION_8,
+            ..Self::default()
+        }
     }
 
     fn ticket(&mut self) -> u64 {
@@ -241,6 +249,7 @@ impl Reference {
                 involuntary: 0,
                 moves: false,
                 boot: None,
+                was_unbounded: false,
                 assumed_lost: None,
             });
         }

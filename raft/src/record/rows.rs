@@ -95,7 +95,7 @@ message!(model::Retry as Retry {
     attempts, not_before: not_before_ms, placed_at: placed_at_ms, last, involuntary_restarts: setbacks
 });
 message!(model::session::parking::Parked as Parked { reason, room_for, request });
-message!(model::EarlierBoot as EarlierBoot { host_epoch, max_extension_ms: widened_ms });
+message!(model::EarlierBoot as EarlierBoot { host_epoch, max_extension_ms: widened_ms, might_lack_deadline });
 message!(model::PastStart as LastStart { epoch, host, exit });
 
 message!(model::SessionRecord as SessionRow {

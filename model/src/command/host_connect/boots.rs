@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 
 use super::{HostConnect, Observation, mark_not_listed};
 use crate::apply::tx::Tx;
+use crate::command::VERSION_8;
 use crate::event::EventKind;
 use crate::host::HostRecord;
-use crate::host::lease::can_start_in_new_boot;
+use crate::host::lease::{can_start_in_new_boot, enforces_deadline};
 use crate::runner::end::Requested;
 use crate::runner::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
 use crate::runner::{EarlierBoot, Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
@@ -27,10 +28,13 @@ pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, old_host: &HostRecord) {
     let host_epoch = old_host.host_epoch.or(old_host.ended_host_epoch).unwrap_or_else(|| tx.epoch());
     // Holds are extended during maintenance. The runners of the earlier boot might have received such an extension, so the mark
     // records it too.
-    let boot = EarlierBoot { host_epoch, max_extension_ms: old_host.lease.max_extension_ms };
+    let max_extension_ms = old_host.lease.max_extension_ms;
     let unmarked = tx.state().runners_on(old_host.id).filter(|runner| runner.run_details.boot.is_none());
     let unmarked: Vec<_> = unmarked.cloned().collect();
     for runner in unmarked {
+        let might_lack_deadline =
+            tx.state().is_version_at_least(VERSION_8) && !enforces_deadline(old_host, &runner);
+        let boot = EarlierBoot { host_epoch, max_extension_ms, might_lack_deadline };
         let run_details = RunDetails { boot: Some(boot), ..runner.run_details };
         tx.put_runner(RunnerRecord { run_details, ..runner });
     }

@@ -246,6 +246,23 @@ fn p8_a_delayed_hello_of_an_earlier_boot_does_not_start_a_runner_again() {
 }
 
 #[test]
+fn p8_a_delayed_hello_does_not_pass_for_the_reboot_of_a_silent_host() {
+    for (version, agent_version, is_refused) in [(8, "0.3.0", true), (8, "0.1.0", false), (7, "0.3.0", false)]
+    {
+        let mut lab = crate::lab::lab_at_cluster_version(version);
+        let host = lab.add_connected_host("a", 4);
+        lab.connect(host, "boot-c", 3, vec![]);
+        let host_epoch = lab.state.host(host).unwrap().host_epoch.unwrap();
+        lab.apply_as_system(Command::HostUnreachable(crate::command::HostUnreachable { host, host_epoch }))
+            .unwrap();
+        let mut delayed = lab.connect_command(host, "boot-b", 2, None, vec![]);
+        delayed.agent_version = agent_version.into();
+        let refusal = lab.as_host(host, Command::HostConnect(delayed)).err().map(|refusal| refusal.code);
+        assert_eq!(refusal, is_refused.then_some(Code::StaleConnection), "{version} {agent_version}");
+    }
+}
+
+#[test]
 fn p8_a_delayed_hello_of_an_earlier_boot_is_not_taken_for_a_clone() {
     // From version 7 on, a ready host's delayed hello is refused instead.
     let mut lab = crate::lab::lab_at_cluster_version(VERSION_6);

@@ -259,8 +259,11 @@ pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
         //
         // During maintenance, runners may survive longer without contact, so the confirmation must wait longer too.
         // `max_extension_ms` is that extra time. The migration adds none.
-        let boot = earlier_boot_epoch(tx.state(), &runner)
-            .map(|host_epoch| EarlierBoot { host_epoch, max_extension_ms: 0 });
+        let boot = earlier_boot_epoch(tx.state(), &runner).map(|host_epoch| EarlierBoot {
+            host_epoch,
+            max_extension_ms: 0,
+            might_lack_deadline: false,
+        });
         // An ended runner occupies a host only until it is settled, so the ended runners in `on_hosts` are all unsettled. Version
         // 5 would decide on their restart when they settle. Version 6 expects that decision to have been made when they ended, so
         // the migration makes it now.

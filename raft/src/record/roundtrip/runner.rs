@@ -60,7 +60,11 @@ pub(super) fn full_row() -> model::RunnerRecord {
             // Set if the host has reported a reboot since the runner started. The report might come from a clone of the machine,
             // while the original still runs the runner. So the runner counts as ended only after its hold. `max_extension_ms` is
             // the most that cluster maintenance might have added to the hold.
-            boot: Some(model::EarlierBoot { host_epoch: EPOCH, max_extension_ms: 19 }),
+            boot: Some(model::EarlierBoot {
+                host_epoch: EPOCH,
+                max_extension_ms: 19,
+                might_lack_deadline: true,
+            }),
             deadline: Some(Millis(21)),
             overdue: true,
             share: model::quota::Share { cpu_milli: 22, memory_bytes: 23 },
